@@ -1,19 +1,24 @@
-"""Garbage collection: which objects of a living log can never be needed again.
+"""The rules of garbage collection: which objects of an existing log can never be needed again.
 
-The sweeper lists the objects FIRST and reads the manifest THEN; so whatever was listed was written, or
-begun, before that manifest.
+The sweeper lists the objects first and reads the manifest afterwards. Every listed object was
+therefore written, or at least started, before that read.
 
-[L28] An object is garbage only if the manifest does not refer to it **and every command that could still refer to it
-is refused for ever**. All facts used below are monotone: segment ids are never used twice, E of a closed segment
-never changes, a segment that is gone stays gone, the anchor only moves up. So a verdict stays right however late it
-is carried out. Age is no reason: an upload that hung for a day may still be adopted.
+[L28] An object is garbage only if the manifest does not refer to it **and every command that could
+still refer to it will always be refused**. All facts used below are monotonic: segment ids are
+never reused, the end E of a closed segment never changes, a removed segment never returns, and the
+anchor only advances. So a verdict stays right however late it is carried out. Age proves nothing,
+because an upload that hung for a day may still be adopted.
 
-What could refer to what:
-- a block: its segment while OPEN or CLOSED. Blocks above E of a closed one were never acknowledged.
-- a sealed object: ``SealSegment`` of a CLOSED segment whose E is the one in the key.
-- a page: ``SpillPage``, while its first segment is inline or its first page stands in the manifest.
-- a register: ``CloseSegment`` of the OPEN segment in its key; ``DropSegments`` up to the anchor in it.
-End marks, objects of layers above, and keys this version does not know are never garbage.
+These are the possible references:
+
+- A block is needed by its segment while that is OPEN or CLOSED. Blocks past E of a closed segment
+  were never acknowledged.
+- A sealed object can be used by ``SealSegment`` for a CLOSED segment whose E is the one in its key.
+- A page can be used by ``SpillPage`` while its first segment or first page is in the manifest.
+- A register can be used by ``CloseSegment`` for the OPEN segment in its key, or by ``DropSegments``
+  up to the anchor in its key.
+
+End marks, objects of higher layers, and keys that this version does not know are never garbage.
 """
 
 from __future__ import annotations
@@ -27,7 +32,7 @@ from woodpecker.core.manifest import Manifest, PageRef, Segment
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockItem:
-    """A listed block or, told by its size, an end mark."""
+    """A listed block, or an end mark, which is recognized by its size."""
 
     segment_id: int
     number: int
@@ -36,7 +41,10 @@ class BlockItem:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SealedItem:
-    """A listed sealed object; (end_seq, digest) is the E it was made for."""
+    """A listed sealed object.
+
+    ``end_seq`` and ``digest`` identify the end that it was written for.
+    """
 
     segment_id: int
     end_seq: int
@@ -55,7 +63,7 @@ class PageItem:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RegisterItem:
-    """A listed register: at the end of a segment, or (anchor) before the first kept one."""
+    """A listed register, for the end of a segment or, as an anchor, the start of the first kept one."""
 
     key: str
     segment_id: int
@@ -64,7 +72,7 @@ class RegisterItem:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FileItem:
-    """A file of a segment, found in a buffer directory; ``token`` of the writer that prepared it."""
+    """A segment's file in a buffer directory, with the token of the writer that prepared it."""
 
     segment_id: int
     token: str
@@ -74,14 +82,14 @@ Item = BlockItem | SealedItem | PageItem | RegisterItem | FileItem
 
 
 class Collector:
-    """Judges items against one manifest, read after they were listed.
+    """Decides which items are garbage, using a manifest that was read after they were listed.
 
     Args:
-        manifest: of a living log (no tombstone, no deletion under way).
-        upper: references inside the pages of higher levels that the manifest names, by key. A page
-            in the range of such a page counts as needed unless it was looked up here.
-        paged: what pages hold for the ids that were looked up; None: that segment ended empty. Sealed
-            objects of other ids in a page's range count as needed.
+        manifest: it must not be a tombstone, and no deletion may be in progress.
+        upper: the page references inside the manifest's higher-level pages, by key. If this is
+            None, every page in the range of such a page counts as needed.
+        paged: the segments that were looked up in pages, by id. None means that the segment ended
+            empty. Sealed objects with other ids in a page's range count as needed.
     """
 
     def __init__(
@@ -100,7 +108,8 @@ class Collector:
         """Whether ``item`` proves that this manifest is older than the data beside it.
 
         Blocks and sealed objects are written only after the CAS that opened their segment, and were
-        listed before the manifest was read: somebody put an old copy of the metadata in place.
+        listed before the manifest was read. So an unknown segment means that someone restored old
+        metadata.
         """
         if not isinstance(item, BlockItem | SealedItem):
             return False
@@ -121,7 +130,9 @@ class Collector:
                 return self._file(item)
 
     def _is_over(self, segment_id: int) -> bool:
-        """The segment can be neither OPEN nor CLOSED, now or later: paged, dropped or never opened."""
+        """Whether the segment can never be OPEN or CLOSED again: it is paged, dropped or never
+        opened.
+        """
         return segment_id < self._manifest.next_segment_id and segment_id not in self._inline
 
     def _block(self, item: BlockItem) -> bool:
@@ -138,7 +149,7 @@ class Collector:
         segment = self._inline.get(item.segment_id)
         if segment is None:
             return self._is_over(item.segment_id)
-        # prepared by an opener that another one overtook: its segment can never be opened
+        # Another token means that the file's opener lost a race, so its segment can never open.
         return _is_done_with(segment) or item.token != segment.token
 
     def _sealed(self, item: SealedItem) -> bool:
@@ -147,11 +158,11 @@ class Collector:
             may_be_paged = self._is_paged(item.segment_id) and item.segment_id not in self._paged
             return self._is_over(item.segment_id) and not may_be_paged
         if segment.end is None:
-            return False  # a taker-over may make E safe by uploading before its CAS
+            return False  # a takeover may upload the sealed object before its closing CAS
         return (item.end_seq, item.digest) != (segment.end.seq, segment.end.digest)
 
     def doubtful(self, items: Iterable[Item]) -> set[int]:
-        """Ids in the range of a page that have sealed objects among ``items``: they should be looked up.
+        """Return the ids to look up: those in a page's range that have sealed objects in ``items``.
 
         A take-over may have uploaded one for another E, or for a segment that then ended empty.
         """
@@ -181,7 +192,7 @@ class Collector:
         return inside and (self._upper is None or item.key in self._upper)
 
     def _may_be_spilled(self, item: PageItem) -> bool:
-        """Whether SpillPage of it may still be accepted; it begins with the page's first segment."""
+        """Whether SpillPage for this page may still be accepted, judging by its first segment."""
         first = item.first_segment
         return (
             first in self._inline
@@ -205,5 +216,5 @@ class Collector:
 
 
 def _is_done_with(segment: Segment) -> bool:
-    """Its blocks lie in the sealed object, which was read back before the manifest named it."""
+    """Whether its blocks are in a sealed object, which was read back before it was recorded."""
     return segment.state is State.SEALED

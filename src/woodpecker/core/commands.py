@@ -1,7 +1,8 @@
-"""Everything that can happen to a manifest, as plain values; ``transitions.apply`` carries it out.
+"""The commands that change a manifest, as plain values. ``transitions.apply`` carries them out.
 
-Writer commands carry the owner's identity; background and administrative ones only the log's, for
-they never change the epoch, never touch the OPEN segment and commute with the writer's.
+A writer's commands carry the owner's identity. Background and administrative commands carry only
+the log's id, because they never change the epoch or the OPEN segment, and commute with the
+writer's.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from woodpecker.core.register import Register
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ownership:
-    """Identity of one open attempt: it owns the log iff all three are the manifest's."""
+    """Identifies one attempt to open a log. It owns the log while all fields match the manifest."""
 
     log_id: str
     epoch: int
@@ -34,7 +35,7 @@ class Ownership:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CreateLog:
-    """Create the log, over nothing or over a tombstone."""
+    """Create the log. Its name must be unused or have a tombstone."""
 
     name: str
     log_id: str
@@ -46,10 +47,10 @@ class CreateLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportLog:
-    """Create the log with all it holds, over nothing or over a tombstone: ``manifest`` is the whole.
+    """Create a log from a complete ``manifest``. Its name must be unused or have a tombstone.
 
-    Sent twice: first with ``deleting`` set and nothing in it (epoch 0), which reserves the name while
-    the objects are written, then with everything.
+    It is sent twice. The first manifest is empty, with epoch 0 and ``deleting`` set, and reserves
+    the name while the objects are written. The second has the full contents.
     """
 
     log_id: str
@@ -58,7 +59,7 @@ class ImportLog:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenWriter:
-    """Take the log over: epoch + 1 under my token, if nobody else did so since ``seen_epoch``."""
+    """Take the log over with epoch + 1 and ``token``, unless the epoch is past ``seen_epoch``."""
 
     log_id: str
     seen_epoch: int
@@ -87,7 +88,7 @@ class CloseSegment:
     last_timestamp_us: int
     now_ms: int
     register: Register
-    register_key: str | None = None  # set: the register is too big for the record and lies there
+    register_key: str | None = None  # the register's object, if it is too big for the record
     ended: bool = False
     next: Segment | None = None
     loss: Loss | None = None
@@ -95,10 +96,11 @@ class CloseSegment:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SealSegment:
-    """Name the sealed object of the first CLOSED segment; ``end`` proves which content is meant.
+    """Record the sealed object of the first CLOSED segment. ``end`` identifies its content.
 
     Attributes:
-        then: the segments behind it, sealed by the same change: it costs as much as the log has segments.
+        then: following segments to seal in the same change. This saves work, because the cost of a
+            change grows with the number of segments in the log.
     """
 
     log_id: str
@@ -112,7 +114,7 @@ class SealSegment:
 class SetTrimPending:
     """Publish retention's intention before it reads the cursors; it replaces an older intention.
 
-    The cursors that another run has read may be outdated by now, so that its trim is refused.
+    The cursors that another run has read may be outdated by now, so that run's trim is refused.
     """
 
     log_id: str
@@ -122,10 +124,10 @@ class SetTrimPending:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrimLog:
-    """Move the trim point to ``before``. ``visible``: the tail the trimmer itself has seen as readable.
+    """Move the trim point to ``before``. ``visible`` is the tail that the caller saw as readable.
 
-    With ``token`` it is refused unless the intention published under this token still stands, and
-    the intention is cleared. Without, cursors are passed.
+    With ``token``, the command is refused unless the pending trim still has this token, and it
+    clears the pending trim. Without it, cursors are ignored.
     """
 
     log_id: str
@@ -157,12 +159,15 @@ class AlterLog:
     log_id: str
     options: Options
     attributes: dict[str, str]
-    storage: str | None = None  # None: leave
+    storage: str | None = None  # None keeps the current storage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BuryLog:
-    """Make the log a tombstone; its deletion owns it and has fenced the OPEN segment (or was forced)."""
+    """Replace the log with a tombstone.
+
+    The deletion must own the log and, unless forced, must have fenced the OPEN segment.
+    """
 
     owner: Ownership
     now_ms: int
@@ -200,8 +205,8 @@ class RefusalReason(StrEnum):
     EXISTS = "exists"
     FENCED = "fenced"  # another owner
     ENDED = "ended"
-    CLAIM = "claim"  # a larger claim, or an equal one of another holder, stands
-    STALE = "stale"  # the state moved on: read again, there may be nothing left to do
+    CLAIM = "claim"  # the log has a higher claim, or an equal one by another holder
+    STALE = "stale"  # the state has changed, so reread it; there may be nothing left to do
     BROKEN = "broken"  # the state contradicts itself or the command: a bug or damage
 
 

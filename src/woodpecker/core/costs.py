@@ -1,8 +1,9 @@
-"""What requests to an object store cost, and how long to wait so that a log costs no more than it may.
+"""The prices of requests to an object store, and the delays that keep a log within its budget.
 
-Prices are dollars, by default the list prices of Amazon S3 (standard class, us-east-1, without tax). A
-writer's budget is a sum for each month, spent evenly: one block in so many milliseconds. What an idle log
-leaves of it is saved for up to an hour, so a burst after a pause goes out at once.
+Prices are dollars, by default the list prices of Amazon S3 (standard class, us-east-1, without
+tax). A
+writer's budget is a sum for each month, spent evenly: one block per fixed interval. The budget that
+an idle log leaves unused is saved for up to an hour, so a burst after a pause goes out at once.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from woodpecker.core.manifest import Options
 
 MONTH_S = 30 * 86_400
 BILLED = ("s3://", "gs://", "az://", "oss://", "cos://")
-SAVED_MS = 3_600_000.0  # of budget that was not used; more of it is lost
+SAVED_MS = 3_600_000.0  # the most unused budget that can be saved up
 SAVED_BLOCKS = 2  # that a writer with a spacing saves up during a pause
 LONGEST_WAIT_MS = (
-    60_000  # of an entry, whatever the budget; also the most that ``linger_ms`` may be
+    60_000  # an entry's longest wait under any budget; also the limit of ``linger_ms``
 )
 
 
@@ -43,17 +44,20 @@ def is_billed(url: str) -> bool:
 
 
 def budget(options: Options) -> int | None:
-    """Dollars a month for the PUTs of blocks; None: no limit, or blocks of this log are no objects."""
+    """Return the monthly dollars for block PUTs, or None if unlimited or not in mode ``object``."""
     return options.max_cost_per_month if options.mode is Kind.OBJECT else None
 
 
 def block_every_ms(max_cost_per_month: float) -> float:
-    """How long a month's budget in dollars, at the default price of a PUT, makes one block last."""
+    """Return the interval between blocks that a monthly budget allows at the default PUT price."""
     return MONTH_S * 1000 * RequestPrices().puts / 1e6 / max_cost_per_month
 
 
 def paid_until(before_ms: float, now_ms: float, max_cost_per_month: float) -> float:
-    """Until when the budget is spent, one more block sent now; ``before_ms`` is what this said last."""
+    """Return the time up to which the budget is used, after one more block is sent now.
+
+    ``before_ms`` is the previous result.
+    """
     return max(before_ms, now_ms - SAVED_MS) + block_every_ms(max_cost_per_month)
 
 
@@ -69,11 +73,11 @@ def spaced_until(before_ms: float, now_ms: float, spacing_ms: float) -> float:
 
 
 def due_ms(options: Options, first_ms: float, paid_until_ms: float) -> float:
-    """When a block that is not full is to be cut at the latest, its first entry being of ``first_ms``.
+    """Return the deadline for cutting a partial block whose first entry arrived at ``first_ms``.
 
-    Without a budget ``linger_ms`` is what it waits. With one it waits only for as long as the budget is
-    spent, and never longer than ``linger_ms`` (or, where that is 0, than ``LONGEST_WAIT_MS``): an entry is
-    never later than was asked for, even if that costs more.
+    Without a budget, the block waits for ``linger_ms``. With one, it waits only while the budget is
+    used up, and never longer than ``linger_ms``, or ``LONGEST_WAIT_MS`` if that is 0. So an entry
+    is never delayed more than requested, even if that costs more.
     """
     if budget(options) is None:
         return first_ms + options.linger_ms

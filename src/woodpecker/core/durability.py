@@ -1,4 +1,4 @@
-"""What an acknowledged message survives: in words, by where open segments lie and how many journals answer (pure)."""
+"""Describes what an acknowledged message survives, given the open segments and live journals."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Collection
 
 from woodpecker.core.ids import Kind
 
-COPIES = 2  # journals that must have a block before it counts
+COPIES = 2  # journals that must have a block before it is acknowledged
 
 
 def promise(kinds: Collection[Kind], journals: int, *, in_bucket: bool = True) -> str:

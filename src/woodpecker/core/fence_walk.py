@@ -1,15 +1,23 @@
 """Kind ``object``: how a new writer ends the segment of an old one, which may still be writing.
 
-A listing gives the contiguous prefix of blocks (sizes tell marks from blocks). The walker creates an end
-mark where the prefix ends. If the old writer was faster, its block is included and the walk continues.
+A listing gives the contiguous prefix of blocks (sizes tell marks from blocks). The walker creates
+an end
+mark where the prefix ends. If the old writer was faster, its block is included and the walk
+continues.
 
-After two losses the walker lists again, which shows how fast the writer is, and puts a mark far enough
-ahead that the writer runs into it. From then on it lists after each loss, so it skips all the blocks
-that were written meanwhile. The number of requests therefore does not grow with the writer's window.
+After two losses the walker lists again, which shows how fast the writer is, and puts a mark far
+enough
+ahead that the writer runs into it. From then on it lists after each loss, so it skips all the
+blocks
+that were written meanwhile. The number of requests therefore does not grow with the writer's
+window.
 
-[L10] The first mark met, whoever put it, ends the walk: E is the block below. Blocks behind it were never
-acknowledged. (Taking a rival's mark for a block would leave a hole in the log.) A listing only lets the
-walk skip blocks that follow its position without a gap, so one that is late or incomplete does no harm.
+[L10] The first mark, whoever wrote it, ends the walk, and the end E is the block before it. Later
+blocks were never
+acknowledged. (Taking a rival's mark for a block would leave a hole in the log.) A listing only lets
+the
+walk skip blocks that follow its position without a gap, so one that is late or incomplete does no
+harm.
 
 ``step(walk, event) -> (walk, effect)``: exactly one effect is under way at any time.
 """
@@ -26,7 +34,7 @@ LOSSES_BEFORE_AHEAD = 2
 
 
 class Seen(StrEnum):
-    """What lies at a key."""
+    """What is stored at a key."""
 
     BLOCK = "block"
     MARK = "mark"
@@ -34,7 +42,7 @@ class Seen(StrEnum):
 
 
 class Listed(Struct, frozen=True, kw_only=True, gc=False):
-    """The listing: numbers that hold a block, numbers that hold a mark, by size."""
+    """A listing: the numbers that hold blocks and those that hold marks, told apart by size."""
 
     blocks: frozenset[int]
     marks: frozenset[int]
@@ -54,7 +62,7 @@ Event = Listed | Created | Looked
 
 
 class Mark(Struct, frozen=True, kw_only=True, gc=False):
-    """Create our mark at ``number``; answer Created, or look what is there and answer Looked."""
+    """Create our mark at ``number``. Report Created, or else read the key and report Looked."""
 
     number: int
 
@@ -72,7 +80,7 @@ class List(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Ended(Struct, frozen=True, kw_only=True, gc=False):
-    """The segment ends: ``count`` blocks, numbers [0, count); a mark stands at ``count``."""
+    """The segment ends with the blocks [0, count), and has a mark at ``count``."""
 
     count: int
 
@@ -114,7 +122,7 @@ def _listed(walk: Walk, listed: Listed) -> tuple[Walk, Effect]:
     while at in listed.blocks:
         at += 1
     walk = replace(walk, at=at)
-    # A listed mark may be stale or a trick of sizes, so it is read before it counts.
+    # A listed mark may be stale or merely have a mark's size, so read it before relying on it.
     if at in listed.marks:
         return walk, Look(number=at)
     if walk.is_ahead_done:
@@ -133,7 +141,7 @@ def _looked(walk: Walk, seen: Seen) -> tuple[Walk, Effect]:
         return _mark_stands(walk)
     if seen is Seen.BLOCK:
         return _lost(walk)
-    return walk, Mark(number=walk.at + walk.ahead)  # an unclear create: again
+    return walk, Mark(number=walk.at + walk.ahead)  # retry a create with an unclear outcome
 
 
 def _mark_stands(walk: Walk) -> tuple[Walk, Effect]:
@@ -143,7 +151,7 @@ def _mark_stands(walk: Walk) -> tuple[Walk, Effect]:
 
 
 def _lost(walk: Walk) -> tuple[Walk, Effect]:
-    """A block is where we wanted the mark."""
+    """Handle a block that is where we wanted to put the mark."""
     if walk.ahead:
         return replace(walk, ahead=walk.ahead * 2), Mark(number=walk.at + walk.ahead * 2)
     walk = replace(walk, at=walk.at + 1, losses=min(walk.losses + 1, LOSSES_BEFORE_AHEAD))

@@ -1,16 +1,17 @@
-"""Kind ``file``: order of a write, plan of a take-over, where a scanned file ends.
+"""The rules for ``file`` segments: the steps of a write and of a takeover, and where a file ends.
 
-- A block starts on a unit of its own; the rest of its last unit is zero.
-- [L13] For each block: write, sync, look at the fence word, publish, acknowledge; the next block is written only
-  after the sync. (A fence that was set during the sync must be seen before the caller is told.) So only the
-  last block can be torn.
-- [L14] A taker-over fences, makes that visible, and only then scans. Where the side file is gone it needs the
-  file's lock instead, and never makes a new side file.
-- A writer without work may be parked: it closes its files and lets go of the lock. It comes back only if the
-  file is there, its lock is free, the side file is the one made with it, and no fence is set. It looks in this
-  order, so either it sees the taker-over, or the taker-over finds the lock taken.
-- The file ends before the first unit where the next block is not found. If a later block of the same
-  writer stands behind that place, something acknowledged was damaged: that is never cut.
+- Each block starts on a new unit, and the rest of its last unit is zero.
+- [L13] For each block, the writer writes, syncs, checks the fence word, publishes and acknowledges.
+  A fence that was set during the sync must be seen before the caller gets its result. The next
+  block is written only after the sync, so only the last block can be torn.
+- [L14] A takeover sets the fence, makes it visible, and only then scans. If the side file is gone,
+  it needs the data file's lock instead. It never creates a new side file.
+- An idle writer may be parked, which closes its files and releases the lock. It resumes only if the
+  file exists, its lock is free, the side file is the original one, and no fence is set. It checks
+  in this order, so either it notices a takeover, or the takeover finds the lock taken.
+- The file ends before the first unit that does not hold the next block. If a later block of the
+  same writer follows that position, acknowledged data was damaged, and the file is never truncated
+  there.
 """
 
 from __future__ import annotations
@@ -21,14 +22,16 @@ from typing import Protocol
 
 from msgspec import Struct
 
-UNIT_BYTES = 4096  # of writing and alignment: never smaller than a sector, so none is written twice
-HINT_EVERY_BYTES = 64 << 20  # at most so much, or so many blocks, is scanned by a recovery
+UNIT_BYTES = 4096  # writes are aligned to this; at least a sector, so none is written twice
+# A recovery scans at most this many bytes, or ``HINT_EVERY_BLOCKS`` blocks.
+HINT_EVERY_BYTES = 64 << 20
 HINT_EVERY_BLOCKS = 4096
 
 INLINE_MAX_BYTES = 64 << 10
-INLINE_MAX_MS = 0.5  # mean sync above which the loop is never blocked
-SLOW_SYNC_MS = 5.0  # one sync above this sends the next ones to a thread ...
-PAUSE_FACTOR = 20  # ... for so many times what it took: slow syncs stop the loop 5 % of the time
+INLINE_MAX_MS = 0.5  # if the mean sync is slower than this, the event loop is never blocked
+SLOW_SYNC_MS = 5.0  # one sync slower than this moves the following ones to a thread
+# They stay there for this multiple of its time, so slow syncs block the loop 5 % of the time.
+PAUSE_FACTOR = 20
 _EWMA_WEIGHT = 0.1
 
 
@@ -42,7 +45,7 @@ class Step(StrEnum):
 
     WRITE = "write"
     SYNC = "sync"
-    LOOK = "look"  # at the fence word; ok means it is clear
+    LOOK = "look"  # check the fence word; this succeeds if it is clear
     PUBLISH = "publish"
     ACKNOWLEDGED = "acknowledged"
     FENCED = "fenced"
@@ -73,14 +76,14 @@ def _order() -> Iterator[Step]:
         step = after(step, ok=True)
 
 
-ORDER = tuple(_order())  # of the steps, as long as each goes well
+ORDER = tuple(_order())  # the steps of a successful write
 
 
 class Act(StrEnum):
-    """What a taker-over does, in the order of its plan."""
+    """The steps of a takeover, in the order of its plan."""
 
     FENCE = "fence"  # set the fence word
-    BARRIER = "barrier"  # make every processor see it before anything is read
+    BARRIER = "barrier"  # make the fence visible to every CPU before anything is read
     SCAN = "scan"  # from the disk, not from the page cache
     SYNC = "sync"  # what was read may still be in the disk's cache only
 
@@ -88,16 +91,17 @@ class Act(StrEnum):
 def takeover_plan(
     *, is_locked: bool, is_same_boot: bool, is_side_sound: bool
 ) -> tuple[Act, ...] | None:
-    """How to take a segment over, or None: its writer may live and cannot be fenced from here.
+    """Return the steps of a takeover, or None if the writer may be alive and cannot be fenced.
 
     Args:
-        is_locked: we hold the lock of the data file: its writer is dead or parked.
-        is_same_boot: the machine has not started anew since the segment was opened.
-        is_side_sound: the side file is there and is the one made with the segment.
+        is_locked: we hold the data file's lock, so its writer is dead or parked.
+        is_same_boot: the machine has not rebooted since the segment was opened.
+        is_side_sound: the side file exists and is the one that was created with the segment.
     """
     if not is_same_boot:
         return (Act.SCAN, Act.SYNC)
-    if is_side_sound:  # with the lock, too: a parked writer holds none, and comes back
+    # Fence even if we hold the lock, because a parked writer holds none and may resume.
+    if is_side_sound:
         return (Act.FENCE, Act.BARRIER, Act.SCAN, Act.SYNC)
     return (Act.SCAN, Act.SYNC) if is_locked else None
 
@@ -126,7 +130,7 @@ class HeaderFacts(Protocol):
 
 
 class Identity(Struct, frozen=True, kw_only=True, gc=False):
-    """Whose blocks a file holds. Payloads may contain whole blocks: of other logs, even of this one."""
+    """Identifies a file's own blocks, since payloads may contain blocks of this or other logs."""
 
     log_id: str
     segment_id: int
@@ -142,7 +146,7 @@ class Identity(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Position(Struct, frozen=True, kw_only=True, gc=False):
-    """A place between two blocks: where the next one starts, and what it must be."""
+    """A position between two blocks: where the next one starts, and what it must match."""
 
     offset: int
     block: int  # number of the next block
@@ -150,7 +154,7 @@ class Position(Struct, frozen=True, kw_only=True, gc=False):
     digest: bytes  # of the block before
 
     def is_followed_by(self, header: HeaderFacts) -> bool:
-        """Whether a block (of the same writer) links on here."""
+        """Whether a block of the same writer continues the chain here."""
         return (
             header.number == self.block
             and header.base_seq == self.seq
@@ -158,7 +162,7 @@ class Position(Struct, frozen=True, kw_only=True, gc=False):
         )
 
     def after(self, header: HeaderFacts) -> Position:
-        """The place behind that block."""
+        """Return the position after that block."""
         return Position(
             offset=self.offset + padded(header.size_bytes),
             block=header.number + 1,
@@ -168,11 +172,11 @@ class Position(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class FileVerdict(StrEnum):
-    """What stands at a position."""
+    """What was found at a position."""
 
-    NEXT = "next"  # the block that links on
-    NOTHING = "nothing"  # the end, or a torn block: look behind it
-    DAMAGE = "damage"  # a sound block of this writer that cannot be here
+    NEXT = "next"  # the next block of the chain
+    NOTHING = "nothing"  # the end or a torn block; check what follows
+    DAMAGE = "damage"  # a valid block of this writer that does not belong here
 
 
 def judge(
@@ -192,10 +196,11 @@ def judge(
 
 
 def proves_damage(identity: Identity, position: Position, header: HeaderFacts) -> bool:
-    """Whether a header found behind ``position``, where nothing links on, forbids to cut there.
+    """Whether a header found after ``position``, where the chain stops, forbids truncating there.
 
-    Block n+1 is written after n was synced; so a header with this or a higher number, of this very
-    writer, means that a block which was synced is gone. Lower numbers are old blocks in payloads.
+    Block n+1 is written only after block n was synced. So a header of the same writer with the
+    expected number or a higher one means that a synced block is gone. Lower numbers are old blocks
+    inside payloads.
     """
     return identity.owns(header) and header.number >= position.block
 
@@ -204,14 +209,18 @@ def cuts_published(position: Position, published_bytes: int) -> bool:
     """Whether a log that ended at ``position`` would lose what its writer published in this boot.
 
     Args:
-        published_bytes: the word as read before the scan began. It was set after the sync of all blocks
-            below it, so a scan that ends before it has met damage, whatever stands behind.
+        published_bytes: the word as read before the scan began. It was set after the sync of all
+            blocks
+            below it, so a scan that ends before it has met damage, whatever follows.
     """
     return position.offset < published_bytes
 
 
 class Pace:
-    """How fast syncs are, and so whether the event loop may wait for one (mutable, one per disk)."""
+    """Tracks one disk's sync latency, to decide whether the event loop may block on a sync.
+
+    It is mutable.
+    """
 
     __slots__ = ("_max_ms", "_mean_ms", "_thread_until_ms")
 

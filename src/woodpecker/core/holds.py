@@ -1,9 +1,11 @@
 """Holds: while a backup or export copies a log, nothing that the copy needs is trimmed or deleted.
 
-[L33] A backup places its hold first and then looks at what the log has. Whoever deletes something first stops
-naming it and then looks for a hold. So either the backup never counts on it, or it stays.
+[L33] A backup places its hold first and then looks at what the log has. A process that deletes an
+object first removes the references to it, and then checks for a hold. So either the backup never
+relies on the object, or the object stays.
 
-A hold expires by the wall clock, so that a killed backup does not keep a log from shrinking. A wrong clock
+A hold expires by the wall clock, so that a killed backup does not keep a log from shrinking. A
+wrong clock
 can therefore make a backup fail its final check, but never pass it.
 """
 

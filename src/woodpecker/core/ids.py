@@ -1,13 +1,15 @@
 """Names and identifiers, one meaning each.
 
-seq       position of an entry in its log: 0, 1, 2, ... dense, the same for ever. Never called "offset": offsets
+seq       position of an entry in its log: 0, 1, 2, ... dense, the same for ever. Never called
+"offset": offsets
           are bytes, or what Kafka's clients count.
 segment   number of a segment in its log: grows, is never used twice.
 epoch     a writer's number: raised by every take-over.
 token     128 random bits, new for each attempt to open: tells two openers of one epoch apart.
 digest    XXH3-128 as 32 hex digits where it is kept in records and keys, as 16 bytes inside blocks.
 
-*Acknowledge* is said to an appender or of a message, *commit* of a cursor or transaction. *Trim* drops the
+Appends and messages are *acknowledged*, and cursors and transactions are *committed*. *Trim* drops
+the
 beginning of a log, *truncate* cuts a torn end.
 """
 
@@ -27,7 +29,8 @@ MAX_BATCH_BYTES = 128 << 20
 MAX_NAME_CHARS = 200
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._:@+=~-]*\Z")
-_CHANNEL_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._:@+=~-]*\Z")  # as topics of Kafka's tools
+# Kafka's tools create topics whose names start with an underscore.
+_CHANNEL_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._:@+=~-]*\Z")
 
 
 class Kind(StrEnum):
@@ -39,7 +42,7 @@ class Kind(StrEnum):
 
 
 class State(StrEnum):
-    """Life of a segment; it only moves forward, and is gone once trimmed."""
+    """A segment's state. It only moves forward, until the segment is trimmed away."""
 
     OPEN = "open"
     CLOSED = "closed"

@@ -48,10 +48,10 @@ class MemberPresence(StrEnum):
 def standing(
     *, is_up: bool, answer: Answer, is_far_loopback: bool, still_ms: float, session_ms: float
 ) -> MemberPresence:
-    """Whether the process on record lives.
+    """Decide whether the process that a record describes is alive.
 
     Args:
-        is_up: it has not said goodbye.
+        is_up: its record does not show a clean shutdown.
         is_far_loopback: its address is a loopback address that may be another machine's.
         still_ms: for how long its record was seen unchanged.
     """
@@ -65,7 +65,7 @@ def standing(
 
 
 def obstacle(newcomer: Manner, there: Manner) -> str:
-    """Why a process may not start beside one that lives, and what to do; "": it may."""
+    """Return why a process may not start alongside a live one and what to do, or "" if it may."""
     if newcomer is Manner.ALONE and there is Manner.MEMBER:
         return "members of a cluster serve this store: add --advertise to join them"
     if newcomer is Manner.MEMBER and there is Manner.ALONE:

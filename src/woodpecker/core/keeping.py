@@ -1,16 +1,20 @@
 """What a node may conclude from a manifest about the copies that it holds.
 
-- Copies go only on positive evidence, in a manifest read linearizably: their segment is SEALED, was
-  trimmed or dropped; or the tombstone or a grave names the log. That a name is not there, or belongs to a log
-  nobody ever heard of, is no evidence: an old copy of the metadata may have been put in place.
-- The *floor* of a log is its first segment that is not SEALED. Segments are sealed in order and ids are used once,
-  so nobody can need what is below, and one number replaces a memory of every segment that ever was.
-- A CLOSED segment is sealed by its members, one after the other: the first at once, the others when it
-  still is not sealed after a while that grows with their place in the ensemble and its size.
-- An OPEN segment is closed by its writer, or by whoever takes the log over. A node does that only for a
-  segment that a living writer would have left long ago (a member drains, is full or gone for ever, and a
-  better ensemble can be had: writers ask for one now and then, idle or not), and of whose writer nothing was
-  heard for as long. Where there is nowhere to go a silent writer may be alive, and the segment stays open.
+- A copy is deleted only on positive evidence from a linearizable read of the manifest: its segment
+  is SEALED, trimmed or dropped, or a tombstone or grave names its log. A missing name, or one that
+  belongs to an unknown log, proves nothing, because an old copy of the metadata may have been
+  restored.
+- The *floor* of a log is its first segment that is not SEALED. Segments are sealed in order and ids
+  are never reused, so no copy below the floor can be needed. This one number replaces a record of
+  every past segment.
+- The replicas of a CLOSED segment take turns to seal it. The first starts at once. Each other one
+  starts if it is still unsealed after a delay that grows with the replica's index in the ensemble
+  and the segment's size.
+- An OPEN segment is closed by its writer or by a takeover. A node closes it only if a live writer
+  would have left it long ago, and nothing was heard from the writer for just as long. A writer
+  leaves when a replica is draining, full or permanently gone and a better ensemble is available,
+  which even idle writers check periodically. If there is no better ensemble, a silent writer may be
+  alive, and the segment stays open.
 """
 
 from __future__ import annotations
@@ -24,15 +28,15 @@ from woodpecker.core.replica import Identity
 FORGET_ALL = 1 << 62
 """Floor of a log that is gone: above every segment id."""
 
-SEAL_STEP_MS = 15_000.0  # the next member waits so long ...
-SEAL_BYTES_PER_MS = 16 << 10  # ... and as long as writing the object may take, at 16 MiB a second
+SEAL_STEP_MS = 15_000.0  # each replica waits this much longer than the previous one
+SEAL_BYTES_PER_MS = 16 << 10  # plus the time to write the object at 16 MiB per second
 ABSENT_MS = (
-    600_000.0  # a writer that should have moved on for so long, and was not heard of, is gone
+    600_000.0  # a writer is considered gone if it is silent and overdue to roll for this long
 )
 
 
 def floor_of(manifest: Manifest, log_id: str) -> int:
-    """The floor that the manifest justifies for the log ``log_id``; 0: none."""
+    """Return the floor that the manifest proves for the log ``log_id``, or 0 if it proves none."""
     if any(grave.log_id == log_id for grave in manifest.graves):
         return FORGET_ALL
     if manifest.log_id != log_id:
@@ -46,7 +50,7 @@ def floor_of(manifest: Manifest, log_id: str) -> int:
 
 
 def place_of(me: Identity, segment: Segment) -> int | None:
-    """This node's place among the members of a quorum segment, or None."""
+    """Return this node's index among the replicas of a quorum segment, or None."""
     if segment.kind is not Kind.QUORUM or segment.ensemble is None:
         return None
     for index, member in enumerate(segment.ensemble.members):
@@ -61,14 +65,17 @@ def first_closed(manifest: Manifest) -> Segment | None:
 
 
 def closed_here(me: Identity, manifest: Manifest) -> Iterator[Segment]:
-    """CLOSED segments that this node is a member of: their end is known."""
+    """Yield the CLOSED segments of which this node is a replica. Their ends are known."""
     for segment in manifest.segments:
         if segment.state is State.CLOSED and place_of(me, segment) is not None:
             yield segment
 
 
 def seal_delay_ms(place: int, segment: Segment) -> float:
-    """How long the member at ``place`` leaves a segment, from when it learnt of its end, to those before."""
+    """Return how long the replica at index ``place`` leaves sealing to the earlier replicas.
+
+    The time counts from when it learned of the segment's end.
+    """
     return place * (SEAL_STEP_MS + segment.bytes / SEAL_BYTES_PER_MS)
 
 
@@ -76,8 +83,8 @@ def may_close(me: Identity, manifest: Manifest, *, left_ms: float, idle_ms: floa
     """Whether this node may close the OPEN segment in place of a writer that is gone.
 
     Args:
-        left_ms: for how long a living writer would have wanted to leave the segment, without a break.
-        idle_ms: since the node last heard of the segment's writer.
+        left_ms: how long a live writer would have continuously wanted to leave the segment.
+        idle_ms: the time since the node last heard from the segment's writer.
     """
     segment = manifest.open_segment
     if segment is None or manifest.deleting or manifest.is_tombstone:

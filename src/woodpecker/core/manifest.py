@@ -4,8 +4,10 @@ A log is the chain of its segments. Old segments spill into immutable pages so t
 small however long the log. ``transitions.py`` is the only place that makes a new manifest from an
 old one; ``codec/records.py`` turns it into bytes.
 
-[L5] A manifest is never removed. Deletion writes a tombstone, creation replaces it, and cursor keys contain the
-log id. (Else a writer that slept since the first log of a name takes the second one for its own.)
+[L5] A manifest is never removed. Deletion writes a tombstone, creation replaces it, and cursor keys
+contain the
+log id. Otherwise a paused writer of a deleted log could mistake a new log with the same name for
+its own.
 
 Invariants (checked by ``transitions.check``):
 - at most one segment is OPEN, and it is the last; the rest are CLOSED or SEALED, and have an end;
@@ -34,7 +36,7 @@ class End:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FilePlace:
-    """Where the file of a ``file`` segment lies: host, boot and buffer directory, by identity."""
+    """The location of a ``file`` segment: the ids of its host, boot and buffer directory."""
 
     host: str
     boot: str
@@ -43,7 +45,10 @@ class FilePlace:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """One node of an ensemble, in the incarnation it had then: another one knows nothing of it."""
+    """One replica in an ensemble: a node in its incarnation at that time.
+
+    Another incarnation knows nothing of the segment.
+    """
 
     node: str
     incarnation: str
@@ -58,7 +63,7 @@ class Ensemble:
 
 
 Place = FilePlace | Ensemble
-"""What ``SegmentStore.prepare`` found: goes into the CAS that opens the segment, fixed for its life."""
+"""The location that ``SegmentStore.prepare`` chose. The opening CAS records it permanently."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,10 +83,10 @@ class Segment:
     kind: Kind
     state: State
     epoch: int
-    token: str  # of the writer that opened it; names marks and copies, decides nothing by itself
+    token: str  # its writer's token; it labels marks and copies, but decides nothing by itself
     base_seq: int
     prev_digest: str  # the chain digest its first block links to
-    storage: int = 0  # index into Manifest.storages: where it is (to be) sealed, and its blocks are
+    storage: int = 0  # the index in Manifest.storages of its blocks and its sealed object
     place: FilePlace | None = None  # kind file only
     ensemble: Ensemble | None = None  # kind quorum only
     end: End | None = None
@@ -94,7 +99,7 @@ class Segment:
 
     @property
     def stored_bytes(self) -> int:
-        """What it takes of the store, padding included; of its blocks alone until it is sealed."""
+        """The size of the sealed object with its padding, or before sealing that of the blocks."""
         return self.bytes if self.sealed is None else self.sealed.size
 
 
@@ -141,7 +146,7 @@ class Claim:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grave:
-    """A deleted incarnation of this name whose end marks still stand (until 30 days have passed)."""
+    """A deleted log with this name whose end marks still exist. They are kept for 30 days."""
 
     log_id: str
     deleted_at_ms: int
@@ -150,7 +155,7 @@ class Grave:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loss:
-    """A person accepted that entries from ``from_seq`` of a segment are lost; recorded for ever."""
+    """A permanent record that an operator accepted losing a segment's entries from ``from_seq`` on."""
 
     segment: int
     from_seq: int
@@ -179,7 +184,7 @@ class Options:
     affinity: str = "soft"
     placement_zones: str | None = None  # names joined by commas; None: any
     placement_groups: str | None = None
-    max_cost_per_month: int | None = None  # kind object only; set: a record of format 2
+    max_cost_per_month: int | None = None  # kind object only; setting it needs record format 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -202,7 +207,7 @@ class Manifest:
     storage: int = 0  # where the next segment goes
 
     next_segment_id: int = 0
-    next_seq: int = 0  # all four: at the end of the last closed segment
+    next_seq: int = 0  # this and the next three are as of the end of the last closed segment
     digest: str = ZERO_DIGEST
     timestamp_us: int = 0
     register: Register = EMPTY_REGISTER
@@ -211,10 +216,10 @@ class Manifest:
     anchor: Anchor = Anchor()
     trim_point: int = 0
     trim_pending: int | None = None  # what retention wants to trim to, while it reads the cursors
-    trim_token: str = ""  # of the retention run that set trim_pending: it alone may trim on it
+    trim_token: str = ""  # identifies the run that set trim_pending, which alone may complete it
     ended: bool = False
 
-    deleting: bool = False  # a deletion has taken the log over; only it may go on
+    deleting: bool = False  # a deletion has taken the log over, and no writer may open it
     deleted_at_ms: int | None = None
     graves: tuple[Grave, ...] = ()
     losses: tuple[Loss, ...] = ()
@@ -231,7 +236,7 @@ class Manifest:
 
     @property
     def is_tombstone(self) -> bool:
-        """True once the log is deleted; its name may be created anew over this record."""
+        """Whether the log is deleted. A new log with the same name may replace this record."""
         return self.deleted_at_ms is not None
 
     def owned_by(self, log_id: str, epoch: int, token: str) -> bool:

@@ -1,15 +1,19 @@
-"""LogStore nodes as they describe themselves, and how others judge whether one lives.
+"""The records of LogStore nodes, and how an observer decides whether a node is alive.
 
-Each node has one record in the metadata store and rewrites it every second or two: a **beat**. No clocks
-are compared: whoever watches judges by *change*, on a clock of its own, and by whether the node answers. So it
-works on every metadata store, and no rule of safety depends on it.
-Where each write costs money a node beats more slowly. Its record says how often, so whoever watches is as patient.
-etcd says itself who lives (``metadata/presence.py``): there a record is rewritten when it has news only, and a
-copy of it stands beside it. Programs that know beats only read both in turn, and so see a change each time.
-A record is never removed: its boot number tells a disk that was put back, or emptied, from the newest one.
+Each node has one record in the metadata store, and rewrites it every second or two as a heartbeat
+(``beat``). No clocks are compared. An observer uses its own clock to see whether the record
+*changes*, and also whether the node responds. This works on every metadata store, and no safety
+rule depends on it. Where writes cost money, heartbeats are less frequent. The record states their
+interval, and observers wait accordingly.
 
-``state`` is what an administrator wants, but for one step: a draining node becomes DRAINED, by itself,
-when it holds nothing any more that is not safe elsewhere. Then, and only then, it may be ended for good.
+etcd tracks liveness itself (``metadata/presence.py``). There a record is rewritten only when it has
+news, and a copy of it is stored next to it. Programs that only know heartbeats read the two in
+turn, and so see a change each time.
+
+A record is never removed, because its boot number reveals a disk that was restored or wiped.
+
+``state`` is set by an administrator, except that a draining node becomes DRAINED by itself once all
+of its data is safe elsewhere. Only then may it be shut down permanently.
 """
 
 from __future__ import annotations
@@ -17,27 +21,28 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-DEAD_AFTER_MS = 8_000.0  # silence of a node that is taken for dead
-GAP_LIMIT_MS = 3_000.0  # two looks further apart than this say no more about silence
-NEWS_BYTES = 64 << 20  # a node that holds so much more, or less, says so
+DEAD_AFTER_MS = 8_000.0  # a node that is silent for this long is considered dead
+GAP_LIMIT_MS = 3_000.0  # the most silence that the gap between two reads can add
+NEWS_BYTES = 64 << 20  # a node reports a change of this size in the data that it holds
 AVOID_FIRST_MS = 15_000.0
 AVOID_LIMIT_MS = 300_000.0
 
 
 class NodeState(StrEnum):
-    """What a node is to do."""
+    """A node's administrative state."""
 
     ACTIVE = "active"
-    DRAINING = "draining"  # takes part in no new segment while two others live
-    DRAINED = "drained"  # holds nothing that is not safe elsewhere, refuses new segments
-    FORGOTTEN = "forgotten"  # gone for ever; comes back to life with its next beat
+    DRAINING = "draining"  # joins no new segment while two other nodes are alive
+    DRAINED = "drained"  # all of its data is safe elsewhere, and it refuses new segments
+    FORGOTTEN = "forgotten"  # permanently removed, unless it sends another heartbeat
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """What a node tells of itself with each beat. ``is_safe``: nothing would be lost with it.
+    """What a node reports with each heartbeat. ``is_safe`` means that losing it would lose no data.
 
-    ``synced``: number of the record up to which its journal is synced, exclusive. That is no news by itself.
+    All journal records with a number below ``synced`` are synced. A change of that field alone does
+    not count as news.
     """
 
     pressure: int = 0  # as in Appended
@@ -49,7 +54,7 @@ class Load:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeRecord:
-    """One LogStore node. Times are for people only."""
+    """The record of one LogStore node. Its timestamps are for display only."""
 
     node: str
     boot: int  # grows with every start; 0: never started
@@ -62,9 +67,9 @@ class NodeRecord:
     group: str = ""
     version: str = ""
     state: NodeState = NodeState.ACTIVE
-    is_up: bool = True  # False: it was stopped in good order
+    is_up: bool = True  # False after a clean shutdown
     beat: int = 0
-    beat_ms: int = 0  # between two beats, on average; 0: of a version that always beats every 1.5 s
+    beat_ms: int = 0  # the mean heartbeat interval; 0 from versions that always use 1.5 s
     load: Load = Load()
     started_at_ms: int = 0
     beat_at_ms: int = 0
@@ -75,12 +80,12 @@ class NodeRecord:
 
     @property
     def dead_after_ms(self) -> float:
-        """For how long the record stands still while the node may live."""
+        """How long the record may stay unchanged before the node is considered dead."""
         return max(DEAD_AFTER_MS, 3.0 * self.beat_ms)
 
 
 def beaten(record: NodeRecord, load: Load, *, now_ms: int) -> NodeRecord:
-    """The record with the next beat; the state follows what the node holds."""
+    """Return the record for the next heartbeat, with a state that reflects the node's load."""
     state = record.state
     if state is NodeState.DRAINING and load.is_safe:
         state = NodeState.DRAINED
@@ -94,7 +99,7 @@ def beaten(record: NodeRecord, load: Load, *, now_ms: int) -> NodeRecord:
 
 
 def is_news(before: NodeRecord, after: NodeRecord) -> bool:
-    """Whether others would decide otherwise by the new record. A beat alone is none."""
+    """Whether the new record could change others' decisions. A mere heartbeat does not."""
     old, new = before.load, after.load
     moved_bytes = abs(new.unsealed_bytes - old.unsealed_bytes)
     return (
@@ -106,18 +111,18 @@ def is_news(before: NodeRecord, after: NodeRecord) -> bool:
 
 
 def draining(record: NodeRecord) -> NodeRecord:
-    """What an administrator's drain makes of the record; unchanged if it drains already."""
+    """Return the record after a request to drain. It is unchanged unless the node is active."""
     return replace(record, state=NodeState.DRAINING) if record.state is NodeState.ACTIVE else record
 
 
 def active(record: NodeRecord) -> NodeRecord:
-    """What cancelling a drain makes of the record; unchanged if it is not drained."""
+    """Return the record after a drain is cancelled. It is unchanged if there was no drain."""
     is_drained = record.state in (NodeState.DRAINING, NodeState.DRAINED)
     return replace(record, state=NodeState.ACTIVE) if is_drained else record
 
 
 def forgotten(record: NodeRecord) -> NodeRecord:
-    """What is left of a node that is gone for ever."""
+    """Return the record of a node that was permanently removed."""
     return replace(record, state=NodeState.FORGOTTEN, is_up=False)
 
 
@@ -125,8 +130,9 @@ def forgotten(record: NodeRecord) -> NodeRecord:
 class Sighting:
     """What one watcher knows of one node. Times are of the watcher's own monotonic clock.
 
-    ``silent_ms``: for how long the record has been seen unchanged while nothing was heard of the node.
-    ``failing_since_ms``: first failure after the last answer; None: none.
+    ``silent_ms``: for how long the record has been seen unchanged while nothing was heard of the
+    node.
+    ``failing_since_ms``: the time of the first failure since the last response, if any.
     """
 
     version: str
@@ -145,9 +151,12 @@ def looked(
     is_present: bool = False,
     gap_limit_ms: float = GAP_LIMIT_MS,
 ) -> Sighting:
-    """The record was read: has it changed since the last look, or does the store say that the node lives?
+    """Record a read of a node's record.
 
-    A long time without looking counts for ``gap_limit_ms`` only: perhaps nobody could write meanwhile.
+    The silence ends if the record has changed or the store reports the node as alive.
+
+    A long gap between reads counts only as ``gap_limit_ms``, because the store may have accepted no
+    writes in the meantime.
     """
     if before is None:
         return Sighting(version=version, seen_ms=now_ms)
@@ -158,7 +167,7 @@ def looked(
 
 
 def failed(before: Sighting, now_ms: float) -> Sighting:
-    """The node did not answer: it is avoided for a while, ever longer if that goes on."""
+    """Record that the node did not respond. It is avoided for longer after each such failure."""
     if now_ms < before.avoided_until_ms:
         return before
     avoid_ms = min(AVOID_FIRST_MS * 2.0 ** min(before.failures, 10), AVOID_LIMIT_MS)
@@ -172,7 +181,7 @@ def failed(before: Sighting, now_ms: float) -> Sighting:
 
 
 def answered(before: Sighting) -> Sighting:
-    """The node answered: whatever its record says, it lives."""
+    """Record that the node responded, which proves it alive whatever its record says."""
     if before.failures == 0 and before.silent_ms == 0.0:
         return before
     return replace(before, silent_ms=0.0, failing_since_ms=None, avoided_until_ms=0.0, failures=0)

@@ -1,4 +1,4 @@
-"""``dataclasses.replace`` in a third of its time, for the states that move with every block."""
+"""A three times faster ``dataclasses.replace``, for states that change with every block."""
 
 from __future__ import annotations
 

@@ -1,17 +1,17 @@
-"""Which incarnation a node's disk is in, and when it must take a new one.
+"""Decides the incarnation of a node's disk, and when the disk needs a new one.
 
-[L23] An incarnation promises to remember everything it has acknowledged. A disk that may have forgotten
-something makes its incarnation *past*: that one takes no blocks any more, and its votes are lower bounds
-(``replica.py``). (The lost record may have been the fence, or a block that only one other member has.) A disk may
-have forgotten something if
+[L23] An incarnation promises to keep everything that it has acknowledged. If the disk may have lost
+something, its incarnation becomes *past*: it accepts no more blocks, and its votes are only lower
+bounds (``replica.py``). The lost record may have been a fence, or a block that only one other
+replica has. A disk may have lost something in these cases:
 
-- its journal has a *scar* whose consequences were not drawn yet: a torn end was cut, or records are
-  damaged and it cannot be told which;
-- it was stopped in good order, and its journal does not end where it ended then, or it is gone;
-- somebody has seen it with a higher boot number, or its journal synced up to a later record: an older state of the
-  disk was put back, or a copy of it was taken while the node ran.
+- Its journal has a *scar* that has not been handled yet: a torn end was truncated, or records are
+  damaged and cannot be identified.
+- Its journal is gone, or does not end where it did at the last clean shutdown.
+- The node was seen with a higher boot number, or with its journal synced up to a later record. So
+  an older state of the disk was restored, or the disk was copied while the node was running.
 
-An empty disk is a new node to everybody: it knows no incarnation but its own.
+An empty disk counts as a new node, and knows only its own incarnation.
 """
 
 from __future__ import annotations
@@ -28,28 +28,31 @@ Closing = tuple[int, int, int]
 """Where a journal ends: number of the file, offset in it, number of the next record."""
 
 Joint = tuple[int, int]
-"""Number of the journal file that was the last one at some start, and of the first record behind it."""
+"""The number of the journal file that was last at some startup, and of the first record after it."""
 
 Progress = tuple[str, int]
-"""An incarnation, and the number of a record: all before it were synced, as the node told with a beat."""
+"""An incarnation and a record number from a heartbeat. All earlier records were synced."""
 
 NO_JOURNAL: Closing = (0, 0, 0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskState:
-    """What a node's disk says of itself. ``incarnations``: oldest first, the last one is current."""
+    """The state stored on a node's disk.
+
+    ``incarnations`` runs from the oldest to the current one.
+    """
 
     node: str
     incarnations: tuple[str, ...]
     boot: int  # grows with every start
-    scars: tuple[Scar, ...] = ()  # whose consequences were drawn
-    joints: tuple[Joint, ...] = ()  # what files hold beyond them was cut
-    closed: Closing | None = None  # set while the node is stopped, if it was in good order
+    scars: tuple[Scar, ...] = ()  # those that have been handled
+    joints: tuple[Joint, ...] = ()  # anything in a file past its joint was discarded
+    closed: Closing | None = None  # set while the node is stopped after a clean shutdown
 
     @property
     def identity(self) -> Identity:
-        """As which the node answers requests."""
+        """The identity under which the node answers requests."""
         return Identity(
             node=self.node,
             incarnation=self.incarnations[-1],
@@ -59,7 +62,7 @@ class DiskState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Start:
-    """The state a node starts with, to be durable before it answers anybody.
+    """The state with which a node starts. It must be durable before the node answers any request.
 
     ``lost``: why the last incarnation became past; "" if it did not.
     """
@@ -69,7 +72,7 @@ class Start:
 
 
 def new_disk(node: str, token: str, boot_seen: int) -> Start:
-    """An empty disk."""
+    """Return the starting state for an empty disk."""
     return Start(state=DiskState(node=node, incarnations=(token,), boot=boot_seen + 1))
 
 
@@ -83,13 +86,13 @@ def started(
     end: Closing,
     progress: Progress = ("", 0),
 ) -> Start:
-    """A disk that was used before.
+    """Return the starting state for a disk that was used before.
 
     Args:
         token: the new incarnation, should one be needed.
         boot_seen: highest boot number anybody knows of this node; 0 if none.
         files, scars, end: of the journal, as found now.
-        progress: the last one that anybody knows of this node.
+        progress: the latest progress that this node is known to have reported.
     """
     lost = _lost(state, boot_seen, scars, end) or _behind(state, end, progress)
     joints = {file: record for file, record in state.joints if file in files}
@@ -122,7 +125,10 @@ def _lost(state: DiskState, boot_seen: int, scars: Sequence[Scar], end: Closing)
 
 
 def _behind(state: DiskState, end: Closing, progress: Progress) -> str:
-    """What another disk of this node has synced says nothing of this one."""
+    """Return why the journal is an old copy, or "".
+
+    Progress of the node's other disks is ignored.
+    """
     incarnation, record = progress
     if incarnation not in state.incarnations or end[2] >= record:
         return ""

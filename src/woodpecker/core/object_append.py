@@ -1,15 +1,18 @@
-"""Kind ``object``: the pipeline of one writer over one segment.
+"""The append pipeline of one writer on one ``object`` segment.
 
-Blocks are created at keys 0, 1, 2 ... with several creates under way, acknowledged strictly in order.
-``step(pipeline, event) -> (pipeline, effects)``; the driver carries out effects and reports events.
+Blocks are created concurrently at keys 0, 1, 2 and so on, and acknowledged strictly in order.
+``step(pipeline, event)`` returns the new pipeline and the effects. The driver carries out the
+effects and reports events.
 
-- A create without a definite "written" is never judged by itself. The object is read: ours means
-  stored; anything else is decided by the manifest. CLOSED or SEALED at E: stored if the number is
-  <= E, else fenced. OPEN, ours and nothing there: the same create again. All else: fenced.
-- A mark seen at k while a manifest read begun after that still shows the segment OPEN proves that
-  blocks from k on are not in the log, for E can only come to lie below k.
+- If a create does not clearly succeed, the object is read. If it is ours, the block is stored.
+  Otherwise the manifest decides. If the segment is CLOSED or SEALED at the end E, a block with a
+  number <= E is stored, and any other is fenced. If the segment is OPEN and ours and the key is
+  empty, the same create is repeated. In all other cases the block is fenced.
+- If a mark is seen at k, and a manifest read that starts afterwards still shows the segment OPEN,
+  the blocks from k on are not in the log, because E can only end up below k.
 - Once our own end mark is sent, nothing is ever sent at or above its number.
-- After the first fault nothing is sent; blocks below it may still turn out stored and be acknowledged.
+- Nothing is sent after the first failure. Earlier blocks may still turn out to be stored, and are
+  then acknowledged.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ class Found(StrEnum):
 
 
 class Fate(Struct, frozen=True, kw_only=True, gc=False):
-    """What a manifest read says of the segment: state None when it is gone; E where closed."""
+    """The segment in the manifest: ``state`` is None if it is gone, ``end_block`` set if closed."""
 
     state: State | None
     mine: bool
@@ -46,7 +49,7 @@ class Submit(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Finish(Struct, frozen=True, kw_only=True, gc=False):
-    """Live close: all blocks are acknowledged, the end mark is to be created at ``number``."""
+    """The writer closes the segment with an end mark at ``number``. All blocks are acknowledged."""
 
     number: int
 
@@ -58,7 +61,7 @@ class Stored(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Unclear(Struct, frozen=True, kw_only=True, gc=False):
-    """The create at ``number`` answered anything else: exists, time-out, cut, 409, 5xx."""
+    """The create at ``number`` ended otherwise: key exists, timeout, broken connection, 409 or 5xx."""
 
     number: int
 
@@ -75,13 +78,13 @@ Event = Submit | Finish | Stored | Unclear | Judged
 
 
 class Create(Struct, frozen=True, kw_only=True, gc=False):
-    """Create the block (or, at the mark's number, the mark) with the same bytes as ever."""
+    """Create the block or end mark at ``number``. A repeat uses the same bytes."""
 
     number: int
 
 
 class Judge(Struct, frozen=True, kw_only=True, gc=False):
-    """Read the object at ``number``; if it is not ours, read the manifest after that; say Judged."""
+    """Read the object at ``number``, then the manifest unless it is ours, and report Judged."""
 
     number: int
 
@@ -102,7 +105,7 @@ class Fail(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Marked(Struct, frozen=True, kw_only=True, gc=False):
-    """Our end mark stands."""
+    """Our end mark is stored."""
 
 
 Effect = Create | Judge | Acknowledge | Fail | Marked
@@ -119,7 +122,7 @@ class Pipeline(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def failed(self) -> bool:
-        """Whether a fault has been met: nothing is sent any more."""
+        """Whether a block has failed, after which nothing more is sent."""
         return self.limit is not None
 
 

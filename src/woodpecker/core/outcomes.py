@@ -1,9 +1,15 @@
-"""What is known of an entry whose append did not return: in the log, surely not, or unknown.
+"""Decides whether an entry whose append failed is in the log, is certainly not, or is unknown.
 
-[L29] An entry is called ``NotWritten`` only if each block that it was ever packed into was never handed to a store, or
-lies behind a mark that was seen before a manifest read that still shows the segment OPEN, or above the end of its
-closed segment. All else is unknown: mine are the seqs below E of the closed segment I wrote them to; while that
-segment is OPEN, or gone from the manifest, nothing is known.
+[L29] An entry is reported as ``NotWritten`` only if one of these holds for every block that it was
+ever packed into:
+
+- The block was never handed to a store.
+- It is past a mark that was seen before a manifest read that still shows the segment OPEN.
+- It is past the end of its closed segment.
+
+Any other failed append has an unknown outcome. A writer's entries are in the log if their seqs are
+below the end E of the closed segment that it wrote them to. While that segment is OPEN, or once it
+is gone from the manifest, nothing is known.
 """
 
 from __future__ import annotations

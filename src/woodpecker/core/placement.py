@@ -32,7 +32,8 @@ from woodpecker.core.quorum import ack_quorum
 SOFT_HARD = ("soft", "hard")
 LEAST_MEMBERS = 2
 SEGMENT_COST_BYTES = 1 << 20  # an idle segment is work as well: it must be sealed one day
-SEARCHED_PLACES = 8  # zones or groups combined where one of them is not enough: 70 ways at most
+# How many zones or groups are combined if one is not enough, which gives at most 70 combinations.
+SEARCHED_PLACES = 8
 SCALE_BYTES = 256 << 20  # differences far below this do not matter
 
 
@@ -91,14 +92,14 @@ class Rule:
     groups: frozenset[str] = frozenset()
 
     def lists(self, candidate: Candidate) -> bool:
-        """Whether the candidate lies where the log wants to be."""
+        """Whether the candidate is in one of the log's listed zones and groups."""
         return (not self.zones or candidate.zone in self.zones) and (
             not self.groups or candidate.group in self.groups
         )
 
     @property
     def text(self) -> str:
-        """For messages."""
+        """A description of the rule for messages."""
         places = [
             f"{what} {', '.join(sorted(names))}"
             for what, names in (("zones", self.zones), ("groups", self.groups))
@@ -124,7 +125,7 @@ def _listed(names: str | None) -> frozenset[str]:
 
 
 def contradiction(options: Options) -> str | None:
-    """Why these options can never be kept together, or None."""
+    """Return why these options can never be satisfied together, or None."""
     rule = rule_of(options)
     if not rule.is_hard:
         return None
@@ -155,7 +156,9 @@ def contradiction(options: Options) -> str | None:
 def choose(
     candidates: Sequence[Candidate], rule: Rule, chances: Sequence[float]
 ) -> tuple[Candidate, ...] | str:
-    """Members for the next segment: ``rule.replicas``, or 3, or 2; else why there is no way.
+    """Choose ``rule.replicas`` nodes for the next segment, or else 3, or 2.
+
+    If that is impossible, return the reason.
 
     Args:
         candidates: all nodes known, each once, in any fixed order.
@@ -185,7 +188,7 @@ def is_better_known(
     if len(now) >= rule.replicas and all(
         c.standing is NodeFitness.FINE and not c.pressure for c in now
     ):
-        return False  # as it is nearly always: asked often, by every open segment
+        return False  # the usual case, which must be fast because every open segment asks often
     stay = [0.0 if (c.node, c.incarnation) in members else 0.5 for c in candidates]
     best = choose(candidates, rule, stay)
     if isinstance(best, str):
@@ -205,12 +208,12 @@ def _pressed(members: Sequence[Candidate]) -> int:
 
 
 def _sizes(replicas: int, available: int) -> list[int]:
-    """Numbers of members to try, best first."""
+    """Return the ensemble sizes to try, best first."""
     return [size for size in (5, 3, 2) if size <= min(replicas, available)]
 
 
 def _safe_share(size: int) -> int:
-    """How many members of ``size`` may fail together without anything stopping or getting lost."""
+    """Return how many of ``size`` replicas may fail together without an outage or data loss."""
     return max(1, size - ack_quorum(size))
 
 
@@ -226,7 +229,7 @@ def _ranked(candidates: Sequence[Candidate], chances: Sequence[float]) -> list[C
 
 
 def _placed(ranked: Sequence[Candidate], size: int, rule: Rule) -> tuple[Candidate, ...] | None:
-    """The best place for ``size`` members, or None."""
+    """Return the best placement of ``size`` replicas, or None."""
     pools = [[c for c in ranked if rule.lists(c)]]
     if not rule.is_hard and len(pools[0]) < len(ranked):
         pools.append(list(ranked))
@@ -255,7 +258,7 @@ class _Level:
 
 
 def _levels(wish: Wish, size: int, *, is_hard: bool) -> list[_Level]:
-    """The best first; hard stops where the promise ends."""
+    """Return the levels to try, best first. Hard affinity omits those that break its guarantee."""
     if wish is Wish.MULTI:
         last = _safe_share(size) if is_hard else size
         return [_Level(wish=wish, most=most) for most in range(1, last + 1)]
@@ -276,7 +279,7 @@ def _parts(
 def _of_one(
     pool: Sequence[Candidate], size: int, level: _Level, what: str
 ) -> Iterator[Sequence[Candidate]]:
-    """By zone or group: one at a time in order of rank, or few together, the fullest first."""
+    """Yield the nodes of single zones or groups by rank, or of a few together, largest first."""
     if level.wish is not Wish.SINGLE:
         yield pool
         return
@@ -292,7 +295,7 @@ def _of_one(
 def _fill(
     pool: Sequence[Candidate], size: int, zones: _Level, groups: _Level, rule: Rule
 ) -> tuple[Candidate, ...] | None:
-    """``size`` members within the levels, or None; each pick leaves a way to complete the rest."""
+    """Pick ``size`` replicas within the levels, or None. Each pick keeps the rest feasible."""
     chosen: list[Candidate] = []
     if not _completes(chosen, pool, size, zones.most, groups.most):
         return None
@@ -324,7 +327,7 @@ def _completes(
 ) -> bool:
     """Whether ``chosen`` keeps within the limits and can be filled up to ``size``.
 
-    A flow from zones to groups, a unit for each member: it is augmented until it is large enough.
+    This augments a flow from zones to groups, with one unit per replica, until it is large enough.
     """
     zones = Counter(c.zone for c in chosen)
     groups = Counter(c.group for c in chosen)

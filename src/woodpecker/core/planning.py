@@ -1,7 +1,8 @@
-"""What a log will take and cost in each mode, before it exists: arithmetic from a few constants.
+"""Estimates the latency and cost of a planned log in each mode, from a few constants.
 
-The constants are what was measured or is published (docs/performance.md); each can be replaced. All is for
-one busy log whose entries come evenly; sealing is counted, reading is not. Money is dollars for 30 days.
+The constants are measured or published values (docs/performance.md), and each can be replaced. The
+estimates are for one busy log with evenly spaced entries. They include sealing but not reading.
+Costs are in dollars per 30 days.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from woodpecker.core.window import MOST_WRITING_SLOTS, REQUEST_BYTES
 
 MIB, GIB = 1 << 20, 1 << 30
 CUT_BYTES = REQUEST_BYTES  # of a block object
-PART_BYTES = 8 * MIB  # of a sealed object on its way
+PART_BYTES = 8 * MIB  # one part of a sealed object's upload
 SEGMENT_PUTS = (
     3  # changes of the manifest in the life of a segment: opened and closed, sealed, dropped
 )
@@ -25,7 +26,7 @@ OURS_MS = 0.3  # what an append costs between our own processes
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Prices:
-    """Dollars: requests for a million, storage for a GiB and month, a node for a month, a GiB moved."""
+    """Prices in dollars: per million requests, per GiB-month, per node-month and per GiB moved."""
 
     requests: RequestPrices = field(default_factory=RequestPrices)
     storage: float = 0.023  # S3 standard
@@ -36,7 +37,7 @@ class Prices:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Speeds:
-    """Milliseconds in the middle, and of one in a hundred."""
+    """Median and p99 latencies in milliseconds, and the speed of an upload."""
 
     put_ms: float = 30.0  # a small PUT to S3 standard in its own region
     put_p99_ms: float = 120.0
@@ -48,7 +49,7 @@ class Speeds:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """Bytes a second, bytes of an entry, days that entries are kept."""
+    """The bytes per second, the size of an entry, and the retention in days."""
 
     bytes_s: float
     entry_bytes: float
@@ -57,7 +58,7 @@ class Workload:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forecast:
-    """One mode: what to expect. ``note`` says what it cannot do."""
+    """The estimate for one mode. ``note`` describes its limits."""
 
     mode: str
     block_bytes: float
@@ -71,7 +72,7 @@ class Forecast:
 
     @property
     def total_usd(self) -> float:
-        """For a month."""
+        """The total cost per month."""
         return self.requests_usd + self.storage_usd + self.machines_usd
 
 
@@ -82,7 +83,7 @@ def forecast(
     prices: Prices,
     speeds: Speeds,
 ) -> list[Forecast]:
-    """File, object for each linger and each budget (dollars a month), quorum."""
+    """Estimate mode file, mode object for each linger and monthly dollar budget, and mode quorum."""
     budget_waits = {f"object, ${usd} a month": _budget_wait_ms(usd) for usd in budgets}
     waits = {f"object, linger {ms} ms": float(ms) for ms in lingers_ms} | budget_waits
     return [
@@ -101,7 +102,7 @@ def _kept_gib(load: Workload) -> float:
 
 
 def _sealing_usd(load: Workload, blocks_s: float, prices: Prices) -> float:
-    """A month of segments: each block object is read once, the sealed object is sent in parts."""
+    """Return the monthly cost of sealing: one read per block object, and multipart uploads."""
     options = Options()
     segments = MONTH_S * max(
         load.bytes_s / options.segment_max_bytes,
@@ -109,7 +110,8 @@ def _sealing_usd(load: Workload, blocks_s: float, prices: Prices) -> float:
         1 / options.segment_max_age_s,
     )
     parts = MONTH_S * load.bytes_s / PART_BYTES
-    puts = parts + segments * (SEGMENT_PUTS + 2)  # an upload in parts is begun and completed
+    # Two requests start and complete a multipart upload.
+    puts = parts + segments * (SEGMENT_PUTS + 2)
     return (puts * prices.requests.puts + MONTH_S * blocks_s * prices.requests.gets) / 1e6
 
 
@@ -119,7 +121,7 @@ def _file(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
         block_bytes=max(load.entry_bytes, min(CUT_BYTES, load.bytes_s * speeds.sync_ms / 1000)),
         puts_s=0,
         p50_ms=speeds.sync_ms,
-        p99_ms=2 * speeds.sync_p99_ms,  # one that waits for another
+        p99_ms=2 * speeds.sync_p99_ms,  # an append that waits for another one's sync
         requests_usd=0,
         storage_usd=_kept_gib(load) * prices.disk,
         machines_usd=0,
@@ -128,11 +130,14 @@ def _file(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
 
 
 def _object(mode: str, wait_ms: float, load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
-    """A partial block goes when nothing is under way and its wait is over, a full one at once."""
+    """Estimate mode object.
+
+    A full block is sent at once, and a partial one when its wait is over and nothing is in flight.
+    """
     full_put_ms = speeds.put_ms + CUT_BYTES / speeds.put_mb_s / 1000
     gather_ms = max(wait_ms, speeds.put_ms)
     gathered = load.bytes_s * gather_ms / 1000
-    middle = 0.5  # of the longest wait in a block, what the median entry waits
+    middle = 0.5  # the median entry's wait, as a fraction of the longest wait in a block
     if gathered >= CUT_BYTES:
         block, put_ms = float(CUT_BYTES), full_put_ms
         held_ms = block / load.bytes_s * 1000

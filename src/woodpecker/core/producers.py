@@ -59,9 +59,9 @@ def admit(known: ProducerState | None, *, producer: str, epoch: int, sequence: i
 
 
 def evictable(producers: Sequence[str], *, limit: int) -> Sequence[str]:
-    """Whom to forget before one more is granted, so that at most ``limit`` are known.
+    """Return the producers to evict before a new grant, so that at most ``limit`` remain.
 
     Args:
-        producers: their ids; who was idle longest comes first.
+        producers: their ids, starting with the one that has been idle longest.
     """
     return producers[: max(0, len(producers) + 1 - limit)]

@@ -1,28 +1,30 @@
-"""Do two processes see the same store? A copy of a store has the same id, logs and names: none of them tells.
+"""Checks that two processes see the same store and not a copy.
 
-Whoever found a process through the records of a store asks it for a **proof**: the process writes a new random
-token into its own store and says which. If the other finds the token in its own store, both are one; in a copy, made
-before or after, it is missing. A token is written after it was asked for: an older one may have been copied.
+A copy of a store has the same id, logs and names, so none of those can show the difference. A
+client that found a process through a store's records asks it for a **proof**. The process writes a
+new random token to its store and returns it. If the client finds the token in its own store, the
+two stores are the same. In a separate copy it is missing. The token is written only after the
+request, because an older one may have been copied.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-KEPT_TOKENS = 64  # those who asked just before may still be on their way to look
+KEPT_TOKENS = 64  # earlier callers may not have checked their tokens yet
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Proof:
-    """What a process says when it is asked: the record it wrote to, and the token there."""
+    """A process's response: the record that it wrote to, and the token that it wrote."""
 
-    process: str  # its name in the store: one record each, written over again and again
+    process: str  # its name in the store, where each process overwrites a single record
     token: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tokens:
-    """The record of one process: its newest tokens, the last one last."""
+    """The record of one process: its most recent tokens, oldest first."""
 
     tokens: tuple[str, ...]
 

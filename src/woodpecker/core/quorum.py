@@ -1,8 +1,8 @@
-"""Arithmetic of ensembles: N members, A acknowledgements, and what follows from the two numbers.
+"""The arithmetic of ensembles with N replicas and A required acknowledgements.
 
-A block is confirmed once A members have it on disk. Whoever wants to end a segment must stop N - A + 1
-members (the fence cover): every set of A then has a stopped member in it, so nothing more can be
-confirmed, and everything confirmed is known to at least one of those that were stopped.
+A block is confirmed once A replicas have it on disk. Ending a segment requires fencing N - A + 1
+replicas, which is called a fence cover. Every set of A replicas then includes a fenced one. So
+nothing more can be confirmed, and every confirmed block is on at least one fenced replica.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from woodpecker.errors import InvalidRequest
 
 
 def ack_quorum(members: int) -> int:
-    """A for N members: 2 of 3, 3 of 5, and 2 of 2 while only two nodes live.
+    """Return A for N replicas: 2 of 3, 3 of 5, and 2 of 2 while only two nodes are alive.
 
-    Raises: InvalidRequest: fewer than two members keep no promise.
+    Raises: InvalidRequest: fewer than two replicas cannot guarantee durability.
     """
     if members < 2:
         raise InvalidRequest(f"an ensemble of {members}: at least two nodes must hold each block")
@@ -24,15 +24,15 @@ def ack_quorum(members: int) -> int:
 
 
 def fence_cover(members: int, acks: int) -> int:
-    """How many members must be stopped so that no block can be confirmed any more: N - A + 1."""
+    """Return how many replicas must be fenced so that nothing more is confirmed: N - A + 1."""
     return members - acks + 1
 
 
 def confirmed(acked: Sequence[int], acks: int) -> int:
-    """The LAC: highest block that, with all before it, is on at least ``acks`` disks.
+    """Return the LAC: the highest block that, with all earlier ones, is on at least ``acks`` disks.
 
     Args:
-        acked: for each member its last synced block; NO_BLOCK for none. Members take blocks in order,
-            so having a block means having all before it.
+        acked: each replica's last synced block, or NO_BLOCK. Replicas accept blocks in order, so
+            one that has a block also has all earlier ones.
     """
     return sorted(acked, reverse=True)[acks - 1] if len(acked) >= acks else NO_BLOCK

@@ -1,20 +1,25 @@
-"""Kind ``quorum``: the pipeline of one writer over one segment.
+"""The append pipeline of one writer on one ``quorum`` segment.
 
-Every block goes to all N members, each with a pipeline of its own; ``step(pipeline, event)`` gives the
-new state and what the driver is to do. Rules:
+Every block goes to all N replicas, each through its own pipeline. ``step(pipeline, event)`` returns
+the new state and the effects for the driver.
 
-- A block is acknowledged when A members have it and all before it on disk: the LAC. Members take blocks
-  in order, so the number a member acknowledges covers all before it; numbers only grow.
-- A slow or dead member delays nobody. What it lacks is sent again when it returns as the same
-  incarnation; a member that can never take a block of this segment again is *lost*. What it has still counts.
-- [L24] What a lost member has acknowledged does not count any more if it has lost records. (Else a block counts
-  as on A disks while the writer knows that one of them is empty.)
-- ``FENCED`` or ``GONE`` from a member says nothing about the outcome: nothing is sent any more, and the
-  manifest is read. CLOSED or SEALED at E: what is up to E is in the log, the rest never will be. OPEN
-  and mine: that one member is lost (a person fenced it), the writer goes on. Anything else: fenced,
-  outcome unknown. Acknowledgements that arrive meanwhile still count: the fence covers sets of A.
-- With fewer than A members left that can take blocks, nothing can ever be confirmed again (``can_confirm``).
-  The driver then closes the segment as a stranger would, while what was sent waits for its time-out.
+- A block is acknowledged when A replicas have it and all earlier blocks on disk. The highest such
+  block is the LAC. Replicas accept blocks in order, so an acknowledged number covers all earlier
+  ones, and the numbers only grow.
+- A slow or dead replica delays nobody. Its missing blocks are resent if it returns with the same
+  incarnation. A replica that can never accept another block of this segment is *lost*, but the
+  blocks that it has still count.
+- [L24] A lost replica's acknowledgements no longer count if it has lost records. Otherwise a block
+  would count as being on A disks although the writer knows that one of them is empty.
+- A ``FENCED`` or ``GONE`` response says nothing about the outcome. The writer stops sending and
+  reads the manifest. If the segment is CLOSED or SEALED at the end E, everything up to E is in the
+  log, and the rest never will be. If it is OPEN and still ours, an operator fenced that one
+  replica, which is lost, and the writer continues. Otherwise the writer is fenced, and the outcome
+  is unknown. Acknowledgements that arrive meanwhile still count, because a fence cover intersects
+  every set of A replicas.
+- If fewer than A replicas can still accept blocks, nothing more can be confirmed (``can_confirm``).
+  The driver then closes the segment as a takeover would, while the blocks in flight wait until
+  their timeout.
 """
 
 from __future__ import annotations
@@ -27,7 +32,7 @@ from woodpecker.core.quorum import confirmed
 
 
 class Pipeline(Struct, frozen=True, kw_only=True, gc=False):
-    """State of the writer. ``acked`` and ``lost`` are by index of the member."""
+    """The writer's state. ``acked`` and ``lost`` use the replicas' indexes."""
 
     acks: int
     acked: tuple[int, ...]
@@ -39,27 +44,28 @@ class Pipeline(Struct, frozen=True, kw_only=True, gc=False):
 
 
 def start(members: int, acks: int) -> Pipeline:
-    """A segment that was just opened."""
+    """Return the pipeline of a segment that was just opened."""
     return Pipeline(acks=acks, acked=(NO_BLOCK,) * members)
 
 
 class Submit(Struct, frozen=True, kw_only=True, gc=False):
-    """The next block is there."""
+    """The next block is ready to be sent."""
 
     number: int
 
 
 class Acked(Struct, frozen=True, kw_only=True, gc=False):
-    """Member ``member`` has block ``number`` and all before it on disk."""
+    """Replica ``member`` has block ``number`` and all earlier ones on disk."""
 
     member: int
     number: int
 
 
 class Lost(Struct, frozen=True, kw_only=True, gc=False):
-    """Member ``member`` takes no more blocks of this segment: another incarnation, or retired.
+    """Replica ``member`` accepts no more blocks of this segment: it is retired or a new
+    incarnation.
 
-    ``has_forgotten``: it has lost records: what it acknowledged does not count any more.
+    With ``has_forgotten``, it has lost records, so its acknowledgements no longer count.
     """
 
     member: int
@@ -67,13 +73,16 @@ class Lost(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Stopped(Struct, frozen=True, kw_only=True, gc=False):
-    """Member ``member`` answered FENCED or GONE."""
+    """Replica ``member`` responded with FENCED or GONE."""
 
     member: int
 
 
 class Judged(Struct, frozen=True, kw_only=True, gc=False):
-    """A manifest read that began after ``Stopped``: the segment's state (None: gone), is it mine."""
+    """The result of a manifest read that began after ``Stopped``.
+
+    ``state`` is None if the segment is gone, and ``mine`` says whether we still own the log.
+    """
 
     member: int
     state: State | None
@@ -89,7 +98,7 @@ Event = Submit | Acked | Lost | Stopped | Judged | TimedOut
 
 
 class Send(Struct, frozen=True, kw_only=True, gc=False):
-    """Send what waits to every member that is not lost."""
+    """Send the pending blocks to every replica that is not lost."""
 
 
 class Acknowledge(Struct, frozen=True, kw_only=True, gc=False):
@@ -119,7 +128,7 @@ Effect = Send | Acknowledge | Judge | Fail
 
 
 def step(pipeline: Pipeline, event: Event) -> tuple[Pipeline, tuple[Effect, ...]]:
-    """One event; see the module."""
+    """Advance by one event, and return the new pipeline and the effects."""
     if pipeline.has_ended:
         return pipeline, ()
     match event:
@@ -143,7 +152,7 @@ def step(pipeline: Pipeline, event: Event) -> tuple[Pipeline, tuple[Effect, ...]
 
 def _acked(pipeline: Pipeline, event: Acked) -> tuple[Pipeline, tuple[Effect, ...]]:
     if event.member in pipeline.lost:
-        return pipeline, ()  # said before it was lost: by now it may have forgotten the block
+        return pipeline, ()  # it sent this before it was lost, and may no longer have the block
     acked = list(pipeline.acked)
     number = acked[event.member] = max(acked[event.member], min(event.number, pipeline.sent))
     if number > pipeline.lac and (lac := confirmed(acked, pipeline.acks)) > pipeline.lac:
@@ -154,7 +163,7 @@ def _acked(pipeline: Pipeline, event: Acked) -> tuple[Pipeline, tuple[Effect, ..
 def _lost(
     pipeline: Pipeline, member: int, *, has_forgotten: bool = False
 ) -> tuple[Pipeline, tuple[Effect, ...]]:
-    """What a lost member has synced still counts, if it still has it; it only gets nothing more."""
+    """Stop sending to a replica. Its synced blocks still count, unless it has lost records."""
     pipeline = replace(pipeline, lost=pipeline.lost | {member})
     if has_forgotten:  # else a block could be confirmed that is on fewer than A disks
         acked = pipeline.acked
@@ -185,7 +194,7 @@ def _fail(
 
 
 def can_confirm(pipeline: Pipeline, number: int) -> bool:
-    """Whether block ``number`` can still come to be on A disks."""
+    """Whether block ``number`` can still reach A disks."""
     able = sum(
         index not in pipeline.lost or acked >= number for index, acked in enumerate(pipeline.acked)
     )

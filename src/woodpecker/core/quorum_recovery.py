@@ -1,18 +1,19 @@
-"""Ending somebody else's segment of kind ``quorum``: when is E decided, and when is it safe.
+"""The rules for ending another writer's ``quorum`` segment: when its end E is decided and safe.
 
-- [L25] Every question asked of a member fences it. E is the last block in the answers once the members that
-  answered in full are a fence cover (N - A + 1), or once all N have answered, lower bounds included.
-  Fewer answers decide nothing. docs/protocol.md has the proof.
-- *Why the maximum:* what was confirmed is on A disks, so at least one member of any cover has it. A block
-  beyond that may be kept as well: nobody was promised that it is not there.
-- [L26] No end lies below a LAC that anybody was told: if those who answered hold less, disks have forgotten more
-  than the protocol survives, or lied about a sync. Then all N must answer, and if that does not help it
-  is damage, which only a person may accept. (Else acknowledged blocks vanish without a word.)
-- [L27] Before the closing CAS, at least A members hold everything up to E, or the sealed object does. (A block that
-  only one member had is part of the log from then on.) The object is written by a member that has all of it,
-  where too few others can take the blocks.
-- An attempt's answers die with the attempt. If the holder of E goes away, all begins again, with any
-  cover, and may come to another E: only the CAS fixes it.
+- [L25] Every query to a replica fences it. E is the highest block in the votes, once the replicas
+  with complete votes form a fence cover (N - A + 1), or once all N have voted, counting lower
+  bounds. Fewer votes decide nothing. docs/protocol.md has the proof.
+- The maximum is right because a confirmed block is on A disks, so at least one replica of any cover
+  has it. An unconfirmed block may be kept too, since nobody was promised that it is absent.
+- [L26] The end is never below a LAC that any replica was told. If the voters hold less, disks have
+  lost more than the protocol tolerates, or lied about a sync. Then all N must vote. If the block is
+  still missing, that is damage, which only an operator may accept. Otherwise acknowledged blocks
+  would vanish silently.
+- [L27] Before the closing CAS, at least A replicas or the sealed object hold everything up to E.
+  This matters because a block that only one replica had is part of the log from then on. If too few
+  other replicas can accept the blocks, one that has them all writes the sealed object.
+- Votes are valid for one attempt only. If the holder of E becomes unreachable, recovery restarts
+  with any cover and may reach a different E. Only the CAS makes E final.
 """
 
 from __future__ import annotations
@@ -27,13 +28,13 @@ from woodpecker.core.replica import Tip, Vote
 
 
 class Undecided(Struct, frozen=True, kw_only=True, gc=False):
-    """Not enough answers; ``missing`` are the members (by index) that have not answered."""
+    """There are too few votes. ``missing`` has the indexes of the replicas that have not voted."""
 
     missing: tuple[int, ...]
 
 
 class Decided(Struct, frozen=True, kw_only=True, gc=False):
-    """E: the last block (None: the segment has none), and who holds it."""
+    """The end E: the last block, or None for an empty segment, and the replicas that hold it."""
 
     tip: Tip | None
     holders: tuple[int, ...]
@@ -45,11 +46,11 @@ class Decided(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Contradiction(Exception):
-    """What members say cannot be: a bug, or damage beyond what the protocol survives."""
+    """The votes are inconsistent, because of a bug or more damage than the protocol tolerates."""
 
 
 def decide(members: int, acks: int, votes: Mapping[int, Vote]) -> Decided | Undecided:
-    """What the answers so far say. ``votes``: by index of the member.
+    """Decide the end from the votes so far, which are keyed by the replica's index.
 
     Raises: Contradiction.
     """
@@ -71,7 +72,7 @@ def decide(members: int, acks: int, votes: Mapping[int, Vote]) -> Decided | Unde
 
 
 def to_repair(acks: int, decided: Decided, votes: Mapping[int, Vote]) -> tuple[int, ...]:
-    """Members to bring up to E, the fullest first; more than enough, so that one may fail.
+    """Return the replicas to repair up to E, fullest first, with spares in case one fails.
 
     Empty when enough hold it already, or there is nothing to hold.
     """
@@ -87,5 +88,5 @@ def to_repair(acks: int, decided: Decided, votes: Mapping[int, Vote]) -> tuple[i
 
 
 def is_safe(acks: int, decided: Decided, repaired: int) -> bool:
-    """Whether enough members hold everything up to E, ``repaired`` of them by repair."""
+    """Whether enough replicas hold everything up to E, counting ``repaired`` additional ones."""
     return decided.tip is None or len(decided.holders) + repaired >= acks

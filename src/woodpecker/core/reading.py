@@ -32,7 +32,7 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """Where a reader is: everything below ``seq`` was shown (or lies before its start).
+    """A reader's position. Everything below ``seq`` was returned or is before its start.
 
     ``digest`` is None until a block was taken or a segment entered at its beginning.
     """
@@ -43,7 +43,7 @@ class Place:
 
 
 class Fit(Enum):
-    """What a block is to a reader at some place."""
+    """What a reader should do with a block at its current position."""
 
     TAKE = "take"
     SKIP = "skip"
@@ -80,7 +80,7 @@ def enter(place: Place, segment: Segment, manifest: Manifest) -> Place | None:
         return place
     if segment.base_seq != place.seq:
         raise _gap(place, segment)
-    # mine may be trimmed away, and with it segments without entries between mine and this one
+    # The reader's segment may be trimmed, along with empty segments between it and this one.
     is_mine_gone = place.segment_id < manifest.anchor.first_segment
     is_anchored = is_mine_gone and segment.prev_digest == manifest.anchor.digest
     if here != place.digest and not is_anchored:
@@ -113,7 +113,7 @@ def is_read_through(place: Place, segment: Segment) -> bool:
     """Whether a closed segment was read to its end E.
 
     Raises:
-        Corrupt: the reader was shown something else than what E says.
+        Corrupt: the reader has read entries past that end.
     """
     end = segment.end
     if end is None or place.segment_id != segment.id:
@@ -127,7 +127,7 @@ def is_read_through(place: Place, segment: Segment) -> bool:
 
 
 def check_place(place: Place, manifest: Manifest) -> None:
-    """Look at the log as it is now, before a reader goes on.
+    """Check a reader's position against the current manifest before it continues.
 
     Raises:
         OutOfRange(earliest=): what comes next was trimmed.
@@ -180,7 +180,7 @@ class AtSeq:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BeforeTail:
-    """So many entries before the tail, or the earliest."""
+    """``count`` entries before the tail, or the earliest entry if there are fewer."""
 
     count: int
 

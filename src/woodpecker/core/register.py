@@ -5,7 +5,8 @@ value at the end of the last closed segment (the checkpoint); a take-over folds 
 up to E. Property: the fold of any prefix of blocks equals the checkpoint taken at that cut, however
 the blocks were grouped into segments.
 
-A control of an unknown kind is refused, not skipped: whoever skips it has another register than the writer.
+An unknown control record is refused, because skipping it would give a different register from the
+writer's.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ def _apply_control(producers: dict[str, ProducerState], control: Control) -> boo
             return True
         case GrantProducer(id=producer_id, epoch=epoch):
             known = producers.get(producer_id, ProducerState(epoch=epoch))
-            # the sequence goes on: a batch sent under the old epoch and sent again is still a repeat
+            # Keep the sequence, so that a resent batch from the old epoch still counts as a repeat.
             producers[producer_id] = replace(known, epoch=max(epoch, known.epoch))
         case DropProducer(id=producer_id):
             producers.pop(producer_id, None)

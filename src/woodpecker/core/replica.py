@@ -1,29 +1,34 @@
-"""One node's copy of one segment: what it accepts, what it answers, when.
+"""The rules for one node's copy of one segment: what it accepts, and how and when it responds.
 
-Pure: ``on_append``, ``on_fence``, ``on_repair`` and ``on_synced`` take the copy as it is and say what
-becomes of it and what is to be done. The driver (``logstore/``) writes records to the journal and sends
-an answer no earlier than this module says.
+``on_append``, ``on_fence``, ``on_repair`` and ``on_synced`` are pure. They take the copy's state,
+and return its new state and what to do. The driver (``logstore/``) writes records to the journal,
+and responds no earlier than this module allows.
 
-The journal is one sequence for all copies of a node and is synced from the front, so "synced up to here"
-covers everything before. Rules, each with what goes wrong without it:
+All copies on a node share one journal, which is synced in order, so syncing a record covers all
+earlier ones. Each rule below says what would go wrong without it.
 
-- [L17] *Having* a block means that it is synced. A repeated block that is only queued is answered when the
-  queue has synced. (Else a crash takes back an acknowledgement.)
-- [L18] A block is accepted if it follows my last one by number **and** by digest, in the epoch of the segment.
-  Block 0 links to whatever it says. (Else a copy with a hole counts as a copy.)
-- [L19] A request names the incarnation of the node that it is meant for, and another one does not vote. (An empty
-  disk votes "nothing" in good faith.)
-- [L20] A fence stands from the moment it is queued. It is answered, with the last block queued before it, when
-  both are synced. Fencing a segment that was never seen makes a fenced copy without blocks. (Else a crash
-  forgets the fence, or the first block is in order again.)
-- [L21] The writer hears only ``FENCED`` from a fenced copy: for what is still queued and for repeated blocks as
-  well. (Else blocks that a recoverer repairs here are counted by the old writer.)
-- [L22] A copy is forgotten only below the log's **floor**, and there every request is answered ``GONE``: no
-  vote, read the manifest. (The first block of a forgotten segment is always in order.)
-- An incarnation that had to cut its journal is *past*: it takes no blocks from writers, and its votes are lower
-  bounds only ("at least"). The same holds for a single copy that lost a record (``is_unsure``).
+- [L17] A copy *has* a block only once it is synced. A repeat of a block that is only queued is
+  answered after the sync. Otherwise a crash could undo an acknowledgement.
+- [L18] A block is accepted if it follows the copy's last one by number **and** by digest, in the
+  segment's epoch. The previous digest of block 0 is not checked. Without this rule, a copy with a
+  hole would count as complete.
+- [L19] A request names the incarnation of the node that it is meant for, and any other incarnation
+  does not vote. Otherwise an empty disk would honestly vote that there are no blocks.
+- [L20] A fence takes effect as soon as it is queued. The response carries the last block queued
+  before it, and is sent when both are synced. Fencing an unknown segment creates a fenced copy
+  without blocks. Otherwise a crash could lose the fence, or the first block would be accepted
+  again.
+- [L21] A fenced copy answers the writer only with ``FENCED``, also for queued and repeated blocks.
+  Otherwise the old writer would count blocks that a recovery has copied here.
+- [L22] A copy is deleted only below the log's **floor**. Every request for it then gets ``GONE``,
+  which is no vote and tells the caller to read the manifest. Otherwise the first block of a deleted
+  segment would always be accepted.
+- An incarnation that had to truncate its journal is *past*. It accepts no blocks from writers, and
+  its votes are only lower bounds. The same holds for a single copy that lost a record
+  (``is_unsure``).
 
-Between writers and nodes the last confirmed entry (LAC) is a block number: a block is acknowledged whole.
+Between writers and nodes, the last confirmed entry (LAC) is given as a block number, because a
+block is acknowledged as a whole.
 """
 
 from __future__ import annotations
@@ -45,7 +50,7 @@ class Tip(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class FenceMark(Struct, frozen=True, kw_only=True, gc=False):
-    """Who ended the segment here: epoch and token of the taker-over, and why, for people."""
+    """The epoch and token of the takeover that fenced this copy, and a reason for display."""
 
     epoch: int
     token: str
@@ -61,7 +66,7 @@ class Replica(Struct, frozen=True, kw_only=True, gc=False):
     synced: int = NO_BLOCK  # number of the last block that is on the disk
     fence: FenceMark | None = None  # from the moment it is queued
     is_fence_synced: bool = False
-    end: int | None = None  # last block of the segment, once the manifest was read CLOSED
+    end: int | None = None  # the segment's last block, once a manifest has shown it CLOSED
     lac: int = NO_BLOCK  # as told by the writer: readers see nothing above
     is_unsure: bool = False  # a record of it was lost: its blocks are a lower bound
 
@@ -72,7 +77,7 @@ class Replica(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class Identity(Struct, frozen=True, kw_only=True, gc=False):
-    """Who a node is: its name, its incarnation, and those that it must not speak for in full."""
+    """A node's name, its incarnation, and past incarnations, whose votes are only lower bounds."""
 
     node: str
     incarnation: str
@@ -89,7 +94,7 @@ class Target(Struct, frozen=True, kw_only=True, gc=False):
 
 
 class BlockIn(Struct, frozen=True, kw_only=True, gc=False):
-    """What must be known of a block that arrives."""
+    """The fields of an arriving block that the rules need."""
 
     number: int
     end_seq: int
@@ -105,7 +110,7 @@ class ReplicaVerdict(StrEnum):
     FENCED = "fenced"
     GONE = "gone"  # below the floor: no vote, read the manifest
     FOREIGN = "foreign"  # meant for another incarnation of this node: no vote
-    RETIRED = "retired"  # this copy takes no blocks any more, for its node has lost records
+    RETIRED = "retired"  # this copy accepts no more blocks, because its node has lost records
     GAP = "gap"  # send from the block after ``last`` on
     MISMATCH = "mismatch"  # contradicts what is here: a bug or damage
     NOT_FENCED = "not_fenced"  # repair is for fenced copies only
@@ -122,7 +127,7 @@ class Decision(Struct, frozen=True, kw_only=True, gc=False):
 def on_append(
     me: Identity, floor: int, replica: Replica | None, target: Target, block: BlockIn
 ) -> Decision:
-    """A block from the writer of the segment's epoch."""
+    """Handle a block from the writer of the segment's epoch."""
     verdict = refusal(me, floor, replica, target)
     if verdict is None and replica is not None and replica.fence is not None:
         verdict = ReplicaVerdict.FENCED
@@ -136,9 +141,9 @@ def on_append(
 def on_repair(
     me: Identity, floor: int, replica: Replica | None, target: Target, block: BlockIn, end: int
 ) -> Decision:
-    """A block from a recoverer that has found the end ``end``; the copy stays fenced.
+    """Handle a block from a recovery that has found the end ``end``. The copy stays fenced.
 
-    A past incarnation takes it too: the block is as safe there as anywhere.
+    A past incarnation accepts it too, because the block is as safe there as anywhere.
     """
     verdict = refusal(me, floor, replica, target)
     if verdict is None and (replica is None or replica.fence is None):
@@ -155,7 +160,7 @@ def on_repair(
 def on_fence(
     me: Identity, floor: int, replica: Replica | None, target: Target, fence: FenceMark
 ) -> Decision:
-    """End the segment here. STORE and WAIT are answered by ``vote`` once ``is_voting``."""
+    """Fence the copy. For STORE and WAIT, the driver responds with ``vote`` once ``is_voting``."""
     verdict = refusal(me, floor, replica, target)
     if verdict is not None:
         return _decide(verdict, replica)
@@ -167,19 +172,22 @@ def on_fence(
 
 
 def on_synced(replica: Replica, *, block: int = NO_BLOCK, fence: bool = False) -> Replica:
-    """The journal is synced past the block of that number, or past the fence record."""
+    """Record that the journal is synced past the given block, or past the fence record."""
     if fence:
         replica = replace(replica, is_fence_synced=True)
     return replica if block <= replica.synced else replace(replica, synced=block)
 
 
 def on_end(replica: Replica, end: int) -> Replica:
-    """The manifest shows the segment CLOSED at block ``end``: final, whoever says it first."""
+    """Record that the manifest shows the segment CLOSED at block ``end``.
+
+    The first report is final.
+    """
     return replica if replica.end is not None else replace(replica, end=end)
 
 
 def on_lac(replica: Replica, lac: int) -> Replica:
-    """The writer says that all up to ``lac`` is confirmed; it may run ahead of this copy."""
+    """Record the writer's LAC, which may be ahead of this copy."""
     return replica if lac <= replica.lac else replace(replica, lac=lac)
 
 
@@ -189,9 +197,9 @@ def answers_writer(replica: Replica) -> bool:
 
 
 class Vote(Struct, frozen=True, kw_only=True, gc=False):
-    """A fenced copy's answer: its last block; a lower bound unless ``is_complete``.
+    """A fenced copy's last block, which is only a lower bound unless ``is_complete``.
 
-    ``lac``: what its writer had told it to be confirmed; it may lie above the copy's own blocks.
+    ``lac`` is the last LAC that the writer sent. It may be past the copy's own blocks.
     """
 
     tip: Tip | None
@@ -211,14 +219,16 @@ def vote(me: Identity, replica: Replica) -> Vote:
 
 
 def readable(replica: Replica, limit: int | None) -> int:
-    """Last block that may be shown: ``limit`` where the reader knows the end, else the LAC."""
+    """Return the last readable block: synced, and at most ``limit`` or, without one, the LAC."""
     top = replica.lac if limit is None else limit
     return min(top, replica.synced)
 
 
 def new_floor(floor: int, lowest_unsealed: int) -> int:
-    """A floor only grows. ``lowest_unsealed``: first segment that is OPEN or CLOSED in a manifest read
-    linearizably, or ``next_segment_id`` if there is none: everything below is refused for ever.
+    """Return the new floor, which never decreases. Segments below it are refused permanently.
+
+    ``lowest_unsealed`` is the first OPEN or CLOSED segment in a linearizable read of the manifest,
+    or ``next_segment_id`` if there is none.
     """
     return max(floor, lowest_unsealed)
 
@@ -226,7 +236,7 @@ def new_floor(floor: int, lowest_unsealed: int) -> int:
 def refusal(
     me: Identity, floor: int, replica: Replica | None, target: Target
 ) -> ReplicaVerdict | None:
-    """Why the request is not meant for this copy; None if it is, be it a writer's or a reader's."""
+    """Return why a writer's or reader's request does not apply to this copy, or None if it does."""
     if target.segment_id < floor:
         return ReplicaVerdict.GONE
     if target.incarnation != me.incarnation and target.incarnation not in me.past:

@@ -1,7 +1,7 @@
-"""Retention: up to which seq may be trimmed, by age and by size. Whole closed segments only.
+"""Decides how far a log may be trimmed by age and size. Only whole closed segments expire.
 
-Spans are closed segments, oldest first, that lie (partly) above the trim point; the OPEN segment is
-never touched and its bytes do not count, so that rather more is kept than told.
+Spans are the closed segments that end above the trim point, oldest first. The OPEN segment is never
+touched and its bytes do not count, so the log errs on the side of keeping more.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ def span_of(segment: Segment) -> Span:
 
 
 def clocks_agree(store_ms: int | None, own_ms: int) -> bool:
-    """Whether ages may be judged: the store shows its clock, and ours is within five minutes of it."""
+    """Whether ages can be trusted: the store reports a time within five minutes of ours."""
     return store_ms is not None and abs(store_ms - own_ms) <= CLOCK_TOLERANCE_MS
 
 
 def is_expired(span: Span, options: Options, *, now_us: int | None, kept_bytes: int) -> bool:
-    """Whether the oldest span may go.
+    """Whether the oldest span has expired.
 
     Args:
         now_us: the store's clock, or None while ages cannot be judged.
-        kept_bytes: of it and all later spans. At least ``retention_bytes`` stay.
+        kept_bytes: the size of this and all later spans. At least ``retention_bytes`` stay.
     """
     if options.retention_bytes is not None and kept_bytes - span.bytes >= options.retention_bytes:
         return True
@@ -59,7 +59,7 @@ def is_expired(span: Span, options: Options, *, now_us: int | None, kept_bytes: 
 def trim_target(
     spans: Iterable[Span], options: Options, *, now_us: int | None, kept_bytes: int
 ) -> int | None:
-    """The seq before which all may go: the end of the last span of the expired prefix, or None."""
+    """Return the end seq of the last span in the expired prefix, or None."""
     target = None
     for span in spans:
         if not is_expired(span, options, now_us=now_us, kept_bytes=kept_bytes):
@@ -117,7 +117,7 @@ def may_trim(manifest: Manifest, now_us: int) -> bool:
 def has_work(manifest: Manifest, now_us: int) -> bool:
     """Whether a background worker should look closer at the log. Cheap: asked for every log."""
     if manifest.is_tombstone:
-        return False  # the sweep sees to graves
+        return False  # the sweep cleans up graves
     return bool(
         manifest.deleting
         or has_unsealed(manifest)

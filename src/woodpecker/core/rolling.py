@@ -1,4 +1,4 @@
-"""When a segment is closed and the next one opened: by size, age and blocks; how often for other reasons."""
+"""Decides when a segment is rolled by size, age or blocks, and limits rolls for other reasons."""
 
 from __future__ import annotations
 
@@ -9,9 +9,10 @@ from woodpecker.core.manifest import Options, Segment
 from woodpecker.core.options import is_chosen
 
 PREPARE_AT = 0.8  # part of the size at which the next segment is made ready
-MOVES_AT_ONCE = 3  # times a log may go on elsewhere one after the other,
-MOVE_EVERY_MS = 20_000.0  # and then once in so long, however often its nodes come and go
-GROWTH_LIMIT = 4  # while the metadata store is away a segment may grow to this many times its size
+MOVES_AT_ONCE = 3  # how many times in a row a log may move to other nodes
+MOVE_EVERY_MS = 20_000.0  # after that, one move per interval, however often nodes fail
+# A segment may grow to this multiple of its size while the metadata store is unreachable.
+GROWTH_LIMIT = 4
 
 # A roll in a bucket stops the writer for some round trips, so an ``object`` segment that fills up
 # faster than this may become larger.
@@ -60,7 +61,7 @@ def is_due(options: Options, *, size_bytes: int, blocks: int, age_ms: float) -> 
 
 
 def is_overgrown(options: Options, *, size_bytes: int, blocks: int) -> bool:
-    """Whether the segment has grown past what may wait for the metadata store to come back."""
+    """Whether the segment is too big to keep growing while the metadata store is unreachable."""
     return (
         size_bytes >= options.segment_max_bytes * GROWTH_LIMIT
         or blocks >= options.segment_max_blocks * GROWTH_LIMIT
@@ -86,18 +87,21 @@ def is_young(options: Options, size_bytes: int, blocks: int, age_ms: float) -> b
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Moves:
-    """How often a log may still go on elsewhere now; grows back with time."""
+    """A token bucket that limits how often a log moves to other nodes."""
 
     left: float = MOVES_AT_ONCE
     at_ms: float = 0.0
 
 
 def must_move(*, is_busy: bool, able: int, acks: int) -> bool:
-    """Whether a log moves however often it did: blocks wait, and too few of its members can confirm them."""
+    """Whether a log must move despite the limit, as too few replicas can confirm its pending blocks."""
     return is_busy and able < acks
 
 
 def moved(before: Moves, now_ms: float) -> Moves | None:
-    """After one more move; None: not now, a node that comes and goes must not make a roll each time."""
+    """Use up one move, or return None if none is left.
+
+    The limit keeps a flapping node from causing a roll every time.
+    """
     left = min(MOVES_AT_ONCE, before.left + (now_ms - before.at_ms) / MOVE_EVERY_MS)
     return Moves(left=left - 1, at_ms=now_ms) if left >= 1 else None

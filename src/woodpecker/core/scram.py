@@ -6,9 +6,9 @@ n,,n=USER,r=A
 c=biws,r=AB,p=P
                   v=V
 
-What a server stores of a key lets it check proofs and give its own; whoever steals that cannot log in with it.
-Kafka's clients speak the same. Both sides can make one more secret of an exchange, which nobody who listens or
-stands between them can: ``session_key``.
+The stored form of a key lets a server check proofs and give its own, but is not enough to log in.
+Kafka's clients use the same protocol. Both sides can also derive ``session_key`` from an exchange,
+which an eavesdropper or a man in the middle cannot.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from hashlib import sha256 as _sha256
 from hashlib import sha512 as _sha512
 
 HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
-ITERATIONS = 4096  # what Kafka's clients ask for at least; our keys are random, so more would protect nothing
+# The minimum that Kafka's clients accept. Our keys are random, so more would add no protection.
+ITERATIONS = 4096
 LONGEST_MESSAGE = 2048
 _HEADER = "n,,"  # no channel binding
 _MAKERS = {"sha256": _sha256, "sha512": _sha512}
@@ -35,19 +36,19 @@ class ScramError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredKey:
-    """What is kept of a key under one hash."""
+    """The stored form of a key for one hash function."""
 
     stored: bytes
     server: bytes = field(repr=False)
 
 
 def salted(key: bytes, salt: bytes, hash_name: str, iterations: int = ITERATIONS) -> bytes:
-    """What both sides derive the rest from."""
+    """Return the salted key, from which both sides derive the other keys."""
     return pbkdf2_hmac(hash_name, key, salt, iterations)
 
 
 def stored_of(salted_key: bytes, hash_name: str) -> StoredKey:
-    """What a server keeps."""
+    """Derive the form of a key that a server stores."""
     client = hmac.digest(salted_key, b"Client Key", hash_name)
     return StoredKey(
         stored=_MAKERS[hash_name](client).digest(),
@@ -56,7 +57,7 @@ def stored_of(salted_key: bytes, hash_name: str) -> StoredKey:
 
 
 def session_key(server_key: bytes, auth: bytes, hash_name: str) -> bytes:
-    """A secret of this exchange alone."""
+    """Derive a secret that is unique to this exchange."""
     return hmac.digest(server_key, b"woodpecker session" + auth, hash_name)
 
 
@@ -65,14 +66,14 @@ def session_key(server_key: bytes, auth: bytes, hash_name: str) -> bytes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientStart:
-    """A client's first message was sent."""
+    """A client's state after its first message."""
 
     user: str
     nonce: str
 
     @property
     def text(self) -> str:
-        """The message."""
+        """The client's first message."""
         return f"{_HEADER}{self._bare}"
 
     @property
@@ -80,7 +81,7 @@ class ClientStart:
         return f"n={_escaped(self.user)},r={self.nonce}"
 
     def answer(self, first: str, key: bytes, hash_name: str = "sha256") -> ClientFinal:
-        """To the server's first message. Raises: ScramError: it is none."""
+        """Answer the server's first message. Raises: ScramError: it is invalid."""
         found = _parts(first, "r", "s", "i")
         if not found["r"].startswith(self.nonce) or found["r"] == self.nonce:
             raise ScramError("the server's nonce does not start with the client's nonce")
@@ -102,14 +103,14 @@ class ClientStart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientFinal:
-    """A client's last message, and what it knows then."""
+    """A client's final message, with the expected server signature and the session key."""
 
     text: str
     signature: bytes = field(repr=False)
     session_key: bytes = field(repr=False)
 
     def check(self, final: str) -> None:
-        """The server's last message. Raises: ScramError: it does not know the key."""
+        """Verify the server's final message. Raises: ScramError: it does not know the key."""
         if not hmac.compare_digest(_decoded(_parts(final, "v")["v"]), self.signature):
             raise ScramError("the server could not prove that it knows the key")
 
@@ -119,7 +120,7 @@ class ClientFinal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerStart:
-    """A client's first message has come."""
+    """A client's first message, as parsed by the server."""
 
     user: str
     nonce: str
@@ -128,7 +129,7 @@ class ServerStart:
 
 
 def begin(text: str) -> ServerStart:
-    """Read a client's first message. Raises: ScramError: it is none, or binds a channel."""
+    """Parse a client's first message. Raises: ScramError: it is invalid or uses channel binding."""
     if text[:1] not in ("n", "y") or len(text) > LONGEST_MESSAGE:
         raise ScramError("a SCRAM login with channel binding, which is not supported")
     flag, acting_as, bare = [*text.split(",", 2), "", ""][:3]
@@ -148,7 +149,7 @@ class Challenge:
     nonce: str  # the server's part
 
     def check(self, final: str, keys: Sequence[StoredKey], hash_name: str) -> Proven:
-        """The client's last message, by any of ``keys``. Raises: ScramError: it knows none of them."""
+        """Verify the client's final message against ``keys``. Raises: ScramError: none matches."""
         found = _parts(final, "c", "r", "p")
         without, _, _ = final.rpartition(",p=")
         if _decoded(found["c"]) not in (b"n,,", b"y,,", self.start.header.encode()):
@@ -175,7 +176,7 @@ class Challenge:
 def challenge(
     start: ServerStart, salt: bytes, nonce: str, iterations: int = ITERATIONS
 ) -> Challenge:
-    """What a server answers; ``nonce``: new, random, printable without commas."""
+    """Build the server's challenge. ``nonce`` must be new, random, printable and without commas."""
     text = f"r={start.nonce}{nonce},s={b64encode(salt).decode()},i={iterations}"
     return Challenge(start=start, text=text, nonce=nonce)
 
@@ -192,7 +193,10 @@ class Proven:
 
 
 def _parts(text: str, *names: str) -> Mapping[str, str]:
-    """``a=1,b=2`` by name; more may follow. Raises: ScramError: one is missing."""
+    """Parse ``a=1,b=2``, allowing extra attributes.
+
+    Raises: ScramError: a required one is missing.
+    """
     if len(text) > LONGEST_MESSAGE:
         raise ScramError("a SCRAM message that is too long")
     found = {part[0]: part[2:] for part in text.split(",") if part[1:2] == "="}

@@ -1,12 +1,14 @@
-"""The life of a writer's segments, and one step function that says what to do next.
+"""The state machine that opens, rolls and closes a writer's segments.
 
-EMPTY -> OPENING -> OPEN -> PREPARING or ROLLING -> DRAINING -> CLOSING -> OPEN, and so on until ENDED. Blocks are sent
-only while ``Life.can_send``. The driver carries out one effect at a time and tells its outcome as the next event; other
-events may come at any time. When a step leaves nothing to do, the driver looks again whether the segment is due.
+The states run EMPTY -> OPENING -> OPEN -> PREPARING or ROLLING -> DRAINING -> CLOSING -> OPEN, and
+so on until ENDED. Blocks are sent only while ``Life.can_send`` is true. The driver carries out one
+effect at a time and reports its outcome as the next event. Other events may arrive at any time.
+When a step returns no effect, the driver checks again whether a roll is due.
 
-[L7] From the choice of a segment's end until the outcome of the closing CAS is known, nothing is sent: nothing in
-that segment is acknowledged or shown. Whatever becomes of the CAS, nothing is sent to that segment again. (The CAS
-may still arrive, and would cut off what was acknowledged since.)
+[L7] From the choice of a segment's end until the outcome of the closing CAS is known, nothing is
+sent, and nothing in that segment is acknowledged or made visible. Whatever the outcome, nothing is
+ever sent to that segment again. A delayed CAS may still succeed, and would cut off anything
+acknowledged since.
 """
 
 from __future__ import annotations
@@ -16,16 +18,16 @@ from enum import StrEnum
 
 
 class State(StrEnum):
-    """What is under way."""
+    """What the writer is doing with its segments."""
 
-    EMPTY = "empty"  # no segment is open: the next one is opened when something waits
+    EMPTY = "empty"  # no segment is open; one is opened when an entry is waiting
     OPENING = "opening"
     OPEN = "open"  # blocks are sent, and nothing else happens
     PREPARING = "preparing"  # the next segment is made ready ahead of time
     ROLLING = "rolling"  # the segment is closed as soon as the next one is ready
     AGEING = "ageing"  # the segment is closed, without a next one, if the manifest can be read
     DRAINING = "draining"  # blocks in flight are awaited, so that the end can be chosen
-    RECOVERING = "recovering"  # they have no answer: the end is looked for as a stranger would
+    RECOVERING = "recovering"  # the blocks got no response, so find the end as a takeover would
     CLOSING = "closing"  # the end is chosen; the CAS is under way
     ENDED = "ended"  # by the first failure
 
@@ -36,13 +38,13 @@ _CHOOSING = frozenset({State.DRAINING, State.RECOVERING, State.CLOSING})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Life:
-    """State of one writer.
+    """The state of one writer.
 
     Attributes:
-        is_overgrown: the segment has grown past what may wait for the metadata store.
+        is_overgrown: the segment is too big to keep growing while it waits for the metadata store.
         opens_next: the CAS that closes this segment opens the next one.
-        is_leaving: the writer is being closed: what has begun may end, nothing else begins.
-        waiting_ms: monotonic time since when appends wait for what is under way; None: they do not.
+        is_leaving: the writer is closing. Work in progress may finish, but nothing new starts.
+        waiting_ms: the monotonic time since which appends have been blocked, or None.
     """
 
     state: State = State.EMPTY
@@ -53,25 +55,25 @@ class Life:
 
     @property
     def can_send(self) -> bool:
-        """Whether the pump may run. In EMPTY it finds no segment, and asks for one."""
+        """Whether the committer may send blocks. In EMPTY it finds no segment and asks for one."""
         return self.state in _SENDING and not self.is_overgrown
 
     @property
     def is_choosing_end(self) -> bool:
-        """Whether what is under way must not be broken off."""
+        """Whether the segment is being ended, which must not be interrupted."""
         return self.state in _CHOOSING
 
 
 class Told(StrEnum):
-    """Events that say it all."""
+    """The events that carry no data."""
 
     NEARLY_FULL = "nearly full"  # it is time to make the next segment ready
-    DUE = "due"  # the segment is full or old, or it is better to go on in another one
+    DUE = "due"  # the segment is full or old, or should be replaced for another reason
     OVERGROWN = "overgrown"  # see ``Life.is_overgrown``
-    AGED = "aged"  # the segment holds something and is old, and nothing that is sent rolls it
+    AGED = "aged"  # the segment has data and is old, and no new block has triggered a roll
     LEAVING = "leaving"  # the writer is being closed
-    FAILED = "failed"  # a block, or an effect, for good
-    OPENED = "opened"  # outcomes of effects, from here on
+    FAILED = "failed"  # a block or an effect has failed permanently
+    OPENED = "opened"  # this and the following are outcomes of effects
     CONFIRMED = "confirmed"  # the manifest was read, and is ours
     WAITED = "waited"
     REFUSED = "refused"
@@ -80,27 +82,27 @@ class Told(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """Something waits, and no segment is open."""
+    """Entries are waiting, and no segment is open."""
 
     now_ms: float
 
 
 @dataclass(frozen=True, slots=True)
 class Ready:
-    """The manifest was read and is ours, and the next segment is ready. ``is_due``: the open one, as of now."""
+    """We still own the log, and the next segment is ready. ``is_due`` says whether to roll now."""
 
     is_due: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NotNow:
-    """A store is away.
+    """An effect must be retried, usually because a store is unreachable.
 
     Attributes:
         timeout_ms: how long an append may wait.
-        is_due: the open segment, as of now.
-        is_stuck: the open segment takes no block any more.
-        is_vain: it is no use to wait: there is no room, or nothing waits.
+        is_due: the open segment is now due to roll.
+        is_stuck: the open segment accepts no more blocks.
+        is_vain: waiting is pointless, because there is no space or no entry is waiting.
     """
 
     now_ms: float
@@ -128,15 +130,15 @@ Event = Told | Wanted | Ready | NotNow | Unanswered | EndKnown
 
 
 class Effect(StrEnum):
-    """What to do, and what it may come to; besides, each may fail for good."""
+    """What the driver must do, with the possible outcomes. Each may also fail permanently."""
 
     OPEN = "open a segment"  # -> OPENED, NotNow
     PREPARE = "make the next segment ready"  # -> Ready, NotNow
     CONFIRM = "read the manifest"  # -> CONFIRMED, NotNow
-    WAIT = "wait"  # for a store that is away -> WAITED
-    REFUSE = "refuse what waits"  # it was never handed over -> REFUSED
+    WAIT = "wait"  # for an unreachable store -> WAITED
+    REFUSE = "refuse what waits"  # those entries were never sent -> REFUSED
     DRAIN = "await the blocks in flight"  # -> EndKnown, Unanswered
-    RECOVER = "find the end"  # no answer to a block counts any more; fence -> EndKnown, NotNow
+    RECOVER = "find the end"  # ignore further responses, and fence -> EndKnown, NotNow
     GIVE_UP = "give up"  # -> FAILED
     ROLL = "close and open the next"  # one CAS -> CLOSED
     CLOSE = "close"  # one CAS -> CLOSED
@@ -146,7 +148,7 @@ Step = tuple[Life, Effect | None]
 
 
 def step(life: Life, event: Event) -> Step:
-    """The next state, and what to do to go on. Once the writer has ended, nothing is done any more."""
+    """Return the next state and effect. There are no more effects once the writer has ended."""
     if life.state is State.ENDED:
         return life, None
     match event:
@@ -164,7 +166,7 @@ def step(life: Life, event: Event) -> Step:
 
 
 def _asked(life: Life, event: Event) -> Step:
-    """One move at a time: it begins where nothing is under way."""
+    """Start a requested operation, but only if no other is in progress."""
     match life.state, event:
         case State.EMPTY, Wanted(now_ms):
             return replace(life, state=State.OPENING, waiting_ms=now_ms), Effect.OPEN
@@ -178,7 +180,7 @@ def _asked(life: Life, event: Event) -> Step:
 
 
 def _opening(life: Life, event: Event) -> Step:
-    """What waits does so as long as an append may."""
+    """Retry opening a segment for as long as an append may wait."""
     match event:
         case Told.OPENED:
             return _rested(life, State.OPEN), None
@@ -192,7 +194,10 @@ def _opening(life: Life, event: Event) -> Step:
 
 
 def _preparing(life: Life, event: Event) -> Step:
-    """Blocks are sent meanwhile. No end is chosen while the metadata store is away."""
+    """Prepare a roll while blocks are still sent.
+
+    No end is chosen while the metadata store is unreachable.
+    """
     is_rolling = life.state is State.ROLLING
     match event:
         case Ready(is_due) if is_rolling or is_due:
@@ -211,7 +216,10 @@ def _preparing(life: Life, event: Event) -> Step:
 
 
 def _not_ready(life: Life, event: NotNow) -> Step:
-    """The open segment grows on. When it cannot any more, what waits is refused each time that it waited too long."""
+    """Keep using the open segment.
+
+    Once it cannot grow, refuse the queued entries each time that they have waited too long.
+    """
     if life.waiting_ms is None:
         if not (life.is_overgrown or event.is_stuck):
             return life, Effect.WAIT
@@ -222,7 +230,7 @@ def _not_ready(life: Life, event: NotNow) -> Step:
 
 
 def _closing(life: Life, event: Event) -> Step:
-    """Nothing is sent until the CAS is answered."""
+    """Find the segment's end and close it. Nothing is sent until the CAS has a result."""
     match event:
         case EndKnown(is_last):
             opens_next = life.opens_next and not is_last and not life.is_leaving
@@ -248,6 +256,6 @@ def _rested(life: Life, state: State) -> Life:
 
 
 def _is_late(life: Life, event: NotNow) -> bool:
-    """Whether what waits has done so for as long as an append may."""
+    """Whether the waiting appends have reached their timeout."""
     assert life.waiting_ms is not None
     return event.now_ms - life.waiting_ms >= event.timeout_ms

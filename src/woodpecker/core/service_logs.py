@@ -1,6 +1,7 @@
-"""Logs in which the streaming service keeps its channels: they look like any other log of the store.
+"""Protects the logs that hold the streaming service's channels, which look like any other log.
 
-The service claims each of them. Who only sees the log must not trim or delete it: all its channels would be gone.
+The service claims each of them. A client of the log API must not trim or delete one, because that
+would destroy all of its channels.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ _NAME = re.compile(r"stream\.p[0-9]+")
 
 
 def may_be_used(name: str) -> bool:
-    """Whether a service may use a log of this name; the manifest tells."""
+    """Whether a service may be using a log with this name. Only its manifest can confirm that."""
     return _NAME.fullmatch(name) is not None
 
 
@@ -25,7 +26,7 @@ def service_of(manifest: Manifest) -> str | None:
 
 
 def check_free(manifest: Manifest, *, by: Claim | None = None) -> None:
-    """Whether ``by`` may drop data of the log. Raises: InvalidRequest: a service uses it."""
+    """Check that ``by`` may remove the log's data. Raises: InvalidRequest: a service uses it."""
     service = service_of(manifest)
     if service is not None and by != manifest.claim:
         raise InvalidRequest(

@@ -1,4 +1,4 @@
-"""What a layer above needs to know to free a log's space, and how it can spare segments the sealing.
+"""What a higher layer needs to know to free a log's space, and when sealing can be skipped.
 
 [L34] An entry is *safe* once no lost disk can take it away: it lies in a sealed segment, or in a
 segment of kind ``object`` whose blocks are in the same storage as sealed objects, and so do all

@@ -1,11 +1,13 @@
-"""Which segment and journal files are written again. A disk overwrites its blocks faster than it fills new ones.
+"""Decides which segment and journal files are reused, as overwriting is faster than allocating.
 
-[L31] A file is written again only if it has one name and nobody else has it open. The writer looks in this order,
-after the file has lost its old name. (Until then a reader may open it, or a backup may link it.)
+[L31] A file is reused only if it has one link and nobody else has it open. The writer checks in
+this order, after the file has been renamed. Before the rename, a reader may open it or a backup may
+link it.
 
-A segment has the old blocks behind its own until it closes. They name an earlier segment, so a take-over of any
-version ends before them. A payload may imitate any block, so a file with such a payload is never kept. Only the
-same log gets the file: deleting a log deletes all that it ever held.
+Until a segment closes, its reused file still has old blocks after the new ones. They name an
+earlier segment, so a takeover by any version ends before them. A payload can imitate any block, so
+a file with such a payload is never kept. Only the same log reuses a file, so that deleting a log
+deletes all of its data.
 """
 
 from __future__ import annotations
@@ -13,21 +15,21 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 LEAST_BYTES = 4 << 20
-# A take-over reads all that lies behind the last block.
+# The size is limited because a takeover reads everything after the last block.
 MOST_BYTES = 320 << 20
 PER_LOG = 2
 PER_JOURNAL = 2
-# Of the files that wait, and of those that open segments have taken.
+# The limit on all spare files together, including those that open segments are using.
 TOTAL_BYTES = 2 << 30
 KEEP_MS = 60_000.0
-# Whoever trims a disk that fills up wants the space now.
+# Keep no spares with less free space than this, because a trim should then free space at once.
 FREE_BYTES = 2 * TOTAL_BYTES
 
 
 def is_worth_keeping(
     size_bytes: int, *, of_log: int, kept_bytes: Sequence[int], free_bytes: int
 ) -> bool:
-    """Whether one more file waits for a log that has ``of_log`` of the spares with these sizes."""
+    """Whether to keep another spare, given the sizes of all spares and the log's own count."""
     return (
         LEAST_BYTES <= size_bytes <= MOST_BYTES
         and of_log < PER_LOG
@@ -37,12 +39,12 @@ def is_worth_keeping(
 
 
 def is_wasted(written_bytes: int) -> bool:
-    """Whether a segment should give back the rest of its spare, having got so much in ``KEEP_MS``."""
+    """Whether a segment that wrote this much in ``KEEP_MS`` should free the rest of its spare."""
     return written_bytes < LEAST_BYTES
 
 
 def is_journal_worth_keeping(written_share: float, *, kept: int, free_bytes: int) -> bool:
-    """Whether one more journal file waits; one that was hardly written has new blocks still."""
+    """Whether to keep another journal file. One that was barely written would not be faster."""
     return written_share >= 1 / 2 and kept < PER_JOURNAL and free_bytes >= FREE_BYTES
 
 

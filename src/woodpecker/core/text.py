@@ -1,7 +1,8 @@
-"""Text as editors, shells and spreadsheets save it: the one decoder of all input that is parsed.
+"""The single decoder for all parsed input, as editors, shells and spreadsheets save it.
 
-UTF-8 and UTF-16, each with a byte-order mark or without. A code page is not guessed: what is neither is
-refused, with its place. What a log keeps as bytes never comes here.
+It accepts UTF-8 and UTF-16, with or without a byte-order mark. It does not guess code pages, and
+rejects other input with the position of the error. Data that a log stores as bytes is never decoded
+here.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ def encoding_of(head: bytes) -> tuple[str, int]:
 
 
 def decode_text(data: bytes, what: str) -> str:
-    """The whole text. Raises: InvalidRequest: it is in no encoding that is read; ``what`` names it."""
+    """Decode a whole text. Raises: InvalidRequest, naming ``what``: the encoding is unsupported."""
     encoding, mark_bytes = encoding_of(data)
     try:
         return data[mark_bytes:].decode(encoding)
@@ -58,13 +59,13 @@ def decode_loosely(data: bytes) -> str:
 
 
 def lines_of_text(text: str) -> list[str]:
-    """Its lines without blanks around them; empty ones are left out."""
+    """Return the non-empty lines, without surrounding whitespace."""
     # Files that were joined with ``cat`` have a byte-order mark where each of them began.
     return [line for each in text.splitlines() if (line := each.lstrip(_MARK).strip())]
 
 
 def decode_secret(data: bytes) -> bytes:
-    """A secret out of a file: any bytes, or text that an editor saved with a byte-order mark."""
+    """Decode a secret file: arbitrary bytes, or text that was saved with a byte-order mark."""
     encoding, mark_bytes = encoding_of(data)
     if mark_bytes:
         text = data[mark_bytes:].decode(encoding, errors="replace").strip()
@@ -74,9 +75,9 @@ def decode_secret(data: bytes) -> bytes:
 
 
 def setting_of(value: str) -> str:
-    """The value of an environment variable as it was meant.
+    """Strip quotes and whitespace from the value of an environment variable.
 
-    Files of variables leave the quotes around it, and a carriage return behind it, to whoever reads them.
+    Values from environment files can still have their quotes and a trailing carriage return.
     """
     value = value.strip()
     if len(value) >= 2 and value[0] in _QUOTES and value[-1] == value[0]:
@@ -85,7 +86,7 @@ def setting_of(value: str) -> str:
 
 
 def visible(text: str) -> str:
-    """Text for a terminal: what would steer it is written out as an escape; line ends and tabs stay."""
+    """Escape unprintable characters for a terminal, except newlines and tabs."""
     if text.isprintable():
         return text
     return "".join(
@@ -105,14 +106,16 @@ def one_line(text: str) -> str:
 
 
 class Utf8:
-    """Text that comes piece by piece, as UTF-8 without a byte-order mark."""
+    """Converts a stream of text incrementally to UTF-8 without a byte-order mark."""
 
     def __init__(self) -> None:
         self._head: bytes | None = b""
         self._decoder: codecs.IncrementalDecoder | None = None
 
     def take(self, piece: bytes) -> bytes:
-        """What is complete with this piece; an empty piece is the end. UTF-8 itself is not checked here.
+        """Convert the next piece as far as possible.
+
+        An empty piece marks the end. UTF-8 input is not validated.
 
         Raises: InvalidRequest: UTF-16 that ends in the middle of a character.
         """

@@ -1,22 +1,25 @@
-"""Timestamps of entries: order, not time, rules."""
+"""Chooses the timestamps of entries. Keeping them in order matters more than the clock."""
 
 from __future__ import annotations
 
 from woodpecker.errors import InvalidRequest
 
 AHEAD_LIMIT_US = 3_600_000_000  # a supplied timestamp may be at most 1 h ahead of our clock
-YEAR_10000_US = 253_402_300_800_000_000  # what is later was counted in nanoseconds
+YEAR_10000_US = 253_402_300_800_000_000  # a larger value must be in nanoseconds
 
 POLICIES = ("prefer", "arrival", "require", "exact")
 
 
 def stamp(policy: str, *, previous_us: int, supplied_us: int | None, clock_us: int) -> int:
-    """The timestamp to store for an entry, never below ``previous_us``.
+    """Return the timestamp to store for an entry, which is never below ``previous_us``.
 
-    prefer: the supplied one, else the clock; what is more than 1 h ahead becomes that. arrival: the clock. require: a supplied one, at most 1 h
-    ahead. exact: the supplied one as it is, never below the one before.
+    - prefer: the supplied timestamp, capped at 1 h ahead of the clock, or else the clock.
+    - arrival: the clock.
+    - require: the supplied timestamp, which may be at most 1 h ahead.
+    - exact: the supplied timestamp unchanged, which may not be below the previous one.
+
     Raises:
-        InvalidRequest: the policy wants a timestamp and there is none, or it is out of bounds.
+        InvalidRequest: a required timestamp is missing, or it is out of bounds.
     """
     if supplied_us is not None and not (
         isinstance(supplied_us, int) and 0 <= supplied_us < 1 << 63
@@ -47,7 +50,7 @@ def stamp(policy: str, *, previous_us: int, supplied_us: int | None, clock_us: i
 
 
 def raised(stamps: list[int], floor_us: int) -> list[int]:
-    """``stamps`` (never falling themselves, or made so) with none below ``floor_us``."""
+    """Raise timestamps as needed, so that they never decrease and none is below ``floor_us``."""
     if not stamps or (stamps[0] >= floor_us and stamps == sorted(stamps)):
         return stamps
     result = []

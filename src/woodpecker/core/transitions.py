@@ -1,18 +1,22 @@
-"""Transitions of the manifest: ``apply(manifest, command) -> manifest | refusal``.
+"""The transitions of the manifest: ``apply(manifest, command) -> manifest | refusal``.
 
 Every change of a log's metadata is one of these, written by one compare-and-swap (CAS).
 
-- A writer owns the log exactly while (log id, epoch, token) in the manifest are its own. A changed version
-  says only "read again".
-- [L1] Next seq and next segment id only grow, also when every segment is trimmed. (Else seqs are given twice.)
-- [L2] A segment id is used once. A segment is dropped only if it is fenced and has no block at all. (Storage
-  keys contain the id: a delayed write of its first user would land among the blocks of the second.)
-- [L3] A trim point is at most the end of the last closed segment, or what the trimmer has read. (Above an end
-  that recovery finds later it would leave a hole that nobody reports.)
-- [L4] Only the CAS that closes a segment fixes its end E. Two openers may find different ends, and each is
-  right until one of them is recorded.
+- A writer owns the log exactly while the log id, epoch and token in the manifest are its own. A
+  changed version only means that the manifest must be read again.
+- [L1] The next seq and the next segment id only grow, even when every segment is trimmed. Otherwise
+  seqs would be assigned twice.
+- [L2] A segment id is used once. An OPEN segment is dropped only if it is fenced and has no blocks.
+  Storage keys contain the id, so if it were reused, a delayed write to the first segment would land
+  among the blocks of the second.
+- [L3] A trim point is at most the end of the last closed segment, or the tail that the trimming
+  client has read. A trim point past an end that recovery finds later would leave an unreported
+  hole.
+- [L4] Only the CAS that closes a segment makes its end E final. Two openers may find different
+  ends, and each is valid until one of them is recorded.
 - Background commands never change the epoch or the OPEN segment, so they cannot disturb a writer.
-- ``took_effect`` judges a CAS whose answer was lost: by what the state shows, never by its version.
+- If the response to a CAS was lost, ``took_effect`` decides from the manifest's content, never from
+  its version.
 """
 
 from __future__ import annotations
@@ -71,7 +75,7 @@ def apply(manifest: Manifest | None, command: Command) -> Answer:
 
 
 def took_effect(manifest: Manifest | None, command: Command) -> bool:
-    """Whether ``manifest`` shows the effect of ``command``, sent before by the asker.
+    """Whether ``manifest`` shows the effect of a ``command`` that the caller sent earlier.
 
     False means "not applied" only if the version has moved since the command's condition was read.
     """
@@ -96,7 +100,10 @@ def _is_segment_open(manifest: Manifest, command: OpenSegment) -> bool:
 
 
 def _is_closed_as_told(manifest: Manifest, command: CloseSegment) -> bool:
-    """Only the owner closes, and the owner asks: not OPEN any more means closed as told."""
+    """Whether the owner's close took effect.
+
+    Only the owner can close a segment, so one that is no longer OPEN was closed by this command.
+    """
     if not _owned(manifest, command.owner):
         return False
     for segment in manifest.segments:
@@ -110,7 +117,7 @@ def _is_buried(manifest: Manifest, command: BuryLog) -> bool:
 
 
 def check(manifest: Manifest) -> str | None:
-    """First broken invariant of a manifest in words, or None. Used by tests, verify and the checker."""
+    """Describe the first broken invariant, or return None. Tests, verify and the checker use it."""
     previous: Segment | None = None
     for segment in manifest.segments:
         is_open = segment.state is State.OPEN
@@ -167,7 +174,7 @@ def _create(manifest: Manifest | None, command: CreateLog) -> Answer:
 
 
 def _import(manifest: Manifest | None, command: ImportLog) -> Answer:
-    """The whole manifest was built elsewhere: only its place must be free, and it must be sound."""
+    """Install a complete manifest, provided that it is valid and its name is free."""
     new = command.manifest
     if manifest is not None and not manifest.is_tombstone and not _is_reserved(manifest, new):
         return Refusal(why=RefusalReason.EXISTS, detail=f"log {new.name!r} exists")
@@ -178,8 +185,11 @@ def _import(manifest: Manifest | None, command: ImportLog) -> Answer:
 
 
 def _is_reserved(manifest: Manifest, new: Manifest) -> bool:
-    """An import first writes an empty manifest that counts as being deleted: should it be killed, the
-    deletion is finished by whoever finds it. It differs from a real deletion by its epoch, 0.
+    """Whether ``manifest`` is this import's reservation of the name.
+
+    An import first writes an empty manifest that is marked as being deleted. If the import is
+    killed, any client that finds it finishes the deletion. Its epoch 0 distinguishes it from a real
+    deletion.
     """
     return manifest.log_id == new.log_id and manifest.deleting and manifest.epoch == 0
 
@@ -208,7 +218,11 @@ def _open_writer(manifest: Manifest, command: OpenWriter) -> Answer:
 
 
 def _claim_allows(manifest: Manifest, command: OpenWriter) -> bool:
-    """A claim may not fall, nor pass to another holder at the same number; none is no claim at all."""
+    """Whether the new claim is allowed.
+
+    Its number may not decrease, and another holder needs a higher one. A claimed log cannot be
+    opened without a claim.
+    """
     standing, new = manifest.claim, command.claim
     if standing is None or new is None:
         return standing is None or new is not None
