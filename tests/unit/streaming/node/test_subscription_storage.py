@@ -118,6 +118,18 @@ async def test_a_holder_continues_through_the_upgrade_and_the_cursors_are_delete
 
 
 @on_virtual_time
+async def test_a_log_that_only_gets_commits_notices_the_upgrade() -> None:
+    async with one_node(level=4) as (cluster, member):
+        (state,) = await half_finished(cluster, member, "mailer")
+        await asyncio.sleep(100)
+        await upgrade(cluster)
+        moved = await commit(member, state, member.leader.position)
+        await asyncio.sleep(40)
+        assert await cluster.log.cursors() == []
+        assert await listed(member) == [moved]
+
+
+@on_virtual_time
 async def test_leftover_cursors_do_not_undo_later_changes() -> None:
     async with one_node(level=4) as (cluster, member):
         _, state = await half_finished(cluster, member, "deleted", "mailer")

@@ -31,6 +31,9 @@ class SubscriptionLeader(Protocol):
     def write_record(self, body: Body) -> BatchMeta:
         """Apply a record to the fold and queue it for the log. Raises: Refused."""
 
+    async def follow_level(self) -> None:
+        """Record a raised feature level in the log. Raises: WoodpeckerError."""
+
     async def settled(self) -> None:
         """Wait until everything sequenced so far is acknowledged. Raises: Refused."""
 

@@ -56,7 +56,7 @@ class Subscriptions:
         self._in_cursors = SubscriptionsInCursors(leader, self.positions)
         self._reading = asyncio.Lock()
         self._reload_ms = -math.inf
-        self._are_cursors_deleted = False
+        self._were_cursors_used = self._are_cursors_deleted = False
         self._name_locks: WeakValueDictionary[Key, asyncio.Lock] = WeakValueDictionary()
         # The newest run of entries that are all records of subscriptions.
         self._run_start, self._run_end = Position(0), -1
@@ -65,6 +65,7 @@ class Subscriptions:
     async def store(self) -> SubscriptionStore:
         """Return the store to use for one request, after migrating to the log if that is due."""
         if self._fold.features < SUBSCRIPTIONS_IN_LOG:
+            self._were_cursors_used = True
             return self._in_cursors
         if not self._fold.subscriptions.is_valid:
             async with self._reading:
@@ -134,7 +135,12 @@ class Subscriptions:
     async def finish_migration(self) -> None:
         """Migrate if no request has done so, and delete the cursors once that is safe [C113]."""
         table = self._fold.subscriptions
-        await self.store()
+        if self._were_cursors_used:
+            # A leader otherwise looks for an upgrade only after writes, and commits cause none.
+            self._were_cursors_used = False
+            await self._leader.follow_level()
+        if self._fold.features >= SUBSCRIPTIONS_IN_LOG:
+            await self.store()
         if self._are_cursors_deleted or table.subscriptions_from <= 0:
             return
         await self._leader.settled()
