@@ -28,7 +28,9 @@ def test_the_same_seed_is_the_same_run() -> None:
 FOUND_BY_SEED = {
     "stream_acks_when_sequenced": 1,
     "stream_client_takes_cut_for_unwritten": 8,
-    "stream_writes_into_what_is_deleted": 4,
+    "stream_writes_into_what_is_deleted": 6,
+    "stream_migrates_no_subscription": 0,
+    "stream_subscriptions_hold_nothing": 9,
     "stream_rights_are_for_ever": 3,
 }
 
