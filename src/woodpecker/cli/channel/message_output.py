@@ -20,7 +20,7 @@ from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_rang
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.channel import Channel, consume_until
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
 from woodpecker.streaming.client.places import parse_stop
@@ -144,7 +144,7 @@ async def _reading(
             return
     parts = [channel.partition(number) for number in range(channel.partitions)]
     ends = await asyncio.gather(*(_end_in(part, stop) for part in parts))
-    async with channel.consume_until(start, ends, where) as batches:
+    async with consume_until(channel, start, ends, where) as batches:
         yield batches
 
 

@@ -211,15 +211,6 @@ class Channel(ChannelAdmin):
             ChannelDeliveries(self._lanes, self._layout, asked, credit_bytes)
         )
 
-    def consume_until(
-        self, start: StartInput, ends: Sequence[StopInput], where: Where
-    ) -> BatchConsumption:
-        """Internal: like ``consume_batches``, with an end of its own for each partition."""
-        asked, stops = self._asked(start, "tail", where, ticks=False), list(map(parse_stop, ends))
-        return BatchConsumption.over(
-            ChannelDeliveries(self._lanes, self._layout, asked, None, stops)
-        )
-
     def to_arrow(
         self,
         start: StartInput = "earliest",
@@ -405,3 +396,13 @@ class Channel(ChannelAdmin):
             where=as_where(where),
             ticks=ticks,
         )
+
+
+def consume_until(
+    channel: Channel, start: StartInput, ends: Sequence[StopInput], where: Where
+) -> BatchConsumption:
+    """Like ``Channel.consume_batches``, with an end of its own for each partition."""
+    lanes, layout = channel._lanes, channel._layout  # noqa: SLF001  a class of this module
+    asked = channel._asked(start, "tail", where, ticks=False)  # noqa: SLF001  likewise
+    stops = [parse_stop(end) for end in ends]
+    return BatchConsumption.over(ChannelDeliveries(lanes, layout, asked, None, stops))

@@ -143,8 +143,7 @@ class ChannelDeliveries:
             part.close()
         self._turns.wakeup.wake()
 
-    def on_growth(self) -> None:
-        """See ``Follower``."""
+    def _on_growth(self) -> None:
         self._has_grown = True
         self._turns.wakeup.wake()
 
@@ -157,7 +156,7 @@ class ChannelDeliveries:
         for stop in self._stops or [asked.stop] * len(layout.partitions):
             self._add(asked.start, stop)
         if asked.stop.form not in (EndForm.TAIL, EndForm.POSITION):
-            layout.followers[self] = None
+            layout.followers[self] = ChannelDeliveries._on_growth
 
     def _read_added(self) -> None:
         start = self._asked.start

@@ -7,8 +7,8 @@ about partitions from memory. Nothing here polls or reads the store.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
-from typing import Protocol
+from collections.abc import Callable, Sequence
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -29,18 +29,12 @@ RETRY_MS = 1_000.0
 _log = logging.getLogger("woodpecker.streaming")
 
 
-class Follower(Protocol):
-    """A running reader or producer."""
-
-    def on_growth(self) -> None:
-        """Internal: start to use the partitions that the layout has gained."""
-
-
 class Layout:
     """The partitions that one handle covers. Only those of a whole channel ever change.
 
     Attributes:
-        followers: they are told of a growth, and drop out when they are garbage collected.
+        followers: the running readers and producers, each with its unbound method to call after a
+            growth. They drop out when they are garbage collected.
     """
 
     def __init__(
@@ -49,7 +43,7 @@ class Layout:
         self.partitions = tuple(partitions)
         self.first = partitions[0]
         self.is_whole = is_whole
-        self.followers: WeakKeyDictionary[Follower, None] = WeakKeyDictionary()
+        self.followers: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self._env = env
         self._doubts = self._resolved = 0
 
@@ -66,8 +60,8 @@ class Layout:
         """Take over a newer list of the channel's partitions."""
         if len(partitions) > len(self.partitions):
             self.partitions = tuple(partitions)
-            for follower in list(self.followers):
-                follower.on_growth()
+            for follower, on_growth in list(self.followers.items()):
+                on_growth(follower)
 
     async def current(self) -> Sequence[ChannelInfo]:
         """Return the partitions that exist now.

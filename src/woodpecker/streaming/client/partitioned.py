@@ -63,7 +63,7 @@ class PartitionedProducer(Producer):
         # A named producer may have been replaced without knowing it. By opening a new partition,
         # it would fence its successor there.
         if self.name is None:
-            self._layout.followers[self] = None
+            self._layout.followers[self] = PartitionedProducer._on_growth
         return self
 
     async def _fence_other_name(self) -> None:
@@ -98,8 +98,7 @@ class PartitionedProducer(Producer):
             self._at = int(self._env.runtime.random() * len(self._parts))
             self._route = None if self._keeps_to_first else self._part_for
 
-    def on_growth(self) -> None:
-        """See ``Follower``."""
+    def _on_growth(self) -> None:
         self._tasks.spawn(self._follow(), f"new partitions of {self._info.name}")
 
     async def _follow(self) -> None:

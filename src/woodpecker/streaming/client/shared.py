@@ -124,8 +124,8 @@ class SharedSubscription:
                 self._tasks.spawn(self._buffer.watch(), f"watch the buffer of {self.name}")
                 self._tasks.spawn(self._buffer.watch_running(), f"watch the jobs of {self.name}")
                 self._tasks.spawn(self._keep_up(), f"upkeep of {self.name}")
-                self._layout.followers[self] = None
-                self.on_growth()
+                self._layout.followers[self] = SharedSubscription._on_growth
+                self._on_growth()
         return self
 
     async def _join(self, partitions: Sequence[ChannelInfo]) -> None:
@@ -363,8 +363,7 @@ class SharedSubscription:
             turns += 1
             await self._add_partitions(searches=turns % UPKEEPS_PER_SEARCH == 0)
 
-    def on_growth(self) -> None:
-        """Internal: start to work in the partitions that were added."""
+    def _on_growth(self) -> None:
         if self._is_open and len(self._lanes) < len(self._layout.partitions):
             self._tasks.spawn(
                 self._add_partitions(searches=False), f"new partitions of {self.name}"

@@ -108,7 +108,7 @@ class Subscription:
                 self._parts = [part.renewed() for part in self._parts]
                 self._source = self._parts[0]
                 raise
-            self._layout.followers[self] = None
+            self._layout.followers[self] = Subscription._on_growth
         return self
 
     async def _open_known(self) -> None:
@@ -158,8 +158,7 @@ class Subscription:
             wake = partial(self._turns.wake, len(self._parts))
             self._parts.append(PartitionSubscription(self._env, lane, info, self.name, wake))
 
-    def on_growth(self) -> None:
-        """Internal: start to read the partitions that were added."""
+    def _on_growth(self) -> None:
         self._tasks.spawn(self._follow(), f"new partitions of {self.name}")
 
     async def _follow(self) -> None:

@@ -7,9 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import TypeVar
-
-from msgspec import structs
+from typing import Any, TypeVar
 
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming import requests
@@ -130,8 +128,7 @@ class Inheriting:
                 return found
             raise
         for queue in queues.queues:
-            settings = {name: getattr(queue, name) for name in QueueSettings.__struct_fields__}
-            found[queue.name] = QueueSettings(**settings)
+            found[queue.name] = QueueSettings(**_settings_of(queue))
         return found
 
     async def _fill(
@@ -159,7 +156,7 @@ class Inheriting:
             vcid=partition.vcid,
             name=name,
             start=_EARLIEST,
-            **structs.asdict(definition),
+            **_settings_of(definition),
         )
         await self._ask(partition, request)
 
@@ -196,6 +193,10 @@ class Inheriting:
 
     async def _ask(self, partition: VchannelRecord, request: requests.Request[Reply]) -> Reply:
         return await self._owners.call(partition.pchannel, lambda _term: request)
+
+
+def _settings_of(queue: QueueSettings | requests.QueueReport) -> dict[str, Any]:
+    return {name: getattr(queue, name) for name in QueueSettings.__struct_fields__}
 
 
 def _deleted(topic: VchannelRecord) -> Refused:

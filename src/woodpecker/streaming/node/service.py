@@ -144,16 +144,13 @@ class StreamingNode:
             on_lost=self._session_lost,
         )
         authorizer = authorizer or Authorizer(Keyring(runtime=runtime), runtime)
+        ephemeral_bytes = int(settings.tail_bytes * settings.ephemeral_share)
         self._context = NodeContext(
             runtime=runtime,
             records=records,
             observer=observer,
             settings=settings,
-            budget=TailBudget(
-                settings.tail_bytes,
-                int(settings.tail_bytes * settings.ephemeral_share),
-                observer,
-            ),
+            budget=TailBudget(settings.tail_bytes, ephemeral_bytes, observer),
             clock=ToldClock(runtime),
             node=node,
             incarnation=self._session.incarnation,
