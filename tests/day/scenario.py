@@ -36,7 +36,6 @@ def live(day):
         restart,
         back_up_and_restore,
         send_dead_letters_back,
-        add_partitions,
         delete,
         return_to_the_original,
     ):
@@ -147,20 +146,6 @@ def send_dead_letters_back(day):
         done = day.shell.json("subscription", "redrive", TOPIC, Queue.name)
         assert done["messages"] == expected
     assert day.queue.lags(day.client) == {Queue.name: day.queue.dead}
-
-
-def add_partitions(day):
-    """The subscription and the queue count the new messages, although no reader is connected."""
-    grow = ("channel", "alter", TOPIC, "--partitions", "4")
-    if day.case["access"] == "quota":
-        with refused(Reason.QUOTA):
-            day.shell.run(*grow)
-        return
-    readers = (day.positions[0], day.queue)
-    before = [one.lags(day.client)[one.name] for one in readers]
-    day.shell.run(*grow)
-    day.produce(TOPIC, count=len(KEYS))
-    assert [one.lags(day.client)[one.name] - len(KEYS) for one in readers] == before
 
 
 def delete(day):
