@@ -59,8 +59,9 @@ __all__ = [
 class Block:
     """One verified block over a buffer; columns are decoded when first asked for.
 
-    The buffer must stay unchanged while the block is in use. Every property may raise Corrupt if the
-    bytes, though their digest is right, make no sense.
+    The buffer must stay unchanged while the block is in use. Every property may raise Corrupt if
+    the
+    bytes, though their digest is right, are invalid.
     """
 
     __slots__ = ("_batches", "_body", "_headers", "_lengths", "_payloads", "_sections",
@@ -125,7 +126,7 @@ class Block:
 
     @property
     def payloads(self) -> list[bytes]:
-        """All payloads, in order, as bytes of their own."""
+        """All payloads in order, each copied into its own ``bytes``."""
         if self._payloads is None:
             self._payloads = self.payloads_from(0)
         return self._payloads
@@ -195,7 +196,10 @@ class Block:
 
     @property
     def batches(self) -> tuple[BatchMark, ...]:
-        """Marks of the batches in this block: whole, for readers that begin inside one, too."""
+        """The marks of this block's batches.
+
+        Each covers a whole batch, even if a read starts inside it.
+        """
         if self._batches is None:
             section = self._section(HAS_BATCHES)
             self._batches = (
@@ -212,7 +216,7 @@ class Block:
         return () if section is None else columns.decode_controls(Input(section, self.where))
 
     def facts(self) -> BlockFacts:
-        """What the register needs to know of this block; payloads are not touched."""
+        """Return this block's register updates, without decoding the payloads."""
         if not self.header.has_facts:
             return BlockFacts()
         batches = tuple(

@@ -61,7 +61,7 @@ class Input:
             raise self.corrupt(f"{len(self.view) - self.pos} bytes too many")
 
     def corrupt(self, what: str) -> Corrupt:
-        """The error to raise."""
+        """Build a Corrupt error that names this input."""
         return Corrupt(f"{self.where}: {what}", where=self.where)
 
 

@@ -50,7 +50,7 @@ def decompress(code: int, stored: Buffer, raw_bytes: int, *, where: str) -> byte
 
 
 def _unzstd(stored: Buffer, raw_bytes: int) -> bytes:
-    # the decompressor allocates what the frame claims, so the claim is looked at first
+    # The decompressor allocates the size that the frame claims, so check that first.
     claimed = zstandard.frame_content_size(stored)
     if claimed != raw_bytes:
         raise ValueError(f"the frame claims {claimed} bytes, the header {raw_bytes}")

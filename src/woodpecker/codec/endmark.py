@@ -1,12 +1,13 @@
-"""End marks: the small object that ends every segment of kind ``object``.
+"""End marks are the small objects that end every segment of kind ``object``.
 
-[L8] Each segment ends with a mark at block number E + 1, created if absent before the closing CAS. A mark is never
-deleted while its log lives. (A writer that was suspended for a week sends its next block: at a free key it
-would acknowledge an entry that no reader ever sees.)
+[L8] Each segment ends with a mark at block number E + 1, which is created if absent before the
+closing CAS. A mark is never deleted while its log exists. Otherwise a writer that was suspended for
+a week could find its next key free, and acknowledge an entry that no reader ever sees.
 
-[L9] A mark decides nothing: whoever meets one reads the manifest. (A slow opener may have put it below the end.)
+[L9] A mark decides nothing, because a slow opener may have put it before the real end. A client
+that finds one reads the manifest.
 
-A mark has one fixed size, smaller than any block, so a listing tells marks from blocks by size alone.
+A mark has a fixed size, smaller than any block, so a listing can tell the two apart by size.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ _CRC_AT = END_MARK_BYTES - 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndMark:
-    """Who ended which segment. ``token`` (32 hex digits) tells two of one epoch apart."""
+    """The segment that a mark ends. ``token`` (32 hex digits) identifies who wrote the mark."""
 
     log_id: str
     segment_id: int

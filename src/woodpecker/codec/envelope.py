@@ -1,9 +1,11 @@
-"""The envelope of every record: one line of readable, checked JSON round a value (codec/records.py).
+"""The envelope of every record in ``codec/records.py``: one line of JSON with a checksum.
 
-``{"woodpecker": kind, "format": n, "digest": d, "value": {...}}`` and a line feed. The digest (XXH3-128)
+``{"woodpecker": kind, "format": n, "digest": d, "value": {...}}`` and a line feed. The digest
+(XXH3-128)
 covers kind, format and the exact bytes of the value.
 
-Callers make their decoders when they are imported. msgspec learns a class at its first use, and a second thread
+Callers make their decoders when they are imported. msgspec learns a class at its first use, and a
+second thread
 that uses the class meanwhile crashes the process.
 """
 
@@ -28,7 +30,7 @@ T = TypeVar("T")
 
 
 def encode(kind: str, plain: object, limit_bytes: int, *, format_number: int = 1) -> bytes:
-    """The envelope round a value that JSON can hold. Raises: InvalidRequest above ``limit_bytes``."""
+    """Wrap a JSON value in an envelope. Raises: InvalidRequest above ``limit_bytes``."""
     try:
         value = msgspec.json.encode(plain)
     except UnicodeEncodeError as error:
@@ -46,7 +48,7 @@ def encode(kind: str, plain: object, limit_bytes: int, *, format_number: int = 1
 def decode(
     kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str, *, newest: int = 1
 ) -> T:
-    """The value; ``newest``: the highest format that this version reads.
+    """Check an envelope and decode its value. ``newest`` is the highest supported format.
 
     Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it.
     """
@@ -68,12 +70,13 @@ def decode(
         )
     try:
         return decoder.decode(value)
-    except (ValueError, RecursionError) as error:  # of msgspec, and of base64 in it
+    except (ValueError, RecursionError) as error:
+        # Raised by msgspec, including its base64 decoding.
         raise nonsense(where, error) from error
 
 
 def convert(plain: object, decoder: Decoder[T], where: str) -> T:
-    """What JSON gave, as the decoder's type. Raises: Corrupt."""
+    """Convert parsed JSON to the decoder's type. Raises: Corrupt."""
     try:
         return msgspec.convert(plain, decoder.type)
     except (ValueError, RecursionError) as error:
@@ -81,7 +84,7 @@ def convert(plain: object, decoder: Decoder[T], where: str) -> T:
 
 
 def nonsense(where: str, error: Exception) -> Corrupt:
-    """For a value whose bytes are what was written, and yet are wrong."""
+    """Build the error for a value that is invalid although its checksum is correct."""
     return Corrupt(
         f"{where}: its checksum is correct, but its contents are invalid: {error}", where=where
     )

@@ -9,11 +9,12 @@
     OBJC  object of a layer above: length of the name (u16), name, data; any number
     CURS  cursor: length of the name (u16), name, cursor record; any number
     LAST  register record: its value at the end
-    TAIL  XXH3-128 of all bytes before this frame, manifest record with next seq, digest, last time and end state;
+    TAIL  XXH3-128 of all bytes before this frame, manifest record with next seq, digest, last time
+        and end state;
           nothing follows
 
-An import checks the whole file before it writes anything. Blocks name their log and are chained: the new log
-gives every block its id and links it anew (``rebase``); its body, seqs and numbers stay.
+An import checks the whole file before it writes anything. Blocks name their log and are chained:
+``rebase`` gives each block the new log's id and relinks it, but keeps its body, seqs and numbers.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ _LIMITS = {
 
 
 def frame(kind: bytes, size_bytes: int) -> bytes:
-    """Front of a frame. Raises: InvalidRequest: too large a payload."""
+    """Encode a frame's header. Raises: InvalidRequest: the payload is too large."""
     if size_bytes > _LIMITS[kind]:
         raise InvalidRequest(
             f"{size_bytes} bytes in one {kind.decode()} frame of an export file: at most "
@@ -117,7 +118,7 @@ def parse_tail(data: Buffer, checksum: bytes, *, where: str) -> Manifest:
 
 
 def _bare(manifest: Manifest, anchor: Anchor) -> Manifest:
-    """Without anything that has a meaning only where the log is."""
+    """Return the manifest without the fields that are specific to its store."""
     return Manifest(
         name=manifest.name,
         log_id=manifest.log_id,
@@ -137,7 +138,7 @@ def _bare(manifest: Manifest, anchor: Anchor) -> Manifest:
 
 
 def rebase(block: Block, log_id: str, prev_digest: bytes) -> Block:
-    """The block as one of another log, linked to ``prev_digest``. One copy of its bytes."""
+    """Copy a block into another log's chain, after ``prev_digest``. Its bytes are copied once."""
     header = block.header
     buffer = memoryview(bytearray(block.buffer))
     fresh = seal_header(

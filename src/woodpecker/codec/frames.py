@@ -1,4 +1,4 @@
-"""How a message travels: a frame of 24 bytes of header, the message as MessagePack, its payload as it is.
+"""The wire frame: a header of 24 bytes, the message as MessagePack, and its raw payload.
 
     0   2 bytes  magic ``WP``
     2   u8       version of this layout, 1
@@ -8,12 +8,12 @@
     12  u64      request id; 0: no reply is expected
     20  u32      CRC-32 of bytes 0 to 20 and the message; payloads carry checksums of their own
 
-Integers are little-endian. Lengths are checked before anything is made that has them. After a bad magic, CRC, length or
-tag nothing behind it can be understood: the receiver closes this connection, and no other.
+Integers are little-endian. Lengths are checked before anything is allocated. After a bad magic,
+CRC, length or
+tag the rest cannot be parsed, so the receiver closes this connection, and no other.
 
-``Parser`` takes bytes as they come, from wherever, and gives whole frames. It holds back nothing but the
-beginning of one message: the bytes of a payload go to the place ``allocate`` named, and can be received
-straight into it.
+``Parser`` turns a byte stream into whole frames, and buffers only the start of one message. A
+payload goes into the buffer from ``allocate``, and can be received directly into it.
 """
 
 from __future__ import annotations
@@ -51,9 +51,9 @@ Allocate = Callable[[AnyMessage, int], memoryview]
 
 
 class Frame(Struct, frozen=True):
-    """A message, the request that it is or answers (0: none), the bytes that came with it.
+    """A message with its request id (0 for none) and its payload.
 
-    ``is_last`` is set if the frame has a payload and nothing has been received behind it yet.
+    ``is_last`` is set if the frame has a payload and nothing has been received after it yet.
     """
 
     message: AnyMessage
@@ -78,22 +78,22 @@ def encode(message: AnyMessage, request_id: int = 0, payload_bytes: int = 0) -> 
 
 
 def own_bytes(_message: AnyMessage, size_bytes: int) -> memoryview:
-    """The plainest ``allocate``: memory of its own for each payload."""
+    """The default ``allocate``, which makes a new buffer for each payload."""
     return memoryview(bytearray(size_bytes))
 
 
 class Parser:
-    """Frames of one direction of one connection.
+    """Parses the frames of one direction of a connection.
 
-    Receive into ``buffer()``, then tell ``received`` how much came.
+    Receive into ``buffer()``, and then pass the byte count to ``received``.
 
     Args:
-        allocate: gives the place for a payload, of exactly the size asked for; may raise Corrupt for
-            a message that has no business to carry one. Called once the message is whole and sound.
-        scratch: where to receive what is no payload. Parsers of one event loop can share it, as
-            nothing stays in it between ``received`` and the next ``buffer``.
+        allocate: returns a buffer of exactly the requested size for a payload, once its message is
+            complete and valid. It may raise Corrupt if that message must not have a payload.
+        scratch: the buffer for everything except payloads. Parsers on one event loop can share it,
+            because nothing stays in it between ``received`` and the next ``buffer``.
     Attributes:
-        max_meta_bytes, max_payload_bytes: limits, to be narrowed as long as the peer is a stranger.
+        max_meta_bytes, max_payload_bytes: size limits. Lower them until the peer is authenticated.
     """
 
     def __init__(self, allocate: Allocate = own_bytes, scratch: memoryview | None = None) -> None:
@@ -103,7 +103,7 @@ class Parser:
         self._scratch = memoryview(bytearray(SCRATCH_BYTES)) if scratch is None else scratch
         self._window = self._scratch
         self._rest = bytearray()  # the beginning of a header and message
-        self._needed = HEADER_BYTES  # bytes of them that must be there to go on
+        self._needed = HEADER_BYTES  # the bytes needed before parsing can continue
         self._head: tuple[AnyMessage, int] | None = None  # of the payload under way
         self._payload = _NOTHING
         self._filled = 0
@@ -113,12 +113,13 @@ class Parser:
         return self._window if self._head is None else self._payload[self._filled :]
 
     def received(self, count: int) -> Iterable[Frame]:
-        """``count`` bytes were put into ``buffer()``: the frames that are whole now.
+        """Return the frames that are complete after ``count`` bytes were put into ``buffer()``.
 
-        To be exhausted before the next ``buffer()``.
+        Consume the result completely before the next call of ``buffer()``.
 
-        Raises: Corrupt: this is no frame; nothing after it can be understood. InvalidRequest: sound,
-            but of a newer version.
+        Raises:
+            Corrupt: the frame is invalid, and nothing after it can be parsed.
+            InvalidRequest: the frame is from a newer version.
         """
         if self._head is not None:
             self._filled += count
@@ -134,7 +135,7 @@ class Parser:
         return self._parse(memoryview(held))
 
     def feed(self, data: Buffer) -> Iterator[Frame]:
-        """Take bytes that are somewhere else already. Raises: as ``received``."""
+        """Parse bytes that are already in another buffer. Raises: as ``received``."""
         view = memoryview(data)
         while view:
             place = self.buffer()
@@ -202,7 +203,7 @@ class Parser:
     def _finish_payload(self, message: AnyMessage, request_id: int, *, is_last: bool) -> Frame:
         payload, self._payload, self._head = self._payload, _NOTHING, None
         is_large = len(payload) >= LARGE_BYTES
-        # behind a large payload probably comes another: take little more than its header, so that
-        # nearly all of it is received where it belongs
+        # A large payload is probably followed by another. Read little more than the next header, so
+        # that nearly all of that payload is received directly into its own buffer.
         self._window = self._scratch[:PEEK_BYTES] if is_large else self._scratch
         return Frame(message, request_id, payload, is_last)

@@ -32,7 +32,8 @@ HAS_HEADERS = 1 << 3
 HAS_BATCHES = 1 << 4
 HAS_PRODUCERS = 1 << 5  # some batch has a producer: the register must see this block
 HAS_CONTROLS = 1 << 6
-FACTS_BEFORE = 1 << 7  # an earlier block of the segment changes the register: recovery looks back
+# An earlier block of the segment changes the register, so recovery must read earlier blocks.
+FACTS_BEFORE = 1 << 7
 KNOWN_FLAGS = (1 << 8) - 1
 _FACTS = HAS_PRODUCERS | HAS_CONTROLS
 
@@ -93,7 +94,7 @@ def seal_header(
     raw_body_bytes: int,
     prev_digest: bytes,
 ) -> BlockHeader:
-    """Write the header in front of the body that ``buffer`` holds already: the block is done.
+    """Complete a block by writing its header in front of the body that ``buffer`` already holds.
 
     Raises:
         InvalidRequest: a number is out of range, or an id is not what it should be.

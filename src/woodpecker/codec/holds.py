@@ -14,7 +14,7 @@ MAGIC = b"WPHOLD 1\n"
 
 
 def encode_holders(holders: Holders) -> bytes:
-    """The same holders give the same bytes."""
+    """Encode the holders deterministically."""
     return MAGIC + msgspec.json.encode(holders, order="sorted")
 
 

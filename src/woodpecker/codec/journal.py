@@ -1,33 +1,44 @@
-r"""Bytes of a LogStore node's journal: file headers, groups of records, records.
+"""Bytes of a LogStore node's journal: file headers, groups of records, records.
 
-A node's directory holds ``lock``, ``identity`` (a ``disk`` record) and files ``<number>.journal`` (12 digits). A file is
-preallocated with zeros and written from front to back, never twice in one place (``logstore/used_files.py``
+A node's directory holds ``lock``, ``identity`` (a ``disk`` record) and files ``<number>.journal``
+(12 digits). A file is
+preallocated with zeros and written from front to back, never twice in one place
+(``logstore/used_files.py``
 makes a used file look so). Unit: 4096 bytes. It is a header of one unit,
 then groups. A group is what one write and one sync make durable: it
-begins on a unit of its own, and its first record tells its size. Records lie one behind the other, each on a multiple of 8;
+begins on a unit of its own, and its first record tells its size. Records lie one after another,
+each on a multiple of 8;
 where the rest of a unit is left over, it is zero. All numbers are little-endian.
 
     file header                                        record header
     0    8   magic ``WPJOURN\n``                       0   4   magic ``WPR1``
     8    u16 format version, 1                         4   u8  kind          5  u8  flags, 0
     10   u16 bytes of the node's name                  6   u16 0
-    12   u32 era: place of the incarnation             8   u64 number, on and on over all files
+    12   u32 era: index of the incarnation             8   u64 number, counted across files
     16   16  home: first incarnation of the disk       16  u32 first of a group: units of the group
     32   16  current incarnation                       20  u32 bytes of the payload
     48   u64 number of the file                        24  u32 era of the copy
     56   u64 number of its first record                28  16  log id             44  u64 segment id
-    64   u64 bytes of the file                         52  u64 epoch              60  i64 block number, or -1
-    72   200 name of the node (UTF-8)                  68  16  XXH3-128 of the payload; kinds 1 to 3: zeros
-    272  u32 CRC-32 of bytes 0 to 272                  84  u32 CRC-32 of home, file number and bytes 0 to 84
+    64   u64 bytes of the file                         52  u64 epoch              60  i64 block
+        number, or -1
+    72   200 name of the node (UTF-8)                  68  16  XXH3-128 of the payload; kinds 1 to
+        3: zeros
+    272  u32 CRC-32 of bytes 0 to 272                  84  u32 CRC-32 of home, file number and bytes
+        0 to 84
 
-Kinds: 1 block of the writer, 2 block of a recoverer, 3 a block moved forward, 4 fence (MessagePack: epoch, token, reason),
-5 floor (segments below are forgotten), 6 end, 7 name of the log, 8 copy whose blocks are elsewhere (MessagePack: fence, end, whether
-it is unsure, LAC), 9 checkpoint: all that stands was said again since the head of the file in ``segment id``.
+Kinds: 1 block of the writer, 2 block of a recoverer, 3 a block moved forward, 4 fence (MessagePack:
+epoch, token, reason),
+5 floor (segments below are forgotten), 6 end, 7 name of the log, 8 copy whose blocks are elsewhere
+(MessagePack: fence, end, whether
+it is unsure, LAC), 9 checkpoint: all live state has been rewritten since the start of the file in
+``segment id``.
 
-The CRC of a record's header is seeded with disk and file number, so that a record of another file, or a
-journal kept as somebody's payload, is none. The payload of a block is guarded by the block's own digest,
-every other one by the digest in the record's header: a record whose payload is damaged can still tell
-what it was about.
+The CRC of a record's header is seeded with disk and file number, so that a record of another file,
+or a
+journal stored in a payload, fails the check. The payload of a block is guarded by the block's own
+digest,
+every other one by the digest in the record's header: a record whose payload is damaged can still be
+identified.
 """
 
 from __future__ import annotations
@@ -51,7 +62,7 @@ from woodpecker.errors import Corrupt, InvalidRequest
 UNIT_BYTES = 4096
 RECORD_BYTES = 88  # of a record's header
 ALIGN_BYTES = 8  # of a record
-MAX_ITEM_BYTES = 64 << 10  # payload of a record that is no block
+MAX_ITEM_BYTES = 64 << 10  # payload limit for a record without a block
 MAX_REASON_CHARS = 1000
 VERSION = 1
 
@@ -70,17 +81,17 @@ _LIMIT = 1 << 63
 
 
 class Kind(IntEnum):
-    """What a record says. The first three carry a block."""
+    """The type of a record. The first three carry a block."""
 
     BLOCK = 1  # of the segment's writer
-    REPAIRED = 2  # of a recoverer
-    MOVED = 3  # the same block again, so that the file it was in can go
+    REPAIRED = 2  # copied here by a recovery
+    MOVED = 3  # a block written again, so that its old file can be deleted
     FENCE = 4
     FLOOR = 5  # ``segment_id``: copies below are forgotten for ever
     END = 6  # ``block``: last block of the segment, as its manifest says
     NAME = 7  # of the log
-    COPY = 8  # all that is to be known of a copy, but for its blocks; ``block``: its last
-    CHECKPOINT = 9  # all that stands was said again since the head of file ``segment_id``
+    COPY = 8  # a copy's whole state except its blocks; ``block`` is its last block
+    CHECKPOINT = 9  # all live state has been rewritten since the start of file ``segment_id``
 
 
 BLOCK_KINDS = frozenset({Kind.BLOCK, Kind.REPAIRED, Kind.MOVED})
@@ -95,20 +106,20 @@ class FileHeader:
     node: str
     home: str  # first incarnation of this disk, 32 hex digits
     incarnation: str  # current one
-    era: int  # its place among all incarnations of this disk: 0 is ``home``
+    era: int  # its index among this disk's incarnations, where 0 is ``home``
     number: int
     size_bytes: int
     first_record: int
 
 
 class RecordHeader(NamedTuple):
-    """Header of one record; ``group_units`` is 0 but for the first record of a group."""
+    """The header of one record. ``group_units`` is 0 except in the first record of a group."""
 
     kind: Kind
     number: int
     group_units: int
     payload_bytes: int
-    era: int  # which incarnation of the node a copy is of
+    era: int  # the index of the incarnation that the copy belongs to
     log_id: str
     segment_id: int
     epoch: int  # of the segment
@@ -117,12 +128,12 @@ class RecordHeader(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """Of the whole record, without what aligns the next one."""
+        """The size of the whole record, without alignment padding."""
         return RECORD_BYTES + self.payload_bytes
 
 
 def seed_of(home: str, file_number: int) -> int:
-    """What the CRCs of a file's records begin with."""
+    """Return the seed for the CRCs of a file's records."""
     return crc32(file_number.to_bytes(8, "little"), crc32(bytes.fromhex(home)))
 
 
@@ -140,7 +151,7 @@ def aligned(size_bytes: int) -> int:
 
 
 def encode_file_header(header: FileHeader) -> bytes:
-    """One unit. Raises: InvalidRequest: a field does not fit."""
+    """Encode a file header as one unit. Raises: InvalidRequest: a field does not fit."""
     name = header.node.encode()
     try:
         if len(name) > MAX_NAME_CHARS:
@@ -189,7 +200,7 @@ def put_record(
     era: int = 0, log_id: bytes = NO_LOG, segment_id: int = 0, epoch: int = 0,
     block: int = NO_BLOCK, digest: bytes = NO_DIGEST,
 ) -> None:  # fmt: skip
-    """Write a record's header at ``at``; not the first of its group (``begin_group`` makes it so)."""
+    """Write a record's header at ``at``. To start a group with it, also call ``begin_group``."""
     _RECORD.pack_into(
         buffer, at, RECORD_MAGIC, kind, 0, 0, number, 0, payload_bytes, era, log_id, segment_id,
         epoch, block, digest, 0,
@@ -198,7 +209,7 @@ def put_record(
 
 
 def begin_group(buffer: memoryview, at: int, seed: int, units: int) -> None:
-    """Make the record at ``at`` the first of a group of so many units."""
+    """Mark the record at ``at`` as the first of a group of ``units`` units."""
     _U32.pack_into(buffer, at + _GROUP_AT, units)
     _U32.pack_into(buffer, at + _CRC_AT, crc32(buffer[at : at + _CRC_AT], seed))
 
@@ -231,7 +242,7 @@ def _fits(header: RecordHeader) -> bool:
 
 
 def item_digest(payload: Buffer) -> bytes:
-    """What guards the payload of a record that carries no block."""
+    """Return the checksum for the payload of a record without a block."""
     return xxh3_128_digest(payload) if len(payload) else NO_DIGEST
 
 
@@ -278,13 +289,13 @@ def decode_fence(payload: Buffer, *, where: str) -> FenceMark:
 
 
 def encode_copy(replica: Replica) -> bytes:
-    """Payload of a COPY record: state of a copy, but for its blocks and what its header says."""
+    """Encode a COPY payload: a copy's state except its blocks and the fields in the header."""
     fence = None if replica.fence is None else _fence(replica.fence)
     return _encode(_Copy(fence, replica.end, replica.is_unsure, replica.lac))
 
 
 def decode_copy(payload: Buffer, *, incarnation: str, epoch: int, where: str) -> Replica:
-    """The copy as it was, without blocks, everything synced. Raises: Corrupt."""
+    """Decode a copy's state, without blocks and with its fence synced. Raises: Corrupt."""
     try:
         item = _decode_copy(payload)
     except msgspec.MsgspecError as error:

@@ -1,14 +1,14 @@
-"""Reading a journal file back: which records it holds, and where some were lost.
+"""Scans a journal file for its records, and for the positions where records were lost.
 
-``walk`` asks for bytes and gives records; it does no I/O. Group n + 1 is written only when group n is
-synced, and nothing is written into a file once the next one was begun. So only the last group of the
-last file can be torn by a crash. What is wrong is one of:
+``walk`` requests bytes and yields records, and does no I/O itself. Group n + 1 is written only
+after group n is synced, and a file is never written once the next one has been started. So a crash
+can tear only the last group of the last file. There are two kinds of damage:
 
-- *told*: the payload of a record is damaged, its header says whom it concerned. ``is_sound`` is False.
-- a *scar*: records may be missing and nobody can say which. The place tells one scar from another:
-  a caller that has drawn the consequences need not draw them again at the next start.
+- A record's payload is damaged, but its header still identifies it. ``is_sound`` is then False.
+- Unidentified records may be missing, which is called a *scar*. A scar is known by its position, so
+  a caller that has handled it need not do so again at the next startup.
 
-In the last group nothing is told: the rest of the group, from the first bad record on, is cut, a scar.
+In the last group, all damage counts as a scar, and the group is cut off at its first bad record.
 """
 
 from __future__ import annotations
@@ -34,19 +34,19 @@ from woodpecker.codec.journal import (
 from woodpecker.errors import Corrupt
 
 SCAN_BYTES = 1 << 20
-HEADLESS_BYTES = 16 << 20  # searched for the rest of a group whose first record is damaged
+HEADLESS_BYTES = 16 << 20  # how far to search for the rest of a group whose first record is damaged
 _ZEROS = bytes(SCAN_BYTES)
 
 
 class Ask(NamedTuple):
-    """Bytes that are needed; fewer only at the end of the file."""
+    """A request for bytes. The caller may return fewer only at the end of the file."""
 
     offset: int
     size_bytes: int
 
 
 class Found(NamedTuple):
-    """One record. ``block`` is set for records of sound blocks; ``offset`` is where its header lies."""
+    """A record whose header is at ``offset``. ``block`` is set if it carries a valid block."""
 
     header: RecordHeader
     offset: int
@@ -57,7 +57,7 @@ class Found(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ending:
-    """What came after the last record. ``next_record`` None: the last number is not known."""
+    """The result of a scan. ``next_record`` is None if the last record's number is unknown."""
 
     offset: int
     next_record: int | None
@@ -70,12 +70,14 @@ Walk = Generator[Ask | Found, memoryview, Ending]
 def walk(
     size_bytes: int, seed: int, first_record: int | None, *, limit: int | None, is_last: bool
 ) -> Walk:
-    """Records of one file, in order. Answer each ``Ask`` with its bytes, each ``Found`` with anything.
+    """Records of one file, in order.
+
+    Answer each ``Ask`` with its bytes, each ``Found`` with anything.
 
     Args:
-        first_record: as its header says; None: the header is damaged.
-        limit: number of the first record of the next file, if that is known: what this file holds of it
-            or of later ones was cut, and the number given to another.
+        first_record: the number from the file's header, or None if that is damaged.
+        limit: number of the first record of the next file, if that is known. Records in this file
+            from that number on were discarded, and their numbers reused.
         is_last: no later file holds anything.
     """
     return _Walk(size_bytes, seed, first_record, limit, is_last=is_last).run()
@@ -166,7 +168,10 @@ class _Walk:
     def _group(
         self, start: int, view: memoryview, *, is_headless: bool = False
     ) -> Generator[Ask | Found, memoryview, bool]:
-        """The records of one group; True: nothing is read after it. ``is_headless``: the first is lost."""
+        """Yield one group's records, and return True if the scan ends there.
+
+        ``is_headless`` means that the group's first record is lost.
+        """
         at = self._resync(view, ALIGN_BYTES) if is_headless else 0
         is_first = not is_headless
         while at < len(view) and not self._is_complete:
@@ -205,7 +210,7 @@ class _Walk:
         return later is None
 
     def _resync(self, view: memoryview, at: int) -> int:
-        """Where in the group the next sound record lies; its end if there is none."""
+        """Return the offset of the group's next valid record, or its end if there is none."""
         data = bytes(view)
         while (at := data.find(RECORD_MAGIC, at)) >= 0:
             header = parse_record(view, self._seed, at) if at % ALIGN_BYTES == 0 else None
@@ -233,7 +238,7 @@ def _look(header: RecordHeader, view: memoryview, at: int, offset: int) -> Found
 
 
 def _block(header: RecordHeader, payload: memoryview) -> BlockHeader | None:
-    """The header of the block in a record, if it is whole and the one that the record speaks of."""
+    """Return the header of a record's block, if the block is intact and matches the record."""
     try:
         block = parse_header(payload)
     except Corrupt:

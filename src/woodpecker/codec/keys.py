@@ -147,9 +147,9 @@ def place_marker(store_id: str) -> str:
 
 
 def node_alive(name: str) -> str:
-    """Beside the record of a LogStore node: a copy that stands while its process lives, in etcd.
+    """Return the key of the copy of a node's record that etcd keeps while the node is alive.
 
-    No name begins with ``!``, which sorts before all that do. Raises: InvalidRequest.
+    Its prefix ``!`` cannot start a name, and sorts before all names. Raises: InvalidRequest.
     """
     return NODES + ALIVE + check_name(name, "node")
 
@@ -235,7 +235,7 @@ def parse_object(key: str) -> ObjectKey | None:
 
 
 def parse_block(key: str) -> BlockKey:
-    """What ``block`` made the key from. Raises: InvalidRequest."""
+    """Parse a key that ``block`` has built. Raises: InvalidRequest."""
     found = parse_object(key)
     if not isinstance(found, BlockKey):
         raise InvalidRequest(f"{key!r} is not the key of a block or an end mark")

@@ -1,12 +1,13 @@
-"""Messages between clients and LogStore nodes, as values; ``frames.py`` lays them out in bytes.
+"""The messages between clients and LogStore nodes. ``frames.py`` encodes them.
 
-Each is a MessagePack array that begins with its tag. What a later version adds comes at the end, with a
-default that means "as before"; receivers pass over what they do not know. Blocks and other bulk bytes travel behind the
-message as its *payload*.
+Each is a MessagePack array that starts with its tag. Later versions add fields at the end, with
+defaults that keep the old behaviour, and receivers ignore unknown fields. Blocks and other bulk
+data follow the message as its *payload*.
 
-A request gets exactly one reply of the type named beside it, or ``RefusedReply``; replies come in any order. ``Advance`` gets none.
-A connection that breaks takes its replies along. Every request may then be sent again: a node recognises what it has. Never
-send another block under a number that was sent before.
+A request gets exactly one reply, either of the type that its docstring names or
+``RefusedReply``. Only ``Advance`` gets none. Replies come in any order, and are lost if the
+connection breaks. Any request may then be repeated, because a node recognizes what it already has.
+Never send a different block under a number that was sent before.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Challenge(Message, frozen=True, tag="challenge"):
-    """Node -> client, unasked: prove that you know the secret (if ``auth`` is not ``none``)."""
+    """The node's first message. It asks for proof of the secret, unless ``auth`` is ``none``."""
 
     versions: tuple[int, int]  # lowest and highest wire version spoken
     auth: str  # "none" | "secret"
@@ -37,17 +38,17 @@ class Challenge(Message, frozen=True, tag="challenge"):
 
 
 class Hello(Message, frozen=True, tag="hello"):
-    """Client -> node -> Welcome."""
+    """The client's response to Challenge. The reply is Welcome."""
 
     version: int
-    client: str  # who asks, for people: host, pid
+    client: str  # the client's host and pid, for display
     nonce: bytes  # 32 random bytes
     proof: bytes = b""  # HMAC-SHA256(secret, "client" + nonce of the node + nonce of the client)
-    others: list[bytes] = []  # the same by older secrets that still count
+    others: list[bytes] = []  # the same proof with each older secret that is still valid
 
 
 class Welcome(Message, frozen=True, tag="welcome"):
-    """The node may be used. URLs carry no credentials."""
+    """The node accepts the client. The URLs contain no credentials."""
 
     node: str
     incarnation: str  # 32 hex digits
@@ -57,22 +58,22 @@ class Welcome(Message, frozen=True, tag="welcome"):
     zone: str = ""
     proof: bytes = b""  # HMAC-SHA256(secret, "node" + nonce of the client + nonce of the node)
     max_payload_bytes: int = 0
-    gives_proofs: bool = False  # it knows ``Prove``
+    gives_proofs: bool = False  # the node supports ``Prove``
 
 
 # --- writers ---
 
 
 class Append(Message, frozen=True, tag="append"):
-    """Payload: one block -> Appended, when it is synced."""
+    """Stores the block in the payload. The reply is Appended, once it is synced."""
 
     target: Target
-    name: str  # of the log: the node finds its manifest by it
+    name: str  # the log's name, by which the node finds its manifest
     lac: int = NO_BLOCK  # last confirmed block of the segment
 
 
 class Advance(Message, frozen=True, tag="advance"):
-    """The LAC has moved and no block carries it. No reply; lost ones do no harm."""
+    """Reports a new LAC that no block carries. It has no reply, and losing it does no harm."""
 
     target: Target
     lac: int
@@ -89,19 +90,19 @@ class Appended(Message, frozen=True, tag="appended"):
 
 
 class Fence(Message, frozen=True, tag="fence"):
-    """End the segment on this node -> Voted."""
+    """Fences the segment on this node. The reply is Voted."""
 
     target: Target
     name: str
-    epoch: int  # of the taker-over
+    epoch: int  # the epoch of the takeover
     token: str
     reason: str = ""
 
 
 class Voted(Message, frozen=True, tag="voted"):
-    """What the node has; a lower bound unless ``complete``.
+    """The last block of a fenced copy, which is only a lower bound unless ``complete``.
 
-    ``size_bytes``: of its blocks as stored. ``lac``: the last block that it was told to be confirmed.
+    ``size_bytes`` is the stored size of its blocks, and ``lac`` the last LAC that it was sent.
     """
 
     tip: Tip | None
@@ -111,7 +112,7 @@ class Voted(Message, frozen=True, tag="voted"):
 
 
 class Repair(Message, frozen=True, tag="repair"):
-    """Payload: one block at or below the end that the recoverer found -> Stored."""
+    """Stores the block in the payload, at or before the recovered ``end``. The reply is Stored."""
 
     target: Target
     name: str
@@ -125,9 +126,10 @@ class Stored(Message, frozen=True, tag="stored"):
 
 
 class Upload(Message, frozen=True, tag="upload"):
-    """Write the sealed object of the segment as it ends at ``end`` (it may still be OPEN) -> Done.
+    """Asks the node to write the segment's sealed object up to ``end``. The reply is Done.
 
-    For a recoverer that finds too few nodes to hold E. The node reads the manifest by itself.
+    A recovery sends this if too few nodes can hold the blocks, so the segment may still be OPEN.
+    The node reads the manifest itself.
     """
 
     target: Target
@@ -139,14 +141,18 @@ class Upload(Message, frozen=True, tag="upload"):
 
 
 class Read(Message, frozen=True, tag="read"):
-    """Blocks from one on -> Blocks.
+    """Reads blocks in order. The reply is Blocks.
 
-    By number (``first``) or, with ``first`` = NO_BLOCK, from the first block whose end is above ``seq``
-    or that begins at ``seq`` (so for the base seq of the segment: block 0).
-    ``limit``: last block to show, where the reader knows E from the manifest or is a recoverer;
-    None: the LAC. ``max_bytes``: at least one block is sent if there is one; 0: none, only look.
-    ``wait_ms``: if there is nothing to show yet, wait so long for it.
-    ``facts_only``: only blocks that change the register.
+    Attributes:
+        first: the number of the first block, or NO_BLOCK to start at ``seq``.
+        seq: selects the first block that starts at or ends after it. The segment's base seq
+            therefore selects block 0.
+        limit: the last block to return, given by a recovery or by a reader that knows the end E
+            from the manifest. None means the LAC.
+        max_bytes: the size limit, but at least one block is sent if there is one. With 0, the reply
+            has no blocks.
+        wait_ms: how long to wait if no block is visible yet.
+        facts_only: return only blocks that change the register.
     """
 
     target: Target
@@ -159,10 +165,11 @@ class Read(Message, frozen=True, tag="read"):
 
 
 class Blocks(Message, frozen=True, tag="blocks"):
-    """Payload: blocks, one behind the other; ``sizes`` of each in bytes.
+    """Carries concatenated blocks as its payload. ``sizes`` has their sizes in bytes.
 
-    ``last``: last block that may be shown here now; ``visible``: the seq after it (None: no block yet,
-    or the copy is not here at all). Fewer blocks than asked for says nothing about the end.
+    ``last`` is the last block that is visible on this node, and ``visible`` the seq after it. That
+    is None if there is no block yet or the node has no such copy. A short reply says nothing about
+    the segment's end.
     """
 
     first: int
@@ -173,7 +180,10 @@ class Blocks(Message, frozen=True, tag="blocks"):
 
 
 class Find(Message, frozen=True, tag="find"):
-    """First block up to ``limit`` (None: LAC) that has an entry of that time or later -> Found."""
+    """Looks for the first block with an entry at or after a time. The reply is Found.
+
+    The search ends at block ``limit``, or at the LAC if that is None.
+    """
 
     target: Target
     timestamp_us: int
@@ -181,15 +191,18 @@ class Find(Message, frozen=True, tag="find"):
 
 
 class Found(Message, frozen=True, tag="found"):
-    """Number of that block; NO_BLOCK: none."""
+    """The number of the block that was found, or NO_BLOCK."""
 
     number: int
 
 
 class GetObject(Message, frozen=True, tag="get_object"):
-    """Bytes of a sealed object, page or register, for clients without rights of their own -> Object.
+    """Reads a sealed object, page or register for a client without access to the store.
 
-    ``storage`` as in the manifest ("" is the store's own). ``length`` None: to the end. Nodes refuse
+    The reply is Object.
+
+    ``storage`` as in the manifest ("" is the store's own). ``length`` None: to the end. Nodes
+    refuse
     every other key.
     """
 
@@ -200,7 +213,7 @@ class GetObject(Message, frozen=True, tag="get_object"):
 
 
 class Object(Message, frozen=True, tag="object"):
-    """Payload: the bytes; ``size``: of the whole object; None: it does not exist."""
+    """Carries an object's bytes. ``size`` is its total size, or None if it does not exist."""
 
     size: int | None
 
@@ -209,23 +222,29 @@ class Object(Message, frozen=True, tag="object"):
 
 
 class Tell(Message, frozen=True, tag="tell"):
-    """The manifest of log ``name`` has moved: seal, reclaim -> Done at once."""
+    """Reports that the manifest of log ``name`` has changed, so the node can seal and free space.
+
+    The reply is Done, and is sent at once.
+    """
 
     name: str
 
 
 class Prove(Message, frozen=True, tag="prove"):
-    """Which store do you see? -> Proven. Only for nodes whose ``Welcome`` says that they know it."""
+    """Asks the node to prove which store it uses. The reply is Proven.
+
+    Send it only to nodes whose ``Welcome`` has ``gives_proofs``.
+    """
 
 
 class Proven(Message, frozen=True, tag="proven"):
-    """The node wrote a new token into its store: whoever finds it in his own has the same one."""
+    """The token that the node wrote to its store. A client that finds it uses the same store."""
 
     proof: Proof
 
 
 class GetStatus(Message, frozen=True, tag="get_status"):
-    """-> Status."""
+    """Asks for the node's status. The reply is Status."""
 
 
 class Status(Message, frozen=True, tag="status"):
@@ -235,7 +254,10 @@ class Status(Message, frozen=True, tag="status"):
 
 
 class ListSegments(Message, frozen=True, tag="list_segments"):
-    """Copies on this node, from (log_id, segment_id) on -> Status with one JSON array."""
+    """Lists the node's copies from (log_id, segment_id) on.
+
+    The reply is Status, with a JSON array.
+    """
 
     log_id: str = ""
     segment_id: int = -1
@@ -243,16 +265,19 @@ class ListSegments(Message, frozen=True, tag="list_segments"):
 
 
 class Ping(Message, frozen=True, tag="ping"):
-    """Keep-alive, either way -> Done."""
+    """A keep-alive in either direction. The reply is Done."""
 
 
 class Done(Message, frozen=True, tag="done"):
-    """Nothing more to say."""
+    """A successful reply without data."""
 
 
 class RefusedReply(Message, frozen=True, tag="refused"):
-    """Not done. ``verdict`` where the copy's rules refused (``last``: what a GAP needs); else ``code``,
-    one of ``woodpecker.errors`` (unavailable, overloaded, invalid_request, corrupt, ...).
+    """The request was refused.
+
+    ``verdict`` is set if the replica rules refused it, and for a GAP,
+    ``last`` is the copy's last block. Otherwise ``code`` names an error of ``woodpecker.errors``,
+    such as unavailable, overloaded, invalid_request or corrupt.
     """
 
     code: str

@@ -31,7 +31,7 @@ from woodpecker.codec.header import (
 from woodpecker.core.batcher import Draft
 from woodpecker.errors import InvalidRequest
 
-_COPY_ONCE_BYTES = 8 << 10  # mean payload from which copying each beats join and copy
+_COPY_ONCE_BYTES = 8 << 10  # from this mean size on, copying each payload beats joining first
 _JOINED_BYTES = 64 << 10
 _NO_HEADER = bytes(HEADER_BYTES)
 _PRODUCER = attrgetter("producer")
@@ -72,7 +72,8 @@ def pack(
         base_timestamp_us: time of all entries; if the draft has timestamps, its first one is taken.
         compression: "none", "zstd" or "lz4"; a body that does not shrink is stored as it is.
         facts_before: whether an earlier block of this segment changes the register.
-        allocate: asked once for a buffer of the block's size; None from it: one is made here.
+        allocate: asked once for a buffer of the block's size. If it returns None, one is allocated
+            here.
     Raises:
         InvalidRequest: above a limit of this format, or a field out of range.
     """
@@ -138,7 +139,7 @@ def _columns(draft: Draft) -> tuple[list[bytes], int]:
 
 
 def _lengths(draft: Draft, column_bytes: int) -> array[int]:
-    """Of the payloads. Raises: InvalidRequest: above a limit of this format."""
+    """Return the payloads' lengths. Raises: InvalidRequest: a limit of the format is exceeded."""
     count = len(draft.payloads)
     column_bytes += 4 * count
     if count > MAX_ENTRIES:
@@ -161,7 +162,7 @@ def _lengths(draft: Draft, column_bytes: int) -> array[int]:
 def _fill(
     draft: Draft, lengths: array[int], optional: bytes, raw_bytes: int, allocate: Allocate | None
 ) -> memoryview:
-    """Body as it is, in the caller's buffer or one of our own; the header is left to be written."""
+    """Write the uncompressed body into the caller's buffer or a new one, after room for the header."""
     buffer = allocate(HEADER_BYTES + raw_bytes) if allocate else None
     if buffer is None:
         buffer = memoryview(bytearray().join([_NO_HEADER, lengths, optional, *draft.payloads]))
@@ -193,7 +194,7 @@ def _parts(draft: Draft) -> Iterable[Buffer]:
 def _fill_compressed(
     code: int, parts: list[Buffer | array[int]], raw_bytes: int, allocate: Allocate | None
 ) -> memoryview | None:
-    """Compressed body behind room for the header; None if it did not shrink."""
+    """Write the compressed body after room for the header. Return None if it did not shrink."""
     raw = b"".join(parts)
     if len(raw) != raw_bytes:
         raise _changed("body", len(raw), raw_bytes)
@@ -209,7 +210,7 @@ def _fill_compressed(
 
 
 def _changed(what: str, actual: int, expected: int) -> InvalidRequest:
-    """Lengths that disagree would make a block nobody can read: better no block."""
+    """Build the error for inconsistent lengths, which would make the block unreadable."""
     return InvalidRequest(
         f"the {what} of a draft should have {expected} bytes but have {actual}: "
         "a payload must be a buffer of single bytes that does not change"

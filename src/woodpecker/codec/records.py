@@ -53,10 +53,12 @@ class _Page:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cursor:
-    """A named place in a log. ``position`` is the first seq not yet done with.
+    """A named position in a log. ``position`` is the first seq that has not been processed.
 
-    ``generation`` is the caller's fencing number, ``nonce`` is new for every write, ``data`` is opaque.
-    ``deleted``: the cursor is gone; the record stays where the store cannot remove it conditionally.
+    ``generation`` is the caller's fencing number, ``nonce`` is new for every write, ``data`` is
+    opaque.
+    ``deleted``: the cursor is gone; the record stays where the store cannot remove it
+    conditionally.
     """
 
     position: int
@@ -93,7 +95,10 @@ def digest_of(data: Buffer) -> str:
 
 
 def encode_manifest(value: Manifest) -> bytes:
-    """Raises: InvalidRequest above MAX_RECORD_BYTES, or for a format this version cannot write."""
+    """Encode a manifest.
+
+    Raises: InvalidRequest: it exceeds MAX_RECORD_BYTES or has an unsupported format.
+    """
     if value.format != manifest.FORMAT:
         raise InvalidRequest(
             f"manifest format {value.format} cannot be written: this version writes {manifest.FORMAT}"
@@ -101,7 +106,7 @@ def encode_manifest(value: Manifest) -> bytes:
     plain = msgspec.to_builtins(value)
     plain["register"] = _pack_register(value.register)
     plain["anchor"]["register"] = _pack_register(value.anchor.register)
-    # what format 1 would pass over, and lose with its next change of the log
+    # A version that only knows format 1 would ignore this option, and drop it on its next write.
     is_newer = value.options.max_cost_per_month is not None
     return encode("manifest", plain, MAX_RECORD_BYTES, format_number=2 if is_newer else 1)
 
@@ -118,7 +123,7 @@ def decode_manifest(data: Buffer, *, where: str = "manifest") -> Manifest:
 
 
 def encode_page(items: Sequence[PageItem]) -> bytes:
-    """Same items, same bytes: segments (level 0) or references to pages (above), not both.
+    """Encode deterministically either segments (level 0) or page references (higher levels).
 
     Raises: InvalidRequest above MAX_PAGE_BYTES.
     """
@@ -140,7 +145,7 @@ def decode_page(data: Buffer, *, where: str = "page") -> tuple[PageItem, ...]:
 
 
 def encode_register(value: Register) -> bytes:
-    """Same register, same bytes. Raises: InvalidRequest above MAX_REGISTER_BYTES."""
+    """Encode a register deterministically. Raises: InvalidRequest above MAX_REGISTER_BYTES."""
     return encode("register", _pack_register(value), MAX_REGISTER_BYTES)
 
 
@@ -179,7 +184,10 @@ def decode_node(data: Buffer, *, where: str = "node") -> NodeRecord:
 
 
 def encode_disk(value: DiskState) -> bytes:
-    """Raises: nothing: a node starts less often than its disk could hold."""
+    """Encode a disk's state.
+
+    Raises: nothing, as no node restarts often enough to reach the limit.
+    """
     return encode("disk", msgspec.to_builtins(value), MAX_RECORD_BYTES)
 
 
@@ -192,7 +200,7 @@ def decode_disk(data: Buffer, *, where: str = "disk") -> DiskState:
 
 
 def encode_store_marker(value: StoreMarker) -> bytes:
-    """Raises: nothing."""
+    """Encode a store marker. Raises: nothing."""
     return encode("store", msgspec.to_builtins(value), MAX_RECORD_BYTES)
 
 
@@ -202,7 +210,7 @@ def decode_store_marker(data: Buffer, *, where: str = "store marker") -> StoreMa
 
 
 def encode_tokens(value: Tokens) -> bytes:
-    """Raises: nothing: their number is bounded."""
+    """Encode a process's tokens. Raises: nothing, because their number is bounded."""
     return encode("proof", msgspec.to_builtins(value), MAX_RECORD_BYTES)
 
 

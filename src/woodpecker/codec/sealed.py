@@ -68,15 +68,16 @@ class Footer:
 
     @property
     def size_bytes(self) -> int:
-        """Of the whole object."""
+        """The size of the whole object."""
         return self.index_offset + self.tail_bytes
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SealedIndex:
-    """Columns with one item per block, in order. ``timestamps`` never fall: first of each block.
+    """The index of a sealed object, as columns with one item per block.
 
-    A block whose time is before that of an earlier one has the earlier one's here.
+    ``timestamps`` has each block's first timestamp, raised where necessary so that the column never
+    decreases.
     """
 
     offsets: array[int]
@@ -126,7 +127,7 @@ class IndexBuilder:
     def __init__(self) -> None:
         self.first: BlockHeader | None = None
         self.last: BlockHeader | None = None
-        self.end_offset = 0  # behind the last block so far
+        self.end_offset = 0  # the end of the last block so far
         self.block_bytes = 0
         self.raw_body_bytes = 0
         self.columns: tuple[array[int], ...] = tuple(array(code) for code in "QQQQII")
@@ -172,12 +173,13 @@ class IndexBuilder:
 def encode_tail(
     builder: IndexBuilder, register: Register, *, last_timestamp_us: int, offset: int | None = None
 ) -> bytes:
-    """Index, register and footer, to be written behind the blocks.
+    """Encode the index, register and footer, which follow the blocks.
 
     Args:
         register: its value at E.
         last_timestamp_us: time of the last block's last entry.
-        offset: where the tail will lie; None: right behind the last block. Between, only zeros.
+        offset: where the tail starts, or None for right after the last block. Any gap must be
+            zeros.
     Raises:
         InvalidRequest: no block was added, or more than fit.
     """

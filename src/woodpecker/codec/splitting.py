@@ -1,4 +1,4 @@
-"""Cutting joined payloads apart, fast. Which way is fastest depends on sizes (measured)."""
+"""Splits joined payloads, by the method that was measured to be fastest for their sizes."""
 
 from __future__ import annotations
 
