@@ -1,4 +1,4 @@
-"""Asking whichever node answers: for the first hello of a client, and for what every node can tell."""
+"""Talks to any reachable node, for a client's first handshake and for requests that all can serve."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 
 CONNECT_TIMEOUT_MS = 3_000
-PATIENCE_MS = 300.0  # with one node, until the next one is tried as well
+PATIENCE_MS = 300.0  # how long to wait for one node before also trying the next
 ASK_TIMEOUT_MS = 30_000
 _BY_CODE = {error.code: error for error in ALL_ERRORS}
 
@@ -36,16 +36,19 @@ class AnyNode:
         self._connecting = asyncio.Lock()
 
     async def link(self) -> Link:
-        """An open link. Raises: Unavailable: no node answers. InvalidRequest: they refuse us."""
+        """Return an open link.
+
+        Raises: Unavailable: no node responds. InvalidRequest: they reject us.
+        """
         async with self._connecting:
             if self._link is None or not self._link.is_open:
                 self._link = await self._connect(await self._addresses())
             return self._link
 
     async def ask(self, request: Request) -> Answer:
-        """Send a request that every node can answer, to the next one if one cannot.
+        """Send a request that any node can serve, and try another node if one is unavailable.
 
-        Raises: Unavailable: none could. Others: as the node refused.
+        Raises: Unavailable: every attempt failed. Otherwise the node's own error.
         """
         tries = len(await self._addresses()) + 1  # the link may be a broken one
         refusal: WoodpeckerError = Unavailable("no LogStore node is known")
@@ -70,15 +73,15 @@ class AnyNode:
             await self._link.close()
 
     async def _leave(self, link: Link) -> None:
-        """The node of this link does not help; the next call takes another."""
+        """Drop a link whose node has failed, so that the next call connects again."""
         if self._link is link:
             self._link = None
         await link.close()
 
     async def _connect(self, addresses: Sequence[str]) -> Link:
-        """Tries all, from any one on, so that many clients do not meet at the first.
+        """Connect to the first node that responds, starting at a random one to spread the clients.
 
-        One that takes long does not hold up the next: the first that answers is taken.
+        A slow node does not delay the attempt on the next.
         """
         first = int(self._runtime.random() * len(addresses))
         waiting = deque((*addresses[first:], *addresses[:first]))
@@ -116,7 +119,7 @@ class AnyNode:
 
 
 def _worst(failed: Sequence[WoodpeckerError]) -> WoodpeckerError:
-    """What to tell when none of the nodes could be used: a refusal, for it does not pass."""
+    """Choose the error for when no node is usable. A rejection comes first, as it is permanent."""
     for refusal in failed:
         if isinstance(refusal, InvalidRequest):
             return refusal

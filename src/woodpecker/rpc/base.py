@@ -18,18 +18,18 @@ from woodpecker.errors import WoodpeckerError
 
 
 class Answer(Struct, frozen=True):
-    """A reply and the bytes that came with it; the bytes are the receiver's own."""
+    """A reply and its payload, which the receiver owns."""
 
     message: Reply
     payload: Buffer = b""
 
 
 Told = Callable[[Answer | WoodpeckerError], None]
-"""Told what became of a request: the answer, or why there is none. Must not raise."""
+"""A callback that receives a request's response or error. It must not raise."""
 
 
 class Link(Protocol):
-    """A connection to one node, past the hello. All calls from the loop's thread."""
+    """A connection to one node after the handshake. Use it only from the event loop's thread."""
 
     welcome: Welcome
 
@@ -38,15 +38,18 @@ class Link(Protocol):
     ) -> asyncio.Future[Answer]:
         """Send a request at once, without a copy of ``payload`` where the socket takes it.
 
-        ``payload`` must not change until the future is done. The future fails with Unavailable when the
-        link breaks or ``timeout_ms`` pass; the request may have taken effect. Cancelling the future only
-        stops waiting. ``Refused`` is an answer like any other.
+        ``payload`` must not change until the future is done. The future fails with Unavailable when
+        the
+        link breaks or ``timeout_ms`` pass; the request may have taken effect. Cancelling the future
+        only
+        stops waiting. A ``RefusedReply`` is returned as a normal response.
         """
 
     def call(self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: Told) -> None:
-        """As ``send``, without a future: ``told`` hears of it once, and not before this call returns.
+        """Like ``send``, but call ``told`` once with the outcome, never before this call returns.
 
-        It is called where the answer is received, so that no turn of the loop lies between.
+        The callback runs as soon as the response is received, in the same iteration of the event
+        loop.
         """
 
     def post(self, request: Request) -> None:
@@ -71,10 +74,12 @@ class Transport(Protocol):
     """Makes links."""
 
     async def connect(self, address: str, *, timeout_ms: int) -> Link:
-        """Connect to ``host:port`` and shake hands.
+        """Connect to ``host:port`` and complete the handshake.
 
-        Raises: Unavailable: nobody there, or not in time. InvalidRequest: not a LogStore node, no common
-        version, credentials refused.
+        Raises:
+            Unavailable: the connection failed or timed out.
+            InvalidRequest: the peer is not a LogStore node, has no common version, or rejects the
+                credentials.
         """
 
     async def close(self) -> None:
@@ -82,32 +87,35 @@ class Transport(Protocol):
 
 
 class Responder(Protocol):
-    """What a served node gets to answer one request."""
+    """The handle with which a node responds to one request."""
 
     is_last: bool  # the request has a payload, and nothing had arrived behind it on its connection
 
     def reply(self, message: Reply, payload: Buffer | list[Buffer] = b"") -> None:
-        """Answer, from the loop's thread, once. Replies of one turn of the loop leave together."""
+        """Respond once, from the event loop's thread.
+
+        Replies of one iteration are sent together.
+        """
 
 
 class Handler(Protocol):
-    """What serves requests: the node."""
+    """The node's interface for serving requests."""
 
     def welcome(self) -> Welcome:
-        """Who it is, for the hello (proof and limits are the transport's)."""
+        """Return the node's identity for the handshake. The transport adds the proof and limits."""
 
     def handle(self, request: Request, payload: memoryview, responder: Responder) -> None:
-        """Begin to serve one request; must not block. ``payload`` is the handler's own to keep.
+        """Start serving one request without blocking. The handler may keep ``payload``.
 
         For ``Append`` and ``Repair`` the payload lies in a buffer from ``allocate``.
         """
 
     def allocate(self, size_bytes: int) -> memoryview | None:
-        """A buffer to receive the payload of an Append or Repair into; None: the transport's own."""
+        """Return a buffer for an Append or Repair payload, or None to let the transport allocate it."""
 
 
 class Server(Protocol):
-    """A served handler."""
+    """A running server for one handler."""
 
     @property
     def address(self) -> str:

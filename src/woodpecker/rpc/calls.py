@@ -12,7 +12,7 @@ from woodpecker.codec.messages import Request
 from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.rpc.base import Answer, Told
 
-COARSE_MS, FINE_MS = 100, 5  # time-outs are rounded up to these, so that many share one moment
+COARSE_MS, FINE_MS = 100, 5  # deadlines are rounded up to these, so that many coincide
 FINE_BELOW_MS = 1_000
 
 
@@ -20,7 +20,7 @@ class _Call(Struct, frozen=True):
     told: Told
     request: type[Request]
     timeout_ms: int
-    ending: dict[int, None]  # the numbers of all calls that end at the same moment
+    ending: dict[int, None]  # the numbers of all calls with the same deadline
 
 
 class Calls:
@@ -55,7 +55,7 @@ class Calls:
         return number
 
     def answered(self, number: int, answer: Answer) -> None:
-        """The reply to request ``number`` is there; too late is as good as never."""
+        """Deliver the response to request ``number``, or ignore it if it is too late."""
         call = self._waiting.pop(number, None)
         if call is None:
             return
@@ -63,11 +63,14 @@ class Calls:
         self._tell(call.told, answer)
 
     def refuse(self, told: Told, error: WoodpeckerError) -> None:
-        """The request cannot even be sent: whoever made it is told soon."""
+        """Fail a request that cannot be sent.
+
+        Its callback runs in a later iteration of the loop.
+        """
         self._loop.call_soon(told, error)
 
     def fail(self, why: str) -> None:
-        """Nothing will be answered any more. ``why`` says what happened to the link."""
+        """Fail all pending requests. ``why`` says what happened to the link."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -104,7 +107,7 @@ class Calls:
             self._timer = self._loop.call_at(self._order[0] / 1000, self._expire)
 
     def _expire(self) -> None:
-        """The first moment has come."""
+        """Fail the requests with the earliest deadline."""
         for number in self._moments.pop(heapq.heappop(self._order)):
             call = self._waiting.pop(number)
             what = str(call.request.__struct_config__.tag)
@@ -117,16 +120,16 @@ class Calls:
 
 
 def waiting() -> tuple[asyncio.Future[Answer], Told]:
-    """A future, and what resolves it when told."""
+    """Return a future and a callback that completes it."""
     future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
     return future, partial(_resolve, future)
 
 
 def _resolve(future: asyncio.Future[Answer], outcome: Answer | WoodpeckerError) -> None:
     if future.done():
-        return  # whoever it was does not wait any more
+        return  # the caller is no longer waiting
     if isinstance(outcome, Answer):
         future.set_result(outcome)
     else:
         future.set_exception(outcome)
-        future.exception()  # whoever does not wait for it any more need not complain
+        future.exception()  # keep asyncio from logging it if nobody awaits the future

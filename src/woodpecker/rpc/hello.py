@@ -1,10 +1,11 @@
-"""The hello: which version is spoken, and that both sides know the secret. Pure.
+"""The pure handshake, which agrees on a version and proves that both sides know the secret.
 
-Challenge (node) -> Hello (client) -> Welcome (node), or ``Refused``. Each side proves that it knows the
-secret over the nonces of both, under a word of its own, so that no proof can be sent back or again. This keeps strangers out.
-Somebody who reads or changes the traffic needs to be kept out by TLS.
+The node sends Challenge, the client Hello, and the node Welcome or ``RefusedReply``. Each side
+computes its proof over both nonces and its own label, so a proof cannot be reflected or replayed.
+This keeps out peers without the secret. Only TLS protects against reading or changing the traffic.
 
-While the secret is changed, the old and the new one count: a side that knows both shows both, and takes either.
+While the secret is being rotated, both the old and the new one are valid. A client that knows both
+sends both proofs, and each side accepts either.
 """
 
 from __future__ import annotations
@@ -19,17 +20,23 @@ from woodpecker.errors import InvalidRequest
 LOWEST_VERSION: Final = 1
 VERSIONS: Final = (LOWEST_VERSION, WIRE_VERSION)
 NONCE_BYTES: Final = 32
-MOST: Final = 4  # older secrets
-MAX_HELLO_BYTES: Final = 16 << 10  # of a message, as long as the peer is a stranger
+MOST: Final = 4  # the most proofs with older secrets that are checked
+MAX_HELLO_BYTES: Final = 16 << 10  # the message size limit until the peer is authenticated
 
 
 def challenge(secrets: Sequence[bytes], nonce: bytes) -> Challenge:
-    """What a node sends first. ``secrets``: those that count, the newest first; none: it asks for none."""
+    """Build the node's first message.
+
+    ``secrets`` are the valid ones, newest first. If there are none, no proof is required.
+    """
     return Challenge(versions=VERSIONS, auth="secret" if secrets else "none", nonce=nonce)
 
 
 def answer(asked: Challenge, secrets: Sequence[bytes], nonce: bytes, client: str) -> Hello:
-    """What a client says to it. Raises: InvalidRequest: no common version, or one secret missing."""
+    """Build the client's response to a challenge.
+
+    Raises: InvalidRequest: there is no common version, or only one side has a secret.
+    """
     lowest, highest = asked.versions
     version = min(highest, WIRE_VERSION)
     if version < max(lowest, LOWEST_VERSION):
@@ -57,7 +64,7 @@ def answer(asked: Challenge, secrets: Sequence[bytes], nonce: bytes, client: str
 
 
 def check_hello(said: Hello, asked: Challenge, secrets: Sequence[bytes]) -> bytes:
-    """A node looks at what a client says. Returns: the secret that both know. Raises: InvalidRequest."""
+    """Verify a client's Hello, and return the secret that both know. Raises: InvalidRequest."""
     if not LOWEST_VERSION <= said.version <= WIRE_VERSION:
         raise InvalidRequest(
             f"wire version {said.version} is not spoken here: {LOWEST_VERSION} to {WIRE_VERSION}"
@@ -76,7 +83,7 @@ def check_hello(said: Hello, asked: Challenge, secrets: Sequence[bytes]) -> byte
 def welcome(
     who: Welcome, said: Hello, asked: Challenge, secret: bytes, max_payload_bytes: int
 ) -> Welcome:
-    """What the node answers: who it is, with its own proof and its limit."""
+    """Build the node's reply, with its identity, its proof and its payload limit."""
     return Welcome(
         node=who.node,
         incarnation=who.incarnation,
@@ -91,7 +98,7 @@ def welcome(
 
 
 def check_welcome(told: Welcome, said: Hello, asked: Challenge, secrets: Sequence[bytes]) -> None:
-    """A client looks at the node's proof. Raises: InvalidRequest: whoever it is has no secret."""
+    """Verify the node's proof. Raises: InvalidRequest: the peer does not know the secret."""
     rights = [_proof(secret, b"node", said.nonce, asked.nonce) for secret in secrets]
     if rights and not any(hmac.compare_digest(told.proof, right) for right in rights):
         raise InvalidRequest(

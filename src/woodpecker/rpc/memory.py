@@ -1,10 +1,13 @@
-"""The ports within one process: for tests and simulated clusters, whose network can be made a bad one.
+"""An in-process transport with fault injection, for tests and simulated clusters.
 
-As with TCP, what is sent one way on one link arrives in order or not at all: a lost message is a broken
-link. Links do not wait for one another, so requests of two links change places. Messages are encoded and
+As with TCP, what is sent one way on one link arrives in order or not at all: a lost message is a
+broken
+link. Links do not wait for one another, so requests of two links can be reordered. Messages are
+encoded and
 decoded as on a wire, and payloads copied.
 
-Everything a side does runs in the context in which it was made (``serve``, ``connect``): a simulated
+Everything a side does runs in the context in which it was made (``serve``, ``connect``): a
+simulated
 process that was stopped or killed neither receives nor answers.
 """
 
@@ -28,34 +31,34 @@ from woodpecker.runtime.runtime import Runtime
 MAX_UNANSWERED_BYTES = 32 << 20
 DEAD_AFTER_MS = 10_000
 
-Way = tuple[str, str]  # from whom to whom
+Way = tuple[str, str]  # the source and the target
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conditions:
-    """How messages fare on one way.
+    """The network conditions in one direction.
 
     Attributes:
-        delay_ms: least and most; each message draws its own, but none passes another.
-        loss: chance of a message to be lost, and the link with it.
+        delay_ms: the range of each message's random delay. Messages still arrive in order.
+        loss: the probability that a message is lost, which also breaks its link.
     """
 
     delay_ms: tuple[float, float] = (0.0, 0.0)
     loss: float = 0.0
 
     def draw_ms(self, runtime: Runtime) -> float:
-        """A delay."""
+        """Return a random delay."""
         least, most = self.delay_ms
         return least + (most - least) * runtime.random() if most > least else least
 
 
 class MemoryNetwork:
-    """Everybody reachable from one another. ``runtime`` is the world's: it draws all that is chance.
+    """A fully connected network. All of its randomness comes from ``runtime``.
 
     Attributes:
-        conditions: of all ways without conditions of their own in ``ways``.
-        dead_after_ms: after this long a link that is cut in one direction breaks for both sides.
-        max_unanswered_bytes: a server takes no more of a link that has this much unanswered.
+        conditions: the default for directions that have no entry in ``ways``.
+        dead_after_ms: a link that is cut in one direction breaks for both sides after this time.
+        max_unanswered_bytes: a server stops reading from a link with this much unanswered.
     """
 
     def __init__(self, runtime: Runtime, conditions: Conditions | None = None) -> None:
@@ -76,7 +79,7 @@ class MemoryNetwork:
         return server
 
     def transport(self, source: str = "client") -> MemoryTransport:
-        """A transport of somebody; several may go by one name."""
+        """Return a transport for ``source``. Several may have the same name."""
         return MemoryTransport(self, source)
 
     def cut(self, source: str, target: str) -> None:
@@ -92,7 +95,7 @@ class MemoryNetwork:
         asyncio.get_running_loop().call_later(self.dead_after_ms / 1000, give_up)
 
     def heal(self, source: str, target: str) -> None:
-        """The way is free again; what was held up arrives."""
+        """Undo a ``cut``, and deliver the messages that it held up."""
         self._cuts.discard((source, target))
         for line in self._lines:
             line.go_on()
@@ -104,7 +107,7 @@ class MemoryNetwork:
                 line.snap("connection reset")
 
     def crash(self, name: str) -> None:
-        """``name`` is gone: its server, and all links from and to it."""
+        """Simulate a crash of ``name``: remove its server and break all of its links."""
         self._servers.pop(name, None)
         for line in list(self._lines):
             if name in line.ways[0]:
@@ -117,24 +120,24 @@ class MemoryNetwork:
         return way in self._cuts
 
     def conditions_of(self, way: Way) -> Conditions:
-        """Of one way."""
+        """Return the conditions in one direction."""
         return self.ways.get(way, self.conditions)
 
     def server_at(self, address: str) -> MemoryServer | None:
-        """Who serves there."""
+        """Return the server at ``address``, if there is one."""
         return self._servers.get(address)
 
     def forget_server(self, server: MemoryServer) -> None:
-        """It has closed; another may be there already."""
+        """Remove a closed server, unless another has already taken its address."""
         if self._servers.get(server.address) is server:
             del self._servers[server.address]
 
     def add(self, line: _Line) -> None:
-        """A link was made."""
+        """Register a new link."""
         self._lines.append(line)
 
     def remove(self, line: _Line) -> None:
-        """It is broken."""
+        """Unregister a broken link."""
         if line in self._lines:
             self._lines.remove(line)
 
@@ -266,7 +269,7 @@ def _reply(message: AnyMessage) -> Reply:
 
 
 class _Line:
-    """What is between the two ends of one link."""
+    """The two pipes that connect the ends of one link."""
 
     def __init__(
         self,
@@ -287,7 +290,7 @@ class _Line:
         network.add(self)
 
     def snap(self, why: str) -> None:
-        """Break it; both ends are told, each in its own time."""
+        """Break the link, and notify each end asynchronously in its own context."""
         if self.there.is_closed:
             return
         self._network.remove(self)
@@ -298,7 +301,7 @@ class _Line:
         loop.call_soon(self._snapped, why, context=self._context)
 
     def go_on(self) -> None:
-        """What held messages up may be over."""
+        """Resume delivery in both directions, if it is no longer blocked."""
         self.there.go_on()
         self._back.go_on()
 
@@ -349,7 +352,7 @@ class _Pipe:
 
     @property
     def stuck_bytes(self) -> int:
-        """Bytes that wait though their time has come."""
+        """The bytes that are queued while delivery is blocked."""
         return self._bytes if self._waiting and self._is_stuck() else 0
 
     def put(self, head: bytes, parts: Sequence[Buffer]) -> None:
@@ -366,7 +369,7 @@ class _Pipe:
         self.go_on()
 
     def go_on(self) -> None:
-        """Have the first message delivered when it is due."""
+        """Schedule the delivery of the first queued message."""
         if self._handle is not None or not self._waiting or self._is_stuck():
             return
         due = self._waiting[0][0]
@@ -376,7 +379,7 @@ class _Pipe:
             self._handle = self._loop.call_at(due, self._next, context=self.context)
 
     def close(self) -> None:
-        """What is on its way is lost."""
+        """Close the pipe, and drop the messages in transit."""
         self.is_closed = True
         self._waiting.clear()
         self._bytes = 0

@@ -1,4 +1,4 @@
-"""Settings of the wire: time-outs and limits, the same names for both sides."""
+"""The timeouts and limits of connections, which have the same names on both sides."""
 
 from __future__ import annotations
 
@@ -9,20 +9,21 @@ from woodpecker.codec.frames import MAX_PAYLOAD_BYTES
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WireSettings:
-    """Defaults suit a data centre.
+    """Connection settings, with defaults that suit a data centre.
 
     Attributes:
-        hello_timeout_ms: until a new connection must have proved who it is.
-        keepalive_ms: a side that has sent nothing for so long sends a Ping.
-        dead_after_ms: a side that has heard nothing for so long breaks the connection. Not below
-            three times the other side's ``keepalive_ms``.
-        max_connections: of one server; further ones are refused.
-        max_half_open: connections in the hello at once; further ones wait in the system's queue.
-        half_open_patience_ms: when there are so many, one that has been silent for so long makes room.
-        max_payload_bytes: of one request to a server.
-        max_unanswered_bytes: a server reads no further from a connection that has this much unanswered.
-        max_unanswered_total_bytes: nor from any that sends blocks, when all together have this much.
-        max_unsent_bytes: nor from one that does not take its replies.
+        hello_timeout_ms: the time in which a new connection must authenticate.
+        keepalive_ms: a side that has sent nothing for this long sends a Ping.
+        dead_after_ms: a side that has received nothing for this long closes the connection. It must
+            be at least three times the other side's ``keepalive_ms``.
+        max_connections: the limit for one server, which refuses further ones.
+        max_half_open: the limit on concurrent handshakes. Further ones wait in the listen queue.
+        half_open_patience_ms: at that limit, a handshake that is this old may be evicted.
+        max_payload_bytes: the limit for one request to a server.
+        max_unanswered_bytes: a server stops reading from a connection with this much unanswered.
+        max_unanswered_total_bytes: with this much unanswered in total, it stops reading from every
+            connection that sends blocks.
+        max_unsent_bytes: it also stops reading from a connection with this much in unsent replies.
     """
 
     hello_timeout_ms: int = 5_000

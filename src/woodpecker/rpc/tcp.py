@@ -46,7 +46,7 @@ async def bind(
     access: Access | None = None,
     settings: WireSettings | None = None,
 ) -> TcpServer:
-    """As ``serve``, but nobody can connect before ``TcpServer.listen``: the address is known first."""
+    """Like ``serve``, but only bind, so that the address is known before ``TcpServer.listen``."""
     access = access or Access()
     server = TcpServer(
         handler,
@@ -60,9 +60,9 @@ async def bind(
 
 
 class TcpTransport:
-    """``Transport`` over TCP. One event loop.
+    """The ``Transport`` over TCP. Use it on one event loop.
 
-    Raises (when made): InvalidRequest: TLS files.
+    Raises: InvalidRequest, from the constructor: the TLS files are invalid.
     """
 
     def __init__(

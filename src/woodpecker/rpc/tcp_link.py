@@ -1,4 +1,4 @@
-"""A client's connection to one node: the hello, then requests and their answers."""
+"""A client's connection to one node: the handshake, and then requests and responses."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class TcpLink:
         ended: called once, when it is broken or closed.
     Attributes:
         address: of the node.
-        greeted: done when the hello is; fails with Unavailable or InvalidRequest.
+        greeted: completes with the handshake, or fails with Unavailable or InvalidRequest.
     """
 
     welcome: Welcome
@@ -59,7 +59,7 @@ class TcpLink:
         self._check = check
         self._ended = ended
         self._calls = Calls(self._peer)
-        self.is_open = True  # not part of the hello: nobody has the link before its end
+        self.is_open = True  # callers get the link only after the handshake
         self._closed = asyncio.Event()
         self._asked: Challenge | None = None
         self._said: Hello | None = None
@@ -110,17 +110,17 @@ class TcpLink:
         await self._closed.wait()
 
     def give_up(self) -> None:
-        """The hello did not come to its end: nobody waits for it any more."""
+        """Abort a handshake that nobody is waiting for any more."""
         self.greeted.cancel()
         self.stream.abort("given up")
 
     # --- as user of the stream ---
 
     def connected(self) -> None:
-        """The node speaks first."""
+        """Do nothing, because the node sends the first message."""
 
     def took(self, frame: Frame) -> None:
-        """A reply, or a part of the hello."""
+        """Handle a reply or a handshake message."""
         message = frame.message
         if type(message) is Ping:
             return
@@ -132,10 +132,10 @@ class TcpLink:
             raise Corrupt(f"a {type(message).__name__} from a node", where="wire")
 
     def drained(self) -> None:
-        """Nobody waits for it: ``unsent_bytes`` tells."""
+        """Do nothing, because callers check ``unsent_bytes`` instead."""
 
     def broken(self, why: str, error: Exception | None) -> None:
-        """All that was under way fails."""
+        """Fail all requests in flight."""
         self._why_closed = why
         self.is_open = False
         self._closed.set()
@@ -144,7 +144,7 @@ class TcpLink:
             self.greeted.set_exception(_refusal(self._peer, why, error))
         self._ended(self)
 
-    # --- the hello ---
+    # --- the handshake ---
 
     def _took_greeting(self, frame: Frame) -> None:
         match frame.message:
@@ -189,7 +189,7 @@ class TcpLink:
 
 
 def _refusal(peer: str, why: str, error: Exception | None) -> WoodpeckerError:
-    """Why there was no hello."""
+    """Build the error for a failed handshake."""
     if isinstance(error, Corrupt | InvalidRequest):
         return InvalidRequest(f"{peer} is not a LogStore node: {why}")
     if isinstance(error, ssl.SSLError):

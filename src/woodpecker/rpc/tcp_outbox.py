@@ -1,4 +1,4 @@
-"""What a connection sends, in order, without joining large parts; the network sets the pace."""
+"""Sends a connection's data in order, as fast as the network allows, without joining large parts."""
 
 from __future__ import annotations
 
@@ -12,21 +12,22 @@ from woodpecker.codec.compression import Buffer
 from woodpecker.host.system import CAN_WRITEV
 
 PARTS_AT_ONCE = 256  # of one system call
-FULL_PARTS = 64  # frames of one turn do not wait for its end any more
-SLICE_BYTES = 64 << 10  # copied at most when the socket is full, and joined at most for TLS
+FULL_PARTS = 64  # with this many parts queued, send without waiting for the iteration's end
+SLICE_BYTES = 64 << 10  # the most that is copied when the socket is full, or joined for TLS
 
 
 class TcpOutbox:
     """The sending half of one connection.
 
-    The first frame after something was received leaves at once: the other side begins while we go on. Those that
-    follow leave together at the end of their turn of the loop, or when they are many. Parts go from where they are
-    to the socket; only when it is full is one slice handed to asyncio's transport, which then waits for room.
+    The first frame after anything was received is sent at once, so that the peer can start on it.
+    Later frames are sent together at the end of the event loop's iteration, or when there are many.
+    Parts are written to the socket without copying. Only when it is full is one slice handed to
+    asyncio's transport, which then waits for space.
 
     Args:
-        failed: told why, when the system refuses to send.
+        failed: called with the error if a send fails.
     Attributes:
-        is_awaited: something was received since the last frame was put. The receiving half sets it.
+        is_awaited: data was received since the last frame was put. The receiving half sets it.
     """
 
     def __init__(self, transport: asyncio.Transport, failed: Callable[[OSError], None]) -> None:
@@ -39,9 +40,10 @@ class TcpOutbox:
         self._parts: deque[Buffer] = deque()
         self._bytes = 0
         self._is_blocked = False  # the transport has something left: the socket is full
-        self._is_corked = False  # what was put leaves at the end of this turn
+        self._is_corked = False  # a flush is scheduled for the end of this iteration
         self._is_closed = False
-        # told as soon as anything is left; asyncio's TLS means "at least", its sockets "more than"
+        # Get a callback as soon as any byte is buffered. asyncio reads the limit as "at least" for
+        # TLS and as "more than" for plain sockets.
         transport.set_write_buffer_limits(high=0 if self._is_plain else 1, low=0)
 
     @property
@@ -69,15 +71,15 @@ class TcpOutbox:
         self.is_awaited = False
 
     def block(self) -> None:
-        """The transport has more than the socket takes."""
+        """Stop sending, because the socket is full and the transport is buffering."""
         self._is_blocked = True
 
     def unblock(self) -> None:
-        """It has sent everything; ``flush`` sends more."""
+        """Allow ``flush`` to send again, because the transport's buffer is empty."""
         self._is_blocked = False
 
     def close(self) -> None:
-        """Nothing can be sent any more."""
+        """Drop the queued data and stop sending."""
         self._is_closed = True
         self._parts.clear()
         self._bytes = 0

@@ -1,4 +1,4 @@
-"""Serves a node's handler over TCP: connections, their hello, flow control."""
+"""Serves a node's handler over TCP, with handshakes and flow control."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 
 BACKLOG = 1024
 CLOSE_TIMEOUT_S = 2.0
-RETRY_MS = 200  # after the system had no descriptor or memory for a connection
+RETRY_MS = 200  # the pause after accept fails for lack of descriptors or memory
 _NO_ROOM = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
 
 
@@ -52,7 +52,7 @@ class TcpServer:
         self._tls = tls
         self._scratch = memoryview(bytearray(SCRATCH_BYTES))
         self._connections: dict[Connection, None] = {}
-        self.starved: dict[Connection, None] = {}  # wait for the others' requests to be answered
+        self.starved: dict[Connection, None] = {}  # paused until the total load drops
         self._handshakes = HandshakeLimiter(
             runtime, settings.max_half_open, settings.half_open_patience_ms
         )
@@ -62,7 +62,7 @@ class TcpServer:
         self._address = ""
 
     async def bind(self, host: str, port: int) -> None:
-        """Take the address; nobody can connect yet.
+        """Bind the address, without accepting connections yet.
 
         Raises: Unavailable: the address is taken, or not of this machine.
         """
@@ -84,7 +84,7 @@ class TcpServer:
         self._address = f"{shown}:{self._listener.getsockname()[1]}"
 
     def listen(self) -> None:
-        """From now on clients are served. After ``bind``. Raises: Unavailable: the address is taken."""
+        """Start accepting clients, after ``bind``. Raises: Unavailable: the address is taken."""
         assert self._listener is not None
         try:
             self._listener.listen(BACKLOG)
@@ -100,7 +100,7 @@ class TcpServer:
 
     @property
     def connections(self) -> int:
-        """How many there are."""
+        """The number of open connections."""
         return len(self._connections)
 
     async def close(self) -> None:
@@ -121,27 +121,27 @@ class TcpServer:
 
     @property
     def unanswered_bytes(self) -> int:
-        """Weight of the requests that all connections together have unanswered."""
+        """The flow control cost of the unanswered requests of all connections."""
         return self.load.bytes
 
     @property
     def is_full(self) -> bool:
-        """Whether that is too much."""
+        """Whether the unanswered requests exceed the server's limit."""
         return self.load.bytes > self.settings.max_unanswered_total_bytes
 
     def starve(self, connection: Connection) -> None:
-        """It waits until the server is not full any more."""
+        """Register a connection that must wait until the server is no longer full."""
         self.starved[connection] = None
 
     def feed(self) -> None:
-        """There may be room for those that wait."""
+        """Resume the waiting connections, unless the server is still full."""
         if not self.is_full:
             starved, self.starved = self.starved, {}
             for connection in starved:
                 connection.balance()
 
     def forget(self, connection: Connection) -> None:
-        """It is gone."""
+        """Remove a connection that has ended."""
         self._connections.pop(connection, None)
         self.starved.pop(connection, None)
         self.feed()
@@ -172,7 +172,7 @@ class TcpServer:
             )
 
     async def _admit(self, sock: socket.socket, host: str) -> None:
-        """Make a connection of it and see the hello through; bounded in time."""
+        """Set up an accepted socket and complete its handshake within the timeout."""
         if len(self._connections) >= self.settings.max_connections:
             self._turn_away(sock)
             return
@@ -194,7 +194,7 @@ class TcpServer:
         except ssl.SSLError as error:
             self.refusals.add(host, f"TLS: {error.reason or error}")
             connection.stream.abort("no hello")
-        except (TimeoutError, OSError):  # of a stranger
+        except (TimeoutError, OSError):  # the peer has not authenticated
             connection.stream.abort("no hello")
         except BaseException:
             connection.stream.abort("the node closed the connection")
@@ -226,21 +226,21 @@ class Connection:
         self.stream = TcpStream(self, server.settings, self._dispatcher.allocate, scratch)
         self.stream.parser.max_meta_bytes = hello.MAX_HELLO_BYTES
         self.stream.parser.max_payload_bytes = 0
-        self.greeted = asyncio.Event()  # or ended before
+        self.greeted = asyncio.Event()  # also set if the connection ends first
         self.closed = asyncio.Event()
         self.is_greeted = False
         self._max_unanswered_bytes = server.settings.max_unanswered_bytes
         self._asked: Challenge | None = None
 
     def connected(self) -> None:
-        """The node speaks first."""
+        """Start the handshake by sending the challenge."""
         runtime = self._server.runtime
         nonce = bytes.fromhex(runtime.token() + runtime.token())
         self._asked = hello.challenge(self._server.keyring.given, nonce)
         self.stream.send(encode(self._asked))
 
     def took(self, frame: Frame) -> None:
-        """A request, or the hello."""
+        """Handle a request or a handshake message."""
         if self.is_greeted:
             self._dispatcher.take(frame)
             if (
@@ -254,18 +254,18 @@ class Connection:
             raise Corrupt(f"a {type(frame.message).__name__} before the hello", where="wire")
 
     def drained(self) -> None:
-        """The client took its replies."""
+        """Recheck flow control, now that all replies have been sent."""
         self.balance()
 
     def broken(self, why: str, error: Exception | None) -> None:
-        """Replies to what is still served are dropped."""
+        """Clean up, and drop the replies to requests that are still being served."""
         self._dispatcher.close()
         self._server.forget(self)
         self.greeted.set()
         self.closed.set()
 
     def balance(self, *, has_payload: bool = False) -> None:
-        """Read on, or no further: see ``WireSettings``."""
+        """Pause or resume reading according to the limits in ``WireSettings``."""
         settings, server = self._server.settings, self._server
         has_enough = (
             self._dispatcher.unanswered_bytes > settings.max_unanswered_bytes

@@ -21,13 +21,13 @@ class ConnectionUser(Protocol):
     """The owner of a connection, which receives its frames and events."""
 
     def connected(self) -> None:
-        """Frames may be sent."""
+        """Called when frames can be sent."""
 
     def took(self, frame: Frame) -> None:
-        """A frame came. Raises: Corrupt, InvalidRequest: it has no business here."""
+        """Handle a received frame. Raises: Corrupt, InvalidRequest: it is not allowed here."""
 
     def drained(self) -> None:
-        """The network has taken everything that was sent."""
+        """Called when all queued data has been sent."""
 
     def broken(self, why: str, error: Exception | None) -> None:
         """Handle the end of the connection. ``error`` is its cause, such as a bad frame or TLS."""
@@ -83,7 +83,7 @@ class TcpStream(asyncio.BufferedProtocol):
         return self._transport is not None
 
     def pause(self, *, should: bool) -> None:
-        """Read no further, or go on."""
+        """Pause or resume reading."""
         if should is self.is_paused or self._transport is None or self._is_lost:
             return
         self.is_paused = should
@@ -94,7 +94,7 @@ class TcpStream(asyncio.BufferedProtocol):
             self._transport.resume_reading()
 
     def close(self, why: str) -> None:
-        """Close once what was sent has left; at once if the network does not take it."""
+        """Flush and close the connection, or abort it if the socket cannot take all queued data."""
         if self._transport is None or self._is_lost:
             return
         self._why = self._why or why
@@ -117,22 +117,22 @@ class TcpStream(asyncio.BufferedProtocol):
     # --- for asyncio ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """The connection is there."""
+        """Set up the connection and notify its owner."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's has another base
         _tune(transport.get_extra_info("socket"))
         self._outbox = TcpOutbox(self._transport, self._cannot_send)
         self._set_timer()
-        if self._why:  # given up before it was there
+        if self._why:  # it was aborted before it connected
             self._transport.abort()
         else:
             self._owner.connected()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        """Where to receive."""
+        """Return the buffer to receive into."""
         return self.parser.buffer()
 
     def buffer_updated(self, nbytes: int) -> None:
-        """Something was received."""
+        """Parse the received bytes, and pass complete frames to the owner."""
         self._has_heard = True
         if self._outbox is not None:
             self._outbox.is_awaited = True
@@ -147,15 +147,15 @@ class TcpStream(asyncio.BufferedProtocol):
         self._why = self._why or "the other side closed the connection"
 
     def pause_writing(self) -> None:
-        """The socket is full."""
+        """Stop sending, because the socket is full."""
         if self._outbox is not None:
             self._outbox.block()
 
     def resume_writing(self) -> None:
-        """It has room."""
+        """Resume sending, because the socket has space again."""
         if self._outbox is not None:
             self._outbox.unblock()
-            # Not from here: asyncio ends a connection twice if it breaks within this call.
+            # Defer the send, because asyncio ends a connection twice if it breaks in this call.
             asyncio.get_running_loop().call_soon(self._send_more)
 
     def _send_more(self) -> None:
@@ -165,7 +165,7 @@ class TcpStream(asyncio.BufferedProtocol):
                 self._owner.drained()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """It is over."""
+        """Clean up and notify the owner."""
         self._is_lost = True
         if self._timer is not None:
             self._timer.cancel()
@@ -180,7 +180,11 @@ class TcpStream(asyncio.BufferedProtocol):
         self._timer = loop.call_later(self._settings.keepalive_ms / 1000, self._tick)
 
     def _tick(self) -> None:
-        """Counted in ticks, not by a clock: a process that was stopped itself blames nobody."""
+        """Send a ping if idle, and abort if the peer has been silent for too long.
+
+        Silence is counted in ticks and not by a clock, so a process that was itself paused does not
+        blame its peer.
+        """
         self._set_timer()
         if not self._has_sent and not self.unsent_bytes:
             self.send(_PING)

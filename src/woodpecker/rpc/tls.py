@@ -1,4 +1,4 @@
-"""TLS of the wire, from files: certificates of nodes, and of clients where nodes ask for them."""
+"""Builds TLS contexts from files, with certificates for nodes and, if required, for clients."""
 
 from __future__ import annotations
 
@@ -30,12 +30,13 @@ _log = logging.getLogger("woodpecker.access")
 
 
 def client_context(access: Access) -> ssl.SSLContext | None:
-    """For connections to nodes; None: not encrypted.
+    """Return the TLS context for connections to nodes, or None without TLS.
 
-    Nodes must have a certificate for the host they are addressed by, signed by ``tls_ca`` (without it:
-    by what this machine trusts). ``tls_cert`` is shown to those that ask.
+    A node needs a certificate for the host by which it is addressed. It must be signed by
+    ``tls_ca`` or, without that, by a CA that this machine trusts. ``tls_cert`` is presented to
+    nodes that ask.
 
-    Raises: InvalidRequest: a file holds something else.
+    Raises: InvalidRequest: a file has invalid contents.
     """
     if not access.has_tls:
         return None
@@ -45,9 +46,9 @@ def client_context(access: Access) -> ssl.SSLContext | None:
 
 
 def server_context(access: Access) -> ssl.SSLContext | None:
-    """For a node; with ``tls_ca`` it takes only clients with a certificate signed by that.
+    """Return a node's TLS context. With ``tls_ca``, clients need a certificate signed by it.
 
-    Raises: InvalidRequest: no certificate, or a file holds something else.
+    Raises: InvalidRequest: there is no certificate, or a file has invalid contents.
     """
     if not access.has_tls:
         return None
@@ -60,7 +61,10 @@ def server_context(access: Access) -> ssl.SSLContext | None:
 
 
 class Certificates:
-    """Of one side, read again when their files change. One event loop. Raises: InvalidRequest: as ``make``."""
+    """Holds a TLS context, and reloads it when its files change. Use it on one event loop.
+
+    Raises: InvalidRequest: as ``make``.
+    """
 
     def __init__(self, access: Access, make: Callable[[Access], ssl.SSLContext | None]) -> None:
         self._access = access
@@ -70,7 +74,7 @@ class Certificates:
 
     @property
     def context(self) -> ssl.SSLContext | None:
-        """For a new connection; None: not encrypted."""
+        """The context for a new connection, or None without TLS."""
         if self._context is not None and (seen := state_of(self._access)) != self._seen:
             self._seen = seen
             try:
@@ -88,7 +92,7 @@ class Certificates:
 def lasting_context(
     access: Access, make: Callable[[Access], ssl.SSLContext | None]
 ) -> ssl.SSLContext | None:
-    """What ``make`` gives, for servers that take one context for all their life: it turns to newer files."""
+    """Return a context that picks up changed files, for servers that cannot replace their context."""
     certificates = Certificates(access, make)
     first = certificates.context
     if first is not None:
@@ -103,7 +107,7 @@ def lasting_context(
 
 
 def state_of(access: Access) -> tuple[object, ...]:
-    """Differs when one of the files has changed."""
+    """Return a value that changes whenever one of the TLS files does."""
     found: list[object] = []
     for path in (access.tls_ca, access.tls_cert, access.tls_key):
         try:
@@ -146,10 +150,11 @@ def warn_if_unlisted(access: Access, address: str) -> None:
 
 
 async def why_refused(host: str, port: int, access: Access) -> str:
-    """What is wrong with the certificate of one side; "": nothing, or the server there cannot tell.
+    """Probe a server, and describe any problem with either side's certificate.
 
-    Servers of ours speak first. One that does not like a client's certificate ends without a word, after
-    the client has taken the handshake for done.
+    The result is "" if there is none or the probe is inconclusive. Our servers send the first
+    message. One that rejects a client's certificate closes the connection silently, after the
+    client already considers the handshake complete.
     """
     reader = writer = None
     # A dead member is redialled every second or so, and reading certificates would stall the event loop.
@@ -185,7 +190,7 @@ async def why_refused(host: str, port: int, access: Access) -> str:
 
 
 async def speaks_tls(host: str, port: int) -> bool:
-    """Whether a server does, whoever it is: nothing is sent to it."""
+    """Whether a server uses TLS. Its certificate is not verified, because no data is sent."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["h2"])
@@ -204,10 +209,10 @@ async def speaks_tls(host: str, port: int) -> bool:
 def _probing_context(
     files: tuple[Path | None, Path | None, Path | None], _state: tuple[object, ...]
 ) -> ssl.SSLContext | None:
-    """Built once for each state of the files."""
+    """Return a context for probes, cached until the files change."""
     context = client_context(Access(tls_ca=files[0], tls_cert=files[1], tls_key=files[2]))
     if context is not None:
-        context.set_alpn_protocols(["h2"])  # gRPC insists; LogStore nodes do not look
+        context.set_alpn_protocols(["h2"])  # gRPC requires this, and LogStore nodes ignore it
     return context
 
 
@@ -251,7 +256,7 @@ def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> Non
 
 
 def _check_dates(file: str | Path, where: str) -> None:
-    """Raises: InvalidRequest: nobody would take this certificate today."""
+    """Check the validity period. Raises: InvalidRequest: it has ended or not yet begun."""
     look: Any = getattr(ssl, "_ssl")._test_decode_cert  # noqa: B009, SLF001  nothing public reads a file
     found = look(str(file))
     now_s = SystemRuntime().now_us() / 1e6  # as OpenSSL does, which judges by the machine's clock
