@@ -18,7 +18,7 @@ from woodpecker.core.placement import (
     NodeFitness,
     Rule,
     choose,
-    is_better_known,
+    has_better_ensemble,
     rule_of,
 )
 from woodpecker.core.quorum import ack_quorum
@@ -179,7 +179,7 @@ def test_what_was_just_chosen_is_not_bettered(cluster, rule, seed):
     if isinstance(chosen, str):
         return
     members = [(m.node, m.incarnation) for m in chosen]
-    assert not is_better_known(cluster, rule, members)
+    assert not has_better_ensemble(cluster, rule, members)
 
 
 @settings(max_examples=300, deadline=None)
@@ -333,7 +333,7 @@ def test_no_node_at_all():
 
 
 def better(cluster: list[Candidate], *members: str, rule: Rule = Rule()) -> bool:  # noqa: B008
-    return is_better_known(cluster, rule, [(node, "") for node in members])
+    return has_better_ensemble(cluster, rule, [(node, "") for node in members])
 
 
 def test_a_third_node_is_back():
@@ -356,7 +356,7 @@ def test_a_useless_member_is_replaced_by_a_fine_one_but_not_by_none(standing):
 
 
 def test_another_incarnation_is_another_node():
-    assert is_better_known(cluster_of(a=3), Rule(), [("a0", ""), ("a1", ""), ("a2", "old")])
+    assert has_better_ensemble(cluster_of(a=3), Rule(), [("a0", ""), ("a1", ""), ("a2", "old")])
 
 
 def test_pressure_moves_a_log_only_where_somebody_has_none():

@@ -33,6 +33,6 @@ async def test_it_is_waited_for_and_not_for_ever() -> None:
     for sender in (quick, stuck, idle):
         senders.add(sender)
     with pytest.warns(RuntimeWarning, match="log 'slow': 3 entries") as told:
-        await senders.see_off()
+        await senders.flush_before_close()
     assert len(told) == 1
-    await senders.see_off()  # told once
+    await senders.flush_before_close()  # told once

@@ -138,7 +138,7 @@ class Client(Shown):
         with self._lock:
             if self._started is None:
                 self._started = Portal()
-                self._started.leave_by(self._inner.close)
+                self._started.close_on_exit(self._inner.close)
         try:
             self._started.call(self._inner.open())
         except BaseException:
@@ -442,4 +442,4 @@ class LogWriter(Handle):
 
     def close(self) -> None:
         """Wait for all submitted entries, and close the writer. A second call has no effect."""
-        self._portal.let_go(self._inner.close)
+        self._portal.close_handle(self._inner.close)

@@ -113,7 +113,7 @@ class Subscription(Shown, Handle, Iterator[Message]):
 
     def close(self) -> None:
         """Store the acknowledgements and close the subscription. A second call has no effect."""
-        self._portal.let_go(self._inner.close)
+        self._portal.close_handle(self._inner.close)
 
 
 class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
@@ -153,7 +153,7 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
     def close(self) -> None:
         """Wait until the acknowledgements are durable, and hand back all unfinished messages."""
         error = sys.exception()
-        self._portal.let_go(lambda: self._inner._close_after(error))  # noqa: SLF001  not for users
+        self._portal.close_handle(lambda: self._inner._close_after(error))  # noqa: SLF001  not for users
 
 
 def blocking_subscription(
@@ -226,12 +226,12 @@ class Standalone(Handle):
 
     def __enter__(self) -> Self:
         self._portal.call(self._inner.__aenter__())
-        self._portal.leave_by(self._leave)
+        self._portal.close_on_exit(self._leave)
         return self
 
     def close(self) -> None:
         """Stop the service. The end of a ``with`` block calls this method."""
-        self._portal.let_go(self._leave)
+        self._portal.close_handle(self._leave)
 
     async def _leave(self) -> None:
         if not self._has_left:
@@ -263,7 +263,7 @@ class StreamingClient(Shown, Handle):
         self._inner = inner
         self._portal = portal
         self._owns_portal = owns_portal
-        portal.leave_by(inner.close)
+        portal.close_on_exit(inner.close)
         self._lock = threading.Lock()
 
     def open(self) -> Self:
@@ -567,7 +567,7 @@ class Producer(Shown, Handle):
 
     def close(self) -> None:
         """Wait for all queued messages, and close the producer. A second call has no effect."""
-        self._portal.let_go(self._inner.close)
+        self._portal.close_handle(self._inner.close)
 
 
 class Transaction(Shown):
@@ -595,4 +595,4 @@ class Transaction(Shown):
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        self._portal.let_go(lambda: self._inner.__aexit__(kind, error, trace))
+        self._portal.close_handle(lambda: self._inner.__aexit__(kind, error, trace))

@@ -71,7 +71,7 @@ class _Job:
 
 
 @dataclass(slots=True, kw_only=True)
-class _Trouble:
+class _RetryState:
     """The retry state of a log whose last job failed."""
 
     attempts: int
@@ -96,7 +96,7 @@ class BackgroundWorker:
         self._holder = env.runtime.token()
         self._pending: dict[str, _Job] = {}
         self._running: dict[str, asyncio.Task[None]] = {}
-        self._trouble: dict[str, _Trouble] = {}
+        self._trouble: dict[str, _RetryState] = {}
         # Each storage's clock minus ours, measured once per tick.
         self._clocks: dict[str, int | None] = {}
         self._wake = env.hub.has_work
@@ -213,7 +213,7 @@ class BackgroundWorker:
             _log.warning("background work on log %s failed and will be retried: %s", name, error)
             self._env.observer.event(Event.BACKGROUND_FAILED, job="log", log=name, error=str(error))
         now_ms = self._env.runtime.monotonic_ms()
-        self._trouble[name] = _Trouble(
+        self._trouble[name] = _RetryState(
             attempts=attempts, not_before_ms=now_ms + pause, text=str(error)
         )
         self._pending.setdefault(name, job)
@@ -244,7 +244,7 @@ class BackgroundWorker:
                 self._next_sweep_ms = now_ms + SWEEP_MS * (0.75 + self._env.runtime.random() / 2)
             await self._plan(sweep=sweep)
         elif self._ticks % LOCAL_TICKS == 1:
-            await self._look_after_files()
+            await self._maintain_local_files()
 
     async def _plan(self, *, sweep: bool) -> None:
         now_us = self._env.runtime.now_us()
@@ -252,7 +252,7 @@ class BackgroundWorker:
             if sweep or has_work(manifest, now_us):
                 self._pending.setdefault(manifest.name, _Job(sweep=sweep, settle_ms=SETTLE_MS))
 
-    async def _look_after_files(self) -> None:
+    async def _maintain_local_files(self) -> None:
         """Seal or drop the files in the buffer directory, which only this machine can reach."""
         async for manifest in self._manifests(None):
             if has_unsealed(manifest, Kind.FILE):
@@ -287,7 +287,7 @@ class BackgroundWorker:
         if report is not None:
             report.errors[name] = error
         elif name not in self._trouble:
-            self._trouble[name] = _Trouble(attempts=1, not_before_ms=0.0, text=str(error))
+            self._trouble[name] = _RetryState(attempts=1, not_before_ms=0.0, text=str(error))
             _log.error("log %s: %s", name, error)
 
     # --- one log ---

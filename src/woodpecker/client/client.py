@@ -191,7 +191,7 @@ class Client:
             return
         self._is_closed = True
         if self._environment is not None:
-            await self._environment.senders.see_off()
+            await self._environment.senders.flush_before_close()
         if self._worker is not None:
             await self._worker.stop()
         if self._environment is not None:

@@ -63,7 +63,7 @@ async def _collect_objects(env: Environment, manifest: Manifest, objects: Object
         items = [(info.key, item) for info in batch if (item := item_of(info)) is not None]
         collector = await _collector(env, manifest, [item for _, item in items])
         for key, item in items:
-            if collector.is_from_the_future(item):
+            if collector.is_newer_than_manifest(item):
                 raise _older(env, manifest, f"{objects.url}/{key}")
         doomed = {key for key, item in items if collector.is_garbage(item)}
         if doomed:

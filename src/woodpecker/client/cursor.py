@@ -224,7 +224,7 @@ async def open_cursor(
         if stored.cursor is not None:
             break
         fresh = records.Cursor(position=await _start_position(env, log, log_id, start))
-        stored = await cursors.change(log_id, name, partial(_unless_there, fresh))
+        stored = await cursors.change(log_id, name, partial(_create_if_absent, fresh))
         if not stored.is_written:
             break  # another client created it first, and does the check below
         try:
@@ -262,7 +262,7 @@ async def ordinary_cursors(env: Environment, log_id: str) -> list[StoredCursor]:
     return [stored async for stored in found if holders_of(stored.name, stored.cursor) is None]
 
 
-def _unless_there(fresh: records.Cursor, found: records.Cursor | None) -> records.Cursor | None:
+def _create_if_absent(fresh: records.Cursor, found: records.Cursor | None) -> records.Cursor | None:
     return fresh if found is None else None
 
 

@@ -12,7 +12,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import Doubt, InFlight
 from woodpecker.client.pacer import Pacer
 from woodpecker.client.queue import AppendQueue, Pending, Result
-from woodpecker.client.room import RoomLine
+from woodpecker.client.room import AdmissionQueue
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.segment_roller import SegmentRoller
 from woodpecker.client.sessions import Sessions
@@ -57,7 +57,7 @@ class GroupCommitter:
             now_us=env.runtime.now_us,
             now_ms=env.runtime.monotonic_ms,
         )
-        self.room = RoomLine(self.queue)
+        self.room = AdmissionQueue(self.queue)
         self.growth = QueueGrowth(self.queue, self.chain)
         self.pacer = Pacer(env.runtime, self.chain, self.kick)
         self.sessions = Sessions(taken.register, manifest.options.max_producers)
@@ -269,7 +269,7 @@ class GroupCommitter:
         if sent.facts is not None:
             self.sessions.acknowledged(sent.draft.batches, sent.facts)
         if self.queue.has_waiters:
-            self.room.let_in()
+            self.room.admit_waiters()
         if self._drained is not None and not self._in_flight:
             self._wake_drained()
         if self.queue.drafts:
@@ -322,13 +322,13 @@ class GroupCommitter:
             )
         self.queue.refuse_all(refusal)
         self._wake_drained()
-        self.room.open_up()
+        self.room.wake_all()
 
     def refuse_waiting(self, error: NotWritten) -> None:
         """Fail the queued entries, none of which was sent, but keep the writer usable."""
         self.queue.refuse_all(error)
         self.sessions.rewind(sent.facts for sent in self._in_flight if sent.facts is not None)
-        self.room.let_in()
+        self.room.admit_waiters()
 
     # --- waiting ---
 
@@ -413,7 +413,7 @@ class GroupCommitter:
                     self._segment.reserve(self.queue.taken_bytes)
                 except NotWritten as error:
                     self.refuse_waiting(error)
-        self.room.let_in()
+        self.room.admit_waiters()
         self.kick()
 
     def _take_options(self) -> None:
@@ -450,7 +450,7 @@ class GroupCommitter:
         Raises: the error that made previously submitted entries fail.
         """
         assert self.shut is not None
-        self.room.open_up()
+        self.room.wake_all()
         failure: WoodpeckerError | None = None
         is_drained = False
         try:
@@ -463,11 +463,11 @@ class GroupCommitter:
             await self.drain()
             is_drained = True
         finally:
-            await self._let_go(is_drained=is_drained)
+            await self._release(is_drained=is_drained)
         if failure is not None:
             raise failure
 
-    async def _let_go(self, *, is_drained: bool) -> None:
+    async def _release(self, *, is_drained: bool) -> None:
         self._is_gone = True
         self.env.senders.discard(self)
         self._show_levels()

@@ -142,7 +142,7 @@ class AppendQueue:
         """Open the fast path for an entry that ``admits_plain`` has accepted."""
         self._filling = Pending(self._next_seq, self._now_ms(), self.last_timestamp_us)
         self.drafts.append(self._filling)
-        self._open_quick_way()
+        self._open_fast_path()
 
     def skip_seq(self) -> None:
         """Use up the next seq for an entry that ``admits_plain`` accepted and that is not queued."""
@@ -182,7 +182,7 @@ class AppendQueue:
             self.settle()
         self._granted = self._left = _CLOSED
 
-    def _open_quick_way(self) -> None:
+    def _open_fast_path(self) -> None:
         """Give the current draft an allowance of the space that is free now.
 
         Free space can only grow while the fast path is open, so the allowance stays valid.
@@ -256,7 +256,7 @@ class AppendQueue:
         draft.queued_bytes += size
         self._next_seq += len(payloads)
         self._bytes += size
-        self._open_quick_way()
+        self._open_fast_path()
 
     def can_join(self, future: asyncio.Future[Result] | None, size_bytes: int) -> bool:
         """Whether ``future`` belongs to the newest item, and its draft has room for ``size_bytes``."""

@@ -89,7 +89,7 @@ class Walk:
                         async for batch in batches:
                             yield batch
                 except NotFound as error:
-                    await self._bear_loss(manifest, error)
+                    await self._handle_missing_blocks(manifest, error)
                 except Unavailable as error:
                     await self._retries.back_off(error)
         except Corrupt as error:
@@ -225,7 +225,7 @@ class Walk:
         self._retries.success()
         return await self._wait.wait(source, self._place.seq)
 
-    async def _bear_loss(self, manifest: Manifest, error: NotFound) -> None:
+    async def _handle_missing_blocks(self, manifest: Manifest, error: NotFound) -> None:
         """Handle missing blocks, which usually mean that the manifest has changed or soon will.
 
         Raises:

@@ -83,7 +83,7 @@ async def seal_log(
         if _is_younger(env, segment, leave_ms) and await hand_over(env, manifest, segment):
             return count
         log_id = manifest.log_id
-        together = _small_ones(env, manifest, segment, max(settle_ms, leave_ms))
+        together = _batch_to_seal(env, manifest, segment, max(settle_ms, leave_ms))
         try:
             with env.observer.span(Span.SEAL, log=name, segment=segment.id):
                 await seal_segments(env, manifest, together)
@@ -100,7 +100,7 @@ async def seal_log(
             return count
 
 
-def _small_ones(
+def _batch_to_seal(
     env: Environment, manifest: Manifest, first: Segment, age_ms: int
 ) -> tuple[Segment, ...]:
     """Return ``first`` and the following segments that one change of the manifest can seal."""
@@ -171,10 +171,10 @@ async def seal_segments(env: Environment, manifest: Manifest, segments: Sequence
         if segment.id not in unsealed:
             ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
             await env.store_of(manifest, segment).drop(ref, keep_fence=True)
-    _tell(env, manifest, commands, env.runtime.monotonic_ms() - started_ms)
+    _report_sealed(env, manifest, commands, env.runtime.monotonic_ms() - started_ms)
 
 
-def _tell(
+def _report_sealed(
     env: Environment, manifest: Manifest, commands: Sequence[SealSegment], took_ms: float
 ) -> None:
     for command in commands:
@@ -208,12 +208,12 @@ async def write_sealed(
 
     if await objects.head(key) is not None:
         try:
-            return _trusted(manifest, await check(), before)
+            return _check_register(manifest, await check(), before)
         except Corrupt:
             pass  # it is incomplete or damaged, so rewrite it from the blocks, which still exist
     if not await _seal_in_place(env, manifest, segment, objects, before, pace):
         await _write(env, manifest, segment, before, ahead)
-    return _trusted(manifest, await check(), before)
+    return _check_register(manifest, await check(), before)
 
 
 def sealed_key(manifest: Manifest, segment: Segment) -> str:
@@ -238,7 +238,7 @@ async def written_ahead(env: Environment, manifest: Manifest, segment: Segment) 
     return replace(segment, state=State.SEALED, sealed=sealed)
 
 
-def _trusted(manifest: Manifest, check: SealedCheck, before: Register) -> SealedCheck:
+def _check_register(manifest: Manifest, check: SealedCheck, before: Register) -> SealedCheck:
     """Check the register against the blocks and, for the last closed segment, the checkpoint."""
     segment = check.scan.segment
     expected = check.scan.register(before)

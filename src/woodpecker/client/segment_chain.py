@@ -322,13 +322,13 @@ class SegmentChain:
         """Whether the open segment can become unable to confirm blocks, yet still be closed."""
         return self._open is not None and self._open.writer.can_be_stranded
 
-    async def let_go(self) -> None:
+    async def stop_sending(self) -> None:
         """Stop sending to the open segment."""
         assert self._open is not None
         await self._open.writer.abandon()
 
     async def recover_open(self) -> Recovered:
-        """Fence the open segment after ``let_go`` and find its end, as a take-over would.
+        """Fence the open segment after ``stop_sending`` and find its end, as a take-over would.
 
         Raises:
             Unavailable: try again. Fenced: a later opener has closed the segment. Others as in

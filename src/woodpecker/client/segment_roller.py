@@ -19,9 +19,9 @@ from woodpecker.core.segment_life import (
     EndKnown,
     Event,
     Life,
-    NotNow,
     Ready,
-    Told,
+    RetryLater,
+    Signal,
     Unanswered,
     Wanted,
     step,
@@ -89,25 +89,25 @@ class SegmentRoller:
         """Roll or prepare a roll if one is due. Called after each block unless ``is_young``."""
         if self._task is not None:
             if self._chain.is_overgrown():
-                self._tell(Told.OVERGROWN)
+                self._tell(Signal.OVERGROWN)
         elif self._chain.is_roll_due():
-            self._tell(Told.DUE)
+            self._tell(Signal.DUE)
         elif self._chain.should_prepare():
-            self._tell(Told.NEARLY_FULL)
+            self._tell(Signal.NEARLY_FULL)
 
     def look(self) -> None:
         """Check whether a roll has become due although no block was sent."""
         if self._chain.is_roll_due():
-            self._tell(Told.DUE)
+            self._tell(Signal.DUE)
         self._committer.kick()
 
     def end(self) -> None:
         """Notify the state machine that the writer has failed."""
-        self._tell(Told.FAILED)
+        self._tell(Signal.FAILED)
 
     async def stop(self, *, at_once: bool) -> None:
         """Stop the roller. Unless ``at_once``, let a segment that is being closed finish first."""
-        self._tell(Told.LEAVING)
+        self._tell(Signal.LEAVING)
         if self._age_timer is not None:
             self._age_timer.cancel()
         if self._task is not None:
@@ -168,10 +168,10 @@ class SegmentRoller:
                 return await self._confirm()
             case Effect.WAIT:
                 await self._committer.env.runtime.sleep_ms(RETRY_MS)
-                return Told.WAITED
+                return Signal.WAITED
             case Effect.REFUSE:
                 self._committer.refuse_waiting(self._refusal())
-                return Told.REFUSED
+                return Signal.REFUSED
             case Effect.DRAIN:
                 return await self._drain()
             case Effect.RECOVER:
@@ -181,41 +181,41 @@ class SegmentRoller:
                 raise self._trouble
             case Effect.ROLL | Effect.CLOSE:
                 await self._close(opens_next=effect is Effect.ROLL)
-                return Told.CLOSED
+                return Signal.CLOSED
 
     async def _open(self) -> Event:
         try:
             await self._chain.open_next()
         except WoodpeckerError as error:
-            is_vain = isinstance(error, NotWritten) or not self._committer.queue.drafts
-            return self._not_now(error, is_vain=is_vain)
-        return Told.OPENED
+            is_futile = isinstance(error, NotWritten) or not self._committer.queue.drafts
+            return self._retry_later(error, is_futile=is_futile)
+        return Signal.OPENED
 
     async def _prepare(self) -> Event:
         try:
             await self._chain.prepare()
         except WoodpeckerError as error:
-            return self._not_now(error)
+            return self._retry_later(error)
         return Ready(self._chain.is_roll_due())
 
     async def _confirm(self) -> Event:
         try:
             await self._chain.confirm()
         except WoodpeckerError as error:
-            return self._not_now(error)
-        return Told.CONFIRMED
+            return self._retry_later(error)
+        return Signal.CONFIRMED
 
-    def _not_now(self, error: WoodpeckerError, *, is_vain: bool = False) -> NotNow:
-        """Turn a retryable error into a ``NotNow`` event, and raise any other error."""
+    def _retry_later(self, error: WoodpeckerError, *, is_futile: bool = False) -> RetryLater:
+        """Turn a retryable error into a ``RetryLater`` event, and raise any other error."""
         if not error.retryable:
             raise error
         self._trouble = error
-        return NotNow(
+        return RetryLater(
             now_ms=self._committer.env.runtime.monotonic_ms(),
             timeout_ms=self._chain.options.append_timeout_ms,
             is_due=self._chain.is_roll_due(),
             is_stuck=self._chain.is_stuck,
-            is_vain=is_vain,
+            is_futile=is_futile,
         )
 
     def _refusal(self) -> NotWritten:
@@ -248,11 +248,11 @@ class SegmentRoller:
         """
         if self._stranded is None:
             self._stranded = self._committer.strand()
-            await self._chain.let_go()
+            await self._chain.stop_sending()
         try:
             self._found = await self._chain.recover_open()
         except Unavailable as error:
-            return self._not_now(error)
+            return self._retry_later(error)
         return EndKnown(self._register().ended)
 
     async def _close(self, *, opens_next: bool) -> None:
@@ -291,7 +291,7 @@ class SegmentRoller:
     def _aged(self) -> None:
         self._age_timer = None
         if self._chain.is_aged():
-            self._tell(Told.AGED)
+            self._tell(Signal.AGED)
         # A running task sets the timer itself when it ends.
         if self._task is None:
             self._arm_age_timer()

@@ -110,7 +110,7 @@ async def _recover(
             register = await history.load_register(manifest.register, manifest.register_key)
             return manifest, register, await _recovered(env, manifest, owner)
         except (NotFound, Corrupt) as error:
-            now = await _still_mine(env, manifest, owner)
+            now = await _reread_as_owner(env, manifest, owner)
             if now == manifest and isinstance(error, NotFound):
                 raise Corrupt(
                     f"log {name!r}: data that its metadata refers to disappeared while the log was being opened: "
@@ -135,7 +135,7 @@ async def _recovered(env: Environment, manifest: Manifest, owner: Ownership) -> 
         return await env.store_of(manifest, segment).recover(ref, token=owner.token)
 
 
-async def _still_mine(env: Environment, manifest: Manifest, owner: Ownership) -> Manifest:
+async def _reread_as_owner(env: Environment, manifest: Manifest, owner: Ownership) -> Manifest:
     """Reread the manifest, because another client's cleanup may explain missing or invalid data.
 
     Raises: Fenced: there is a later opener.

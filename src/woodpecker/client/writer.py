@@ -134,7 +134,7 @@ class LogWriter(WriterControl):
                 return future
         data = as_payload(payload)
         # Do not overtake appends that are waiting for queue space.
-        if self._committer.room.is_crowded and self._committer.shut is None:
+        if self._committer.room.is_contended and self._committer.shut is None:
             pairs = None if headers is None else [as_headers(headers)]
             raise self._queue.overloaded(cost_of(len(data), 1, pairs))
         return self._submit(data, headers, timestamp_us, expect_seq)
@@ -243,7 +243,7 @@ class LogWriter(WriterControl):
                 )
         mark = self._mark(len(payloads), None, None, None, column)
         # Do not overtake appends that are waiting for queue space.
-        if self._committer.room.is_crowded and self._committer.shut is None:
+        if self._committer.room.is_contended and self._committer.shut is None:
             raise self._queue.overloaded(cost_of(size, len(payloads), pairs))
         return self._submit_many(payloads, size, pairs, stamps, None, mark)
 
@@ -354,7 +354,7 @@ class LogWriter(WriterControl):
         if self._committer.shut is not None:
             raise copy(self._committer.shut)
         cost = cost_of(size_bytes, 1)
-        if self._committer.room.is_crowded:
+        if self._committer.room.is_contended:
             raise self._queue.overloaded(cost)
         self._queue.check_room(cost)
         self._committer.reserve(size_bytes)

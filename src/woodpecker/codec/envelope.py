@@ -72,7 +72,7 @@ def decode(
         return decoder.decode(value)
     except (ValueError, RecursionError) as error:
         # Raised by msgspec, including its base64 decoding.
-        raise nonsense(where, error) from error
+        raise invalid_contents(where, error) from error
 
 
 def convert(plain: object, decoder: Decoder[T], where: str) -> T:
@@ -80,10 +80,10 @@ def convert(plain: object, decoder: Decoder[T], where: str) -> T:
     try:
         return msgspec.convert(plain, decoder.type)
     except (ValueError, RecursionError) as error:
-        raise nonsense(where, error) from error
+        raise invalid_contents(where, error) from error
 
 
-def nonsense(where: str, error: Exception) -> Corrupt:
+def invalid_contents(where: str, error: Exception) -> Corrupt:
     """Build the error for a value that is invalid although its checksum is correct."""
     return Corrupt(
         f"{where}: its checksum is correct, but its contents are invalid: {error}", where=where

@@ -19,7 +19,7 @@ from msgspec.json import Decoder
 from xxhash import xxh3_128_hexdigest
 
 from woodpecker.codec.compression import Buffer
-from woodpecker.codec.envelope import convert, decode, encode, nonsense
+from woodpecker.codec.envelope import convert, decode, encode, invalid_contents
 from woodpecker.core import manifest
 from woodpecker.core.manifest import Manifest, PageRef, Segment
 from woodpecker.core.membership import NodeRecord
@@ -118,7 +118,7 @@ def decode_manifest(data: Buffer, *, where: str = "manifest") -> Manifest:
         plain["register"] = _unpack_register(plain["register"])
         plain["anchor"]["register"] = _unpack_register(plain["anchor"]["register"])
     except (KeyError, TypeError, ValueError) as error:
-        raise nonsense(where, error) from error
+        raise invalid_contents(where, error) from error
     return convert(plain, _MANIFEST, where)
 
 
@@ -155,7 +155,7 @@ def decode_register(data: Buffer, *, where: str = "register") -> Register:
     try:
         expanded = _unpack_register(plain)
     except (KeyError, TypeError, ValueError) as error:
-        raise nonsense(where, error) from error
+        raise invalid_contents(where, error) from error
     return convert(expanded, _REGISTER, where)
 
 

@@ -104,7 +104,7 @@ class Collector:
         self._inline = {segment.id: segment for segment in manifest.segments}
         self._paged = paged or {}
 
-    def is_from_the_future(self, item: Item) -> bool:
+    def is_newer_than_manifest(self, item: Item) -> bool:
         """Whether ``item`` proves that this manifest is older than the data beside it.
 
         Blocks and sealed objects are written only after the CAS that opened their segment, and were

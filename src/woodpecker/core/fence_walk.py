@@ -112,7 +112,7 @@ def step(walk: Walk, event: Event) -> tuple[Walk, Effect]:
         case Listed():
             return _listed(walk, event)
         case Created():
-            return _mark_stands(walk)
+            return _mark_exists(walk)
         case Looked(seen=seen):
             return _looked(walk, seen)
 
@@ -138,13 +138,13 @@ def _listed(walk: Walk, listed: Listed) -> tuple[Walk, Effect]:
 
 def _looked(walk: Walk, seen: Seen) -> tuple[Walk, Effect]:
     if seen is Seen.MARK:
-        return _mark_stands(walk)
+        return _mark_exists(walk)
     if seen is Seen.BLOCK:
         return _lost(walk)
     return walk, Mark(number=walk.at + walk.ahead)  # retry a create with an unclear outcome
 
 
-def _mark_stands(walk: Walk) -> tuple[Walk, Effect]:
+def _mark_exists(walk: Walk) -> tuple[Walk, Effect]:
     if walk.ahead:
         return replace(walk, ahead=0, is_ahead_done=True), List(number=walk.at)
     return walk, Ended(count=walk.at)

@@ -174,7 +174,7 @@ def choose(
     return _refusal(candidates, rule)
 
 
-def is_better_known(
+def has_better_ensemble(
     candidates: Sequence[Candidate], rule: Rule, members: Sequence[tuple[str, str]]
 ) -> bool:
     """Whether a segment on ``members`` (node, incarnation) should be rolled to other nodes.

@@ -64,7 +64,7 @@ class Life:
         return self.state in _CHOOSING
 
 
-class Told(StrEnum):
+class Signal(StrEnum):
     """The events that carry no data."""
 
     NEARLY_FULL = "nearly full"  # it is time to make the next segment ready
@@ -95,21 +95,21 @@ class Ready:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NotNow:
+class RetryLater:
     """An effect must be retried, usually because a store is unreachable.
 
     Attributes:
         timeout_ms: how long an append may wait.
         is_due: the open segment is now due to roll.
         is_stuck: the open segment accepts no more blocks.
-        is_vain: waiting is pointless, because there is no space or no entry is waiting.
+        is_futile: waiting is pointless, because there is no space or no entry is waiting.
     """
 
     now_ms: float
     timeout_ms: float
     is_due: bool = False
     is_stuck: bool = False
-    is_vain: bool = False
+    is_futile: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,19 +126,19 @@ class EndKnown:
     is_last: bool
 
 
-Event = Told | Wanted | Ready | NotNow | Unanswered | EndKnown
+Event = Signal | Wanted | Ready | RetryLater | Unanswered | EndKnown
 
 
 class Effect(StrEnum):
     """What the driver must do, with the possible outcomes. Each may also fail permanently."""
 
-    OPEN = "open a segment"  # -> OPENED, NotNow
-    PREPARE = "make the next segment ready"  # -> Ready, NotNow
-    CONFIRM = "read the manifest"  # -> CONFIRMED, NotNow
+    OPEN = "open a segment"  # -> OPENED, RetryLater
+    PREPARE = "make the next segment ready"  # -> Ready, RetryLater
+    CONFIRM = "read the manifest"  # -> CONFIRMED, RetryLater
     WAIT = "wait"  # for an unreachable store -> WAITED
     REFUSE = "refuse what waits"  # those entries were never sent -> REFUSED
     DRAIN = "await the blocks in flight"  # -> EndKnown, Unanswered
-    RECOVER = "find the end"  # ignore further responses, and fence -> EndKnown, NotNow
+    RECOVER = "find the end"  # ignore further responses, and fence -> EndKnown, RetryLater
     GIVE_UP = "give up"  # -> FAILED
     ROLL = "close and open the next"  # one CAS -> CLOSED
     CLOSE = "close"  # one CAS -> CLOSED
@@ -152,13 +152,13 @@ def step(life: Life, event: Event) -> Step:
     if life.state is State.ENDED:
         return life, None
     match event:
-        case Told.FAILED:
+        case Signal.FAILED:
             return replace(life, state=State.ENDED), None
-        case Told.LEAVING:
+        case Signal.LEAVING:
             return replace(life, is_leaving=True), None
-        case Told.OVERGROWN:
+        case Signal.OVERGROWN:
             return replace(life, is_overgrown=True), None
-        case Told.NEARLY_FULL | Told.DUE | Told.AGED | Wanted():
+        case Signal.NEARLY_FULL | Signal.DUE | Signal.AGED | Wanted():
             return (life, None) if life.is_leaving else _asked(life, event)
     if life.state is State.OPENING:
         return _opening(life, event)
@@ -170,11 +170,11 @@ def _asked(life: Life, event: Event) -> Step:
     match life.state, event:
         case State.EMPTY, Wanted(now_ms):
             return replace(life, state=State.OPENING, waiting_ms=now_ms), Effect.OPEN
-        case State.OPEN, Told.NEARLY_FULL:
+        case State.OPEN, Signal.NEARLY_FULL:
             return replace(life, state=State.PREPARING), Effect.PREPARE
-        case State.OPEN, Told.DUE:
+        case State.OPEN, Signal.DUE:
             return replace(life, state=State.ROLLING), Effect.PREPARE
-        case State.OPEN, Told.AGED:
+        case State.OPEN, Signal.AGED:
             return replace(life, state=State.AGEING), Effect.CONFIRM
     return life, None
 
@@ -182,15 +182,15 @@ def _asked(life: Life, event: Event) -> Step:
 def _opening(life: Life, event: Event) -> Step:
     """Retry opening a segment for as long as an append may wait."""
     match event:
-        case Told.OPENED:
-            return _rested(life, State.OPEN), None
-        case NotNow():
-            return life, Effect.REFUSE if event.is_vain or _is_late(life, event) else Effect.WAIT
-        case Told.WAITED:
+        case Signal.OPENED:
+            return _reset_to(life, State.OPEN), None
+        case RetryLater():
+            return life, Effect.REFUSE if event.is_futile or _is_late(life, event) else Effect.WAIT
+        case Signal.WAITED:
             return life, Effect.OPEN
-        case Told.REFUSED:
-            return _rested(life, State.EMPTY), None
-    raise _misplaced(life, event)
+        case Signal.REFUSED:
+            return _reset_to(life, State.EMPTY), None
+    raise _unexpected(life, event)
 
 
 def _preparing(life: Life, event: Event) -> Step:
@@ -202,20 +202,20 @@ def _preparing(life: Life, event: Event) -> Step:
     match event:
         case Ready(is_due) if is_rolling or is_due:
             return replace(life, state=State.DRAINING, opens_next=True), Effect.DRAIN
-        case Told.CONFIRMED:
+        case Signal.CONFIRMED:
             return replace(life, state=State.DRAINING), Effect.DRAIN
-        case NotNow(is_due=is_due) if is_rolling or (is_due and life.state is State.PREPARING):
+        case RetryLater(is_due=is_due) if is_rolling or (is_due and life.state is State.PREPARING):
             return _not_ready(replace(life, state=State.ROLLING), event)
-        case Ready() | NotNow():
-            return _rested(life, State.OPEN), None
-        case Told.WAITED:
+        case Ready() | RetryLater():
+            return _reset_to(life, State.OPEN), None
+        case Signal.WAITED:
             return life, Effect.PREPARE
-        case Told.REFUSED:
+        case Signal.REFUSED:
             return life, Effect.WAIT
-    raise _misplaced(life, event)
+    raise _unexpected(life, event)
 
 
-def _not_ready(life: Life, event: NotNow) -> Step:
+def _not_ready(life: Life, event: RetryLater) -> Step:
     """Keep using the open segment.
 
     Once it cannot grow, refuse the queued entries each time that they have waited too long.
@@ -238,24 +238,24 @@ def _closing(life: Life, event: Event) -> Step:
             return life, Effect.ROLL if opens_next else Effect.CLOSE
         case Unanswered(now_ms):
             return replace(life, state=State.RECOVERING, waiting_ms=now_ms), Effect.RECOVER
-        case NotNow():
+        case RetryLater():
             return life, Effect.GIVE_UP if _is_late(life, event) else Effect.WAIT
-        case Told.WAITED:
+        case Signal.WAITED:
             return life, Effect.RECOVER
-        case Told.CLOSED:
-            return _rested(life, State.OPEN if life.opens_next else State.EMPTY), None
-    raise _misplaced(life, event)
+        case Signal.CLOSED:
+            return _reset_to(life, State.OPEN if life.opens_next else State.EMPTY), None
+    raise _unexpected(life, event)
 
 
-def _misplaced(life: Life, event: Event) -> AssertionError:
+def _unexpected(life: Life, event: Event) -> AssertionError:
     return AssertionError(f"{event!r} while {life.state}")
 
 
-def _rested(life: Life, state: State) -> Life:
+def _reset_to(life: Life, state: State) -> Life:
     return Life(state=state, is_leaving=life.is_leaving)
 
 
-def _is_late(life: Life, event: NotNow) -> bool:
+def _is_late(life: Life, event: RetryLater) -> bool:
     """Whether the waiting appends have reached their timeout."""
     assert life.waiting_ms is not None
     return event.now_ms - life.waiting_ms >= event.timeout_ms

@@ -90,7 +90,9 @@ class Journal:
         self._open: WriteGroup | None = None
         self._waiting: deque[WriteGroup] = deque()  # the open group is the last of these
         self._at_disk: deque[WriteGroup] = deque()
-        self._telling: list[Done] | None = None  # a group's callbacks, while they are being called
+        self._running_callbacks: list[Done] | None = (
+            None  # a group's callbacks, while they are being called
+        )
         self._is_scheduled = False
         self._is_settling = False
         self._on_rotate = on_rotate
@@ -162,8 +164,8 @@ class Journal:
             self._waiting[-1].done.append(done)
         elif self._at_disk:
             self._at_disk[-1].done.append(done)
-        elif self._telling is not None:
-            self._telling.append(done)  # runs after the group's remaining callbacks
+        elif self._running_callbacks is not None:
+            self._running_callbacks.append(done)  # runs after the group's remaining callbacks
         else:
             done(None)
 
@@ -302,7 +304,7 @@ class Journal:
             # Start the next write before sending responses, so that the disk works meanwhile.
             self._start_writing()
             self._is_settling = False
-        self._tell(group, None)
+        self._run_callbacks(group, None)
 
     def _fail(self, error: OSError) -> None:
         self.failure = Unavailable(
@@ -314,12 +316,12 @@ class Journal:
         self._waiting.clear()
         self._open = None
         for group in groups:
-            self._tell(group, self.failure)
+            self._run_callbacks(group, self.failure)
         self._on_failure(error)
 
-    def _tell(self, group: WriteGroup, error: Exception | None) -> None:
+    def _run_callbacks(self, group: WriteGroup, error: Exception | None) -> None:
         """Call a group's callbacks. One that raises does not stop the others."""
-        self._telling = group.done
+        self._running_callbacks = group.done
         for done in group.done:  # callbacks may append to this list
             try:
                 done(error)
@@ -330,7 +332,7 @@ class Journal:
                         "exception": bug,
                     }
                 )
-        self._telling = None
+        self._running_callbacks = None
 
 
 def _resolve(future: asyncio.Future[None], error: Exception | None) -> None:

@@ -33,7 +33,7 @@ from woodpecker.core.membership import Load, NodeState
 from woodpecker.core.proofs import Proof
 from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, Unavailable, WoodpeckerError
 from woodpecker.logstore.base import Holder
-from woodpecker.logstore.objects import ObjectDesk
+from woodpecker.logstore.objects import ObjectProxy
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.names import Counter, Event
 from woodpecker.runtime.retry import delay_ms
@@ -90,7 +90,7 @@ class NodeMaintenance:
         self._env = env
         self._holder = holder
         self._nodes = nodes
-        self._objects = ObjectDesk(env)
+        self._objects = ObjectProxy(env)
         process = f"logstore/{holder.identity.node}"
         self._proofs = ProofDesk(env.catalog.store, env.runtime, process)
         self._due = Schedule()
@@ -305,7 +305,7 @@ class NodeMaintenance:
             return None
         self._outages = 0
         if seen.manifest is None:
-            self._say_unknown(name)
+            self._report_unknown(name)
         return seen.manifest
 
     def _pause(self, error: Unavailable) -> None:
@@ -321,7 +321,7 @@ class NodeMaintenance:
         if self._outages == 1:
             _log.warning("sealing waits for the metadata store: %s", error)
 
-    def _say_unknown(self, name: str) -> None:
+    def _report_unknown(self, name: str) -> None:
         """Log once that this node holds copies of a log that has no manifest.
 
         Either the log was deleted more than 30 days ago, or old metadata was restored.
@@ -340,7 +340,7 @@ class NodeMaintenance:
         self._objects.learn(manifest)
         self._unknown.discard(name)
         for known_id in (log_id, *(grave.log_id for grave in manifest.graves)):
-            await self._let_go(manifest, known_id)
+            await self._release_copies(manifest, known_id)
         if manifest.is_tombstone or manifest.deleting:
             return
         for segment in closed_here(self._holder.identity, manifest):
@@ -351,7 +351,7 @@ class NodeMaintenance:
         if name not in self._jobs and name not in self._working:
             self._failures.pop(name, None)
 
-    async def _let_go(self, manifest: Manifest, log_id: str) -> None:
+    async def _release_copies(self, manifest: Manifest, log_id: str) -> None:
         """Raise the log's floor to release the copies that nobody needs any more [L22]."""
         held = self._holder.held_segments(log_id)
         floor = floor_of(manifest, log_id)

@@ -15,7 +15,7 @@ STORAGES_MS = 30_000.0  # all manifests are read for an unknown storage at most 
 STORAGES_PAGE = 50  # manifests decoded between two turns of the loop
 
 
-class ObjectDesk:
+class ObjectProxy:
     """Reads what a client may see: sealed segments, pages, registers, where some log keeps them."""
 
     def __init__(self, env: Environment) -> None:

@@ -120,7 +120,7 @@ class Reading:
             if self._answer(copy, wait.request, wait.responder):
                 self._drop(key, wait)
 
-    def news(self, log_id: str, segment_id: int) -> None:
+    def wake_readers(self, log_id: str, segment_id: int) -> None:
         """Something else happened that readers want to know at once."""
         key = log_id, segment_id
         for wait in self._waits.pop(key, {}):
@@ -132,7 +132,7 @@ class Reading:
         """The segments below it are gone."""
         for waiting_for, segment_id in list(self._waits):
             if waiting_for == log_id and segment_id < floor:
-                self.news(log_id, segment_id)
+                self.wake_readers(log_id, segment_id)
 
     def stop(self, error: Unavailable) -> None:
         """Nobody waits any more: they are told why."""

@@ -141,7 +141,7 @@ class JournalUpkeep:
         if self._checkpoint_end < self._journal.current:
             await self._write_checkpoint()
             return True
-        return await self._move_rest()
+        return await self._move_live_blocks()
 
     async def _make_files(self) -> bool:
         """Whether the current and the next file are there now."""
@@ -176,7 +176,7 @@ class JournalUpkeep:
         begun = self._journal.current
         records = 0
         for log in list(self._copies.logs.values()):
-            records += self._say(log)
+            records += self._checkpoint_log(log)
             if records >= CHUNK_RECORDS:
                 records = 0
                 await self._synced()
@@ -187,7 +187,7 @@ class JournalUpkeep:
         await self._synced()
         self._checkpointed, self._checkpoint_end = begun, ended
 
-    def _say(self, log: HeldLog) -> int:
+    def _checkpoint_log(self, log: HeldLog) -> int:
         """Put all that stands of one log; how many records that took."""
         put, log_id = self._journal.put, log.log_id
         if log.name:
@@ -227,7 +227,7 @@ class JournalUpkeep:
         use = self._copies.uses.get(number)
         return 0 if use is None else use.live_bytes
 
-    async def _move_rest(self) -> bool:
+    async def _move_live_blocks(self) -> bool:
         """Write some blocks of a mostly dead file again; False: no file is worth it."""
         if self.pressure >= HARD:
             return False

@@ -202,7 +202,7 @@ class Writing:
             assert decision.replica is not None
             copy.replica = decision.replica
             self.fenced += 1
-            self._reading.news(target.log_id, target.segment_id)
+            self._reading.wake_readers(target.log_id, target.segment_id)
             self._appeared(copy.log)
         elif decision.verdict is ReplicaVerdict.WAIT:
             assert copy is not None
@@ -276,7 +276,7 @@ class Writing:
         """Record that the manifest closed the segment at block ``end``. Raises: Unavailable."""
         self._put(Kind.END, copy, b"", None, end)
         copy.replica = on_end(copy.replica, end)
-        self._reading.news(copy.log.log_id, copy.segment_id)
+        self._reading.wake_readers(copy.log.log_id, copy.segment_id)
 
     # --- blocks and copies ---
 

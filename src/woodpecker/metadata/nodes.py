@@ -13,7 +13,14 @@ from collections.abc import Set as AbstractSet
 from woodpecker.core import membership
 from woodpecker.core.manifest import Ensemble, Manifest, Member
 from woodpecker.core.membership import GAP_LIMIT_MS, NodeRecord, NodeState, Sighting
-from woodpecker.core.placement import Candidate, NodeFitness, Rule, choose, is_better_known, rule_of
+from woodpecker.core.placement import (
+    Candidate,
+    NodeFitness,
+    Rule,
+    choose,
+    has_better_ensemble,
+    rule_of,
+)
 from woodpecker.core.quorum import ack_quorum
 from woodpecker.errors import Closed, Unavailable, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
@@ -107,7 +114,7 @@ class NodeDirectory:
             # Do not leave a node because of a brief failure, nor move to a node that ``choose``
             # avoids.
             self._judged[key] = all(
-                is_better_known(self._candidates(failing_ms=failing_ms), rule, members)
+                has_better_ensemble(self._candidates(failing_ms=failing_ms), rule, members)
                 for failing_ms in (FAILING_MS, 0.0)
             )
         return self._judged[key]

@@ -24,7 +24,7 @@ class Answer(Struct, frozen=True):
     payload: Buffer = b""
 
 
-Told = Callable[[Answer | WoodpeckerError], None]
+ResponseCallback = Callable[[Answer | WoodpeckerError], None]
 """A callback that receives a request's response or error. It must not raise."""
 
 
@@ -45,7 +45,9 @@ class Link(Protocol):
         stops waiting. A ``RefusedReply`` is returned as a normal response.
         """
 
-    def call(self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: Told) -> None:
+    def call(
+        self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: ResponseCallback
+    ) -> None:
         """Like ``send``, but call ``told`` once with the outcome, never before this call returns.
 
         The callback runs as soon as the response is received, in the same iteration of the event

@@ -10,14 +10,14 @@ from msgspec import Struct
 
 from woodpecker.codec.messages import Request
 from woodpecker.errors import Unavailable, WoodpeckerError
-from woodpecker.rpc.base import Answer, Told
+from woodpecker.rpc.base import Answer, ResponseCallback
 
 COARSE_MS, FINE_MS = 100, 5  # deadlines are rounded up to these, so that many coincide
 FINE_BELOW_MS = 1_000
 
 
 class _Call(Struct, frozen=True):
-    told: Told
+    told: ResponseCallback
     request: type[Request]
     timeout_ms: int
     ending: dict[int, None]  # the numbers of all calls with the same deadline
@@ -38,14 +38,14 @@ class Calls:
         self._loop = asyncio.get_running_loop()
         self._waiting: dict[int, _Call] = {}
         self.next_number = 1
-        self._moments: dict[int, dict[int, None]] = {}  # in ms of the loop's clock
+        self._deadlines: dict[int, dict[int, None]] = {}  # in ms of the loop's clock
         self._order: list[int] = []  # a heap of these moments
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def begin(self, request: Request, timeout_ms: int, told: Told) -> int:
+    def begin(self, request: Request, timeout_ms: int, told: ResponseCallback) -> int:
         """Number a request. ``told`` gets the response, or Unavailable after ``timeout_ms``."""
         number = self.next_number
         self.next_number = number + 1
@@ -62,7 +62,7 @@ class Calls:
         del call.ending[number]
         self._tell(call.told, answer)
 
-    def refuse(self, told: Told, error: WoodpeckerError) -> None:
+    def refuse(self, told: ResponseCallback, error: WoodpeckerError) -> None:
         """Fail a request that cannot be sent.
 
         Its callback runs in a later iteration of the loop.
@@ -75,12 +75,12 @@ class Calls:
             self._timer.cancel()
             self._timer = None
         waiting, self._waiting = self._waiting, {}
-        self._moments.clear()
+        self._deadlines.clear()
         self._order.clear()
         for call in waiting.values():
             self._tell(call.told, Unavailable(why))
 
-    def _tell(self, told: Told, outcome: Answer | WoodpeckerError) -> None:
+    def _tell(self, told: ResponseCallback, outcome: Answer | WoodpeckerError) -> None:
         try:
             told(outcome)
         except Exception as bug:  # noqa: BLE001  of one request: the others go on
@@ -90,12 +90,12 @@ class Calls:
 
     def _ending(self, timeout_ms: int) -> dict[int, None]:
         step = FINE_MS if timeout_ms < FINE_BELOW_MS else COARSE_MS
-        moment = (int(self._loop.time() * 1000) + timeout_ms) // step * step + step
-        ending = self._moments.get(moment)
+        deadline = (int(self._loop.time() * 1000) + timeout_ms) // step * step + step
+        ending = self._deadlines.get(deadline)
         if ending is None:
-            ending = self._moments[moment] = {}
-            heapq.heappush(self._order, moment)
-            if self._order[0] == moment:
+            ending = self._deadlines[deadline] = {}
+            heapq.heappush(self._order, deadline)
+            if self._order[0] == deadline:
                 self._set_timer()
         return ending
 
@@ -108,7 +108,7 @@ class Calls:
 
     def _expire(self) -> None:
         """Fail the requests with the earliest deadline."""
-        for number in self._moments.pop(heapq.heappop(self._order)):
+        for number in self._deadlines.pop(heapq.heappop(self._order)):
             call = self._waiting.pop(number)
             what = str(call.request.__struct_config__.tag)
             why = (
@@ -119,7 +119,7 @@ class Calls:
         self._set_timer()
 
 
-def waiting() -> tuple[asyncio.Future[Answer], Told]:
+def waiting() -> tuple[asyncio.Future[Answer], ResponseCallback]:
     """Return a future and a callback that completes it."""
     future: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
     return future, partial(_resolve, future)

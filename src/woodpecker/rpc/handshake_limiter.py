@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from woodpecker.runtime.runtime import Runtime
 
 
-class _Guest(NamedTuple):
+class _Handshake(NamedTuple):
     host: str
     since_ms: float
 
@@ -26,16 +26,16 @@ class HandshakeLimiter:
         self._runtime = runtime
         self._most = most
         self._patience_ms = patience_ms
-        self._guests: dict[asyncio.Task[Any], _Guest] = {}
+        self._handshakes: dict[asyncio.Task[Any], _Handshake] = {}
         self._left = asyncio.Event()
 
     async def room(self) -> None:
         """Wait until another handshake may start, evicting a stalled one if necessary."""
-        while len(self._guests) >= self._most:
-            task = self._next_to_go()
-            age_ms = self._runtime.monotonic_ms() - self._guests[task].since_ms
+        while len(self._handshakes) >= self._most:
+            task = self._next_to_evict()
+            age_ms = self._runtime.monotonic_ms() - self._handshakes[task].since_ms
             if age_ms >= self._patience_ms:
-                del self._guests[task]
+                del self._handshakes[task]
                 task.cancel()
                 return
             self._left.clear()
@@ -47,15 +47,17 @@ class HandshakeLimiter:
 
     def enter(self, hello: asyncio.Task[Any], host: str) -> None:
         """Register the handshake task ``hello``, which may be cancelled when its slot is needed."""
-        self._guests[hello] = _Guest(host, self._runtime.monotonic_ms())
+        self._handshakes[hello] = _Handshake(host, self._runtime.monotonic_ms())
 
     def leave(self, hello: asyncio.Task[Any]) -> None:
         """Free the slot of a handshake that has ended."""
-        self._guests.pop(hello, None)
+        self._handshakes.pop(hello, None)
         self._left.set()
 
-    def _next_to_go(self) -> asyncio.Task[Any]:
+    def _next_to_evict(self) -> asyncio.Task[Any]:
         """Return the oldest handshake of the address that has the most."""
-        count = Counter(guest.host for guest in self._guests.values())
+        count = Counter(handshake.host for handshake in self._handshakes.values())
         busiest = max(count.values())
-        return next(task for task, guest in self._guests.items() if count[guest.host] == busiest)
+        return next(
+            task for task, handshake in self._handshakes.items() if count[handshake.host] == busiest
+        )

@@ -23,7 +23,7 @@ from woodpecker.codec.compression import Buffer
 from woodpecker.codec.frames import Parser, encode
 from woodpecker.codec.messages import AnyMessage, Reply, Request, Welcome
 from woodpecker.errors import Closed, Corrupt, InvalidRequest, Unavailable
-from woodpecker.rpc.base import Answer, Handler, Told
+from woodpecker.rpc.base import Answer, Handler, ResponseCallback
 from woodpecker.rpc.calls import Calls, waiting
 from woodpecker.rpc.dispatcher import Dispatcher, RequestLoad
 from woodpecker.runtime.runtime import Runtime
@@ -98,7 +98,7 @@ class MemoryNetwork:
         """Undo a ``cut``, and deliver the messages that it held up."""
         self._cuts.discard((source, target))
         for line in self._lines:
-            line.go_on()
+            line.resume()
 
     def snap(self, source: str, target: str) -> None:
         """Break all links between the two; what is on its way is lost."""
@@ -223,7 +223,9 @@ class MemoryLink:
         self.call(request, payload, timeout_ms=timeout_ms, told=told)
         return future
 
-    def call(self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: Told) -> None:
+    def call(
+        self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: ResponseCallback
+    ) -> None:
         if not self.is_open:
             self._calls.refuse(told, Unavailable(f"{self._peer}: the link is closed"))
             return
@@ -300,10 +302,10 @@ class _Line:
         loop.call_soon(self._dispatcher.close, context=self.there.context)
         loop.call_soon(self._snapped, why, context=self._context)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume delivery in both directions, if it is no longer blocked."""
-        self.there.go_on()
-        self._back.go_on()
+        self.there.resume()
+        self._back.resume()
 
     def _take(self, data: bytes) -> None:
         try:
@@ -322,7 +324,7 @@ class _Line:
         return self._dispatcher.unanswered_bytes > self._network.max_unanswered_bytes
 
     def _relieved(self) -> None:
-        self.there.go_on()
+        self.there.resume()
 
 
 class _Pipe:
@@ -366,9 +368,9 @@ class _Pipe:
         data = None if is_lost else b"".join((head, *parts))
         self._waiting.append((self._last_due, data))
         self._bytes += len(data or b"")
-        self.go_on()
+        self.resume()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Schedule the delivery of the first queued message."""
         if self._handle is not None or not self._waiting or self._is_stuck():
             return
@@ -399,4 +401,4 @@ class _Pipe:
             return
         self._bytes -= len(data)
         self._deliver(data)
-        self.go_on()
+        self.resume()

@@ -18,7 +18,7 @@ from woodpecker.codec.frames import (
 from woodpecker.codec.messages import Challenge, Hello, Ping, RefusedReply, Reply, Request, Welcome
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.rpc import hello
-from woodpecker.rpc.base import Answer, Told
+from woodpecker.rpc.base import Answer, ResponseCallback
 from woodpecker.rpc.calls import Calls, waiting
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp_stream import TcpStream
@@ -76,7 +76,9 @@ class TcpLink:
         self.call(request, payload, timeout_ms=timeout_ms, told=told)
         return future
 
-    def call(self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: Told) -> None:
+    def call(
+        self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: ResponseCallback
+    ) -> None:
         if not self.is_open:
             self._calls.refuse(told, Unavailable(f"{self._peer}: {self._why_closed}"))
             return

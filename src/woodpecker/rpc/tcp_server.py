@@ -138,7 +138,7 @@ class TcpServer:
         if not self.is_full:
             starved, self.starved = self.starved, {}
             for connection in starved:
-                connection.balance()
+                connection.update_flow_control()
 
     def forget(self, connection: Connection) -> None:
         """Remove a connection that has ended."""
@@ -174,7 +174,7 @@ class TcpServer:
     async def _admit(self, sock: socket.socket, host: str) -> None:
         """Set up an accepted socket and complete its handshake within the timeout."""
         if len(self._connections) >= self.settings.max_connections:
-            self._turn_away(sock)
+            self._reject(sock)
             return
         connection = Connection(self, self._scratch, host)
         self._connections[connection] = None
@@ -205,7 +205,7 @@ class TcpServer:
             if not connection.stream.is_made:
                 sock.close()
 
-    def _turn_away(self, sock: socket.socket) -> None:
+    def _reject(self, sock: socket.socket) -> None:
         most = self.settings.max_connections
         refusal = RefusedReply(
             code=Overloaded.code, text=f"the node has {most} connections, which is its limit"
@@ -247,7 +247,7 @@ class Connection:
                 self._dispatcher.unanswered_bytes > self._max_unanswered_bytes
                 or self._server.is_full
             ):
-                self.balance(has_payload=bool(frame.payload))
+                self.update_flow_control(has_payload=bool(frame.payload))
         elif isinstance(frame.message, Hello):
             self._took_hello(frame.message, frame.request_id)
         elif not isinstance(frame.message, Ping):
@@ -255,7 +255,7 @@ class Connection:
 
     def drained(self) -> None:
         """Recheck flow control, now that all replies have been sent."""
-        self.balance()
+        self.update_flow_control()
 
     def broken(self, why: str, error: Exception | None) -> None:
         """Clean up, and drop the replies to requests that are still being served."""
@@ -264,7 +264,7 @@ class Connection:
         self.greeted.set()
         self.closed.set()
 
-    def balance(self, *, has_payload: bool = False) -> None:
+    def update_flow_control(self, *, has_payload: bool = False) -> None:
         """Pause or resume reading according to the limits in ``WireSettings``."""
         settings, server = self._server.settings, self._server
         has_enough = (
@@ -302,10 +302,10 @@ class Connection:
     def _send(self, head: bytes, parts: Sequence[Buffer]) -> None:
         self.stream.send(head, parts)
         if self.stream.unsent_bytes > self._server.settings.max_unsent_bytes:
-            self.balance()
+            self.update_flow_control()
 
     def _relieved(self) -> None:
         if self.stream.is_paused:
-            self.balance()
+            self.update_flow_control()
         if self._server.starved:
             self._server.feed()

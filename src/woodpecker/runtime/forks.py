@@ -22,7 +22,7 @@ from types import ModuleType
 from typing import Literal, Protocol, TypeVar
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.runtime.anew import load_anew
+from woodpecker.runtime.reloading import reload_library
 
 Library = Literal["obstore", "grpc"]
 T = TypeVar("T")
@@ -40,7 +40,7 @@ _USERS: dict[Library, tuple[str, ...]] = {
     "grpc": ("woodpecker.metadata.etcd", "woodpecker.streaming.transport.grpc_"),
 }
 _used: set[Library] = set()
-_left_behind: set[Library] = set()  # their threads are in the process that forked this one
+_inherited: set[Library] = set()  # their threads are in the process that forked this one
 _own: set[Library] = set()  # loaded by Woodpecker; the program decides about one that it loaded
 _loading = threading.Lock()
 _handles: weakref.WeakSet[Handle] = weakref.WeakSet()
@@ -69,18 +69,20 @@ def use_threads_of(library: Library) -> None:
     Raises: InvalidRequest: the parent process has used it, and a new copy cannot be loaded.
     """
     with _loading:
-        if library in _used and library not in _left_behind:
+        if library in _used and library not in _inherited:
             return
-        is_own = library in _own or library in _left_behind
+        is_own = library in _own or library in _inherited
         with _without_fork_support() if library == "grpc" and is_own else nullcontext():
             _used.add(library)
-            _hold(_load_again(library) if library in _left_behind else import_module(library))
-        _left_behind.discard(library)
+            _keep_initialized(
+                _load_again(library) if library in _inherited else import_module(library)
+            )
+        _inherited.discard(library)
 
 
 def _load_again(library: Library) -> ModuleType:
     try:
-        return load_anew(library, _USERS[library])
+        return reload_library(library, _USERS[library])
     except (OSError, ImportError, AttributeError) as error:
         raise InvalidRequest(
             f"this process was forked from one that had used {library}, whose threads do not survive a fork, and a "
@@ -89,7 +91,7 @@ def _load_again(library: Library) -> ModuleType:
         ) from error
 
 
-def _hold(library: ModuleType) -> None:
+def _keep_initialized(library: ModuleType) -> None:
     """Keep gRPC initialized for the life of the process.
 
     When its last user releases it, gRPC waits for its thread. In a forked child, a garbage
@@ -129,7 +131,7 @@ def _without_fork_support() -> Iterator[None]:
 def _in_child() -> None:
     global _loading  # noqa: PLW0603  another thread of the parent may have held it
     _loading = threading.Lock()
-    _left_behind.update(_used)
+    _inherited.update(_used)
     if _kept:
         # Leak a reference, because at exit Python frees whatever a variable holds. gc.freeze()
         # would also keep the program's own files open.

@@ -48,7 +48,7 @@ class Portal:
             future.cancel()  # no effect if it is the call's own failure
             raise
 
-    def let_go(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    def close_handle(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Close a handle through ``call``. A forked child leaves that to its parent."""
         if not self._is_inherited:
             self.call(close())
@@ -62,7 +62,7 @@ class Portal:
         except RuntimeError:
             raise self._refusal() from None
 
-    def leave_by(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
+    def close_on_exit(self, close: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Have ``close`` run in the loop before it ends, also at the end of the program. Last in, first out."""
         self._leaving.append(close)
 

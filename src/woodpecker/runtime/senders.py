@@ -62,16 +62,16 @@ class Senders:
         self._open = {}
         _in_use.discard(self)
 
-    async def see_off(self) -> None:
+    async def flush_before_close(self) -> None:
         """Wait for unwritten entries before the client closes, and warn about any that remain."""
         waiting = [sender for sender in self._open.values() if sender.unwritten]
         if waiting:
             with suppress(TimeoutError):
                 async with asyncio.timeout(LEAVE_S):
                     await asyncio.gather(*(s.flush() for s in waiting), return_exceptions=True)
-        self.tell()
+        self.warn_unwritten()
 
-    def tell(self) -> None:
+    def warn_unwritten(self) -> None:
         """Warn about unwritten entries, and forget all senders."""
         senders, self._open = self._open, {}
         _in_use.discard(self)
@@ -88,11 +88,11 @@ class Senders:
 _in_use: set[Senders] = set()
 
 
-def _tell_all() -> None:
+def _warn_at_exit() -> None:
     for senders in list(_in_use):
-        senders.tell()
+        senders.warn_unwritten()
 
 
 # Finalizers run in reverse order of creation, so clients with their own thread have closed before
 # this one runs.
-weakref.finalize(Senders, _tell_all)
+weakref.finalize(Senders, _warn_at_exit)

@@ -147,4 +147,4 @@ def idle(writer: LogWriter) -> None:
     assert not committer.queue.drafts
     assert not committer._in_flight
     assert committer.room._entering == 0
-    assert not committer.room._line
+    assert not committer.room._waiters

@@ -17,7 +17,12 @@ from woodpecker.runtime.threads import Lane
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.file.index import Index
 from woodpecker.segments.file.place import BufferDirectory
-from woodpecker.segments.file.recovery import end_of_dead, first_position, identity_of, owner_of
+from woodpecker.segments.file.recovery import (
+    end_after_reboot,
+    first_position,
+    identity_of,
+    owner_of,
+)
 from woodpecker.segments.file.side import SideFile, SideFileOwner
 from woodpecker.segments.file.wake import Wakes
 from woodpecker.segments.file.walk import Bound, Walk
@@ -229,7 +234,7 @@ class FileSource:
             owner = owner_of(log_id, segment, segment.place.boot)
             self._side = self._open_side(side_path, owner, is_needed=lives)
             if segment.state is State.OPEN and not lives:
-                self._end = end_of_dead(log_id, segment, file, self._side)
+                self._end = end_after_reboot(log_id, segment, file, self._side)
         except BaseException:
             file.close()
             raise

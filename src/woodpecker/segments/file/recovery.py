@@ -87,7 +87,7 @@ class Scan:
                 case FileVerdict.DAMAGE:
                     raise self._damage(self.position.offset)
                 case _:
-                    self._look_behind()
+                    self._check_no_later_block()
                     return
 
     def _read(self) -> tuple[BlockHeader | None, Block | None]:
@@ -116,7 +116,7 @@ class Scan:
             self.facts.append(block.facts())
         self.position = self.position.after(header)
 
-    def _look_behind(self) -> None:
+    def _check_no_later_block(self) -> None:
         """Raise Corrupt if a later block of this writer exists anywhere after the position."""
         bad = self.position.offset
         for offset in _data_from(self.file, bad + UNIT_BYTES):
@@ -298,7 +298,9 @@ def _holds(hint: Hint, identity: Identity, file: DataFile) -> bool:
     )
 
 
-def end_of_dead(log_id: str, segment: Segment, file: DataFile, side: SideFile | None) -> Position:
+def end_after_reboot(
+    log_id: str, segment: Segment, file: DataFile, side: SideFile | None
+) -> Position:
     """Find for a reader where a takeover would end a file that was written during another boot.
 
     Raises: OSError. Corrupt: ending there would lose data.

@@ -177,9 +177,11 @@ class FileSegments:
             file.close()
             data_path.unlink()
             raise
-        return place, self._equip(log_id, segment, file, side)
+        return place, self._make_appender(log_id, segment, file, side)
 
-    def _equip(self, log_id: str, segment: Segment, file: DataFile, side: SideFile) -> Appender:
+    def _make_appender(
+        self, log_id: str, segment: Segment, file: DataFile, side: SideFile
+    ) -> Appender:
         """Allocate and zero the space for the first blocks, and make it durable."""
         start, index = first_position(segment), self._index(log_id, segment)
         appender = Appender(file, side, start, index, self._buffers, self._writing)

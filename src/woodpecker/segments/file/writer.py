@@ -33,7 +33,7 @@ from woodpecker.segments.file.recovery import first_position
 _MARGIN_BYTES = 1 << 16  # allowance for headers and padding in a reservation
 MOST_OPEN_WRITERS = 1000
 _TRIES = 4  # writers considered for parking when another one opens its files
-_LINE_MS = 5.0  # polling interval of a writer that waits for descriptors
+_DESCRIPTOR_POLL_MS = 5.0  # polling interval of a writer that waits for descriptors
 _TRIM_S = 0.05  # interval between attempts to park writers after a burst
 _NO_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 _ALONE_MS = 1000.0  # a writer that was idle for this long no longer counts as active
@@ -150,7 +150,7 @@ class FileWriter:
         self._jobs: deque[_Job] = deque()
         # The jobs that are not on the lane yet, because they wait for file descriptors.
         self._held: deque[_Job] = deque()
-        self._in_line: asyncio.Task[None] | None = None
+        self._descriptor_wait: asyncio.Task[None] | None = None
         self._submitted_bytes = appender.position.offset
         self._failure: Callable[[], WoodpeckerError] | None = None
         self._watch: asyncio.Task[None] | None = None
@@ -239,9 +239,9 @@ class FileWriter:
         self._jobs.append(job)
         if is_usable:
             self._lane.put(partial(self._append, job))
-            self._see_to_deadlines()
+            self._start_deadline_watch()
         else:
-            self._stand_in_line(job)
+            self._hold_back(job)
         return job.future
 
     def _refusal(self) -> asyncio.Future[None]:
@@ -264,16 +264,18 @@ class FileWriter:
             return False
         return self._failure is None
 
-    def _stand_in_line(self, job: _Job) -> None:
+    def _hold_back(self, job: _Job) -> None:
         """Hold a block back until this writer may open its files."""
         self._held.append(job)
-        self._see_to_deadlines()
-        if self._in_line is None or self._in_line.done():
-            self._in_line = self._disk.runtime.spawn(self._wait_in_line(), "file-descriptors")
+        self._start_deadline_watch()
+        if self._descriptor_wait is None or self._descriptor_wait.done():
+            self._descriptor_wait = self._disk.runtime.spawn(
+                self._wait_for_descriptors(), "file-descriptors"
+            )
 
-    async def _wait_in_line(self) -> None:
+    async def _wait_for_descriptors(self) -> None:
         while self._held and self._failure is None:
-            await self._disk.runtime.sleep_ms(_LINE_MS)
+            await self._disk.runtime.sleep_ms(_DESCRIPTOR_POLL_MS)
             held, self._held = self._held, deque()
             if not self._try_to_use():
                 self._held = held
@@ -358,7 +360,7 @@ class FileWriter:
             if not future.done():
                 future.set_exception(why())
 
-    def _see_to_deadlines(self) -> None:
+    def _start_deadline_watch(self) -> None:
         if self._watch is None or self._watch.done():
             self._watch = self._disk.runtime.spawn(self._watch_deadlines(), "file-deadlines")
 
@@ -419,7 +421,7 @@ class FileWriter:
     async def _release(self, work: Callable[[], None]) -> None:
         self._is_released = True
         self._disk.released(self)
-        for task in (self._watch, self._in_line):
+        for task in (self._watch, self._descriptor_wait):
             if task is not None:
                 task.cancel()
         path = self._appender.file.path

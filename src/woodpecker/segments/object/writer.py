@@ -197,7 +197,7 @@ class ObjectSegmentWriter:
             except WoodpeckerError as error:
                 # The request certainly had no effect (the store is unreachable, or the permission
                 # or bucket is missing), so repeat it.
-                await self._bear(error, backoff)
+                await self._back_off(error, backoff)
             else:
                 if sent.block is not None:
                     self._link.stored(
@@ -218,12 +218,12 @@ class ObjectSegmentWriter:
         Both reads are retried until they succeed or the block times out.
         """
         sent = self._sent.get(number)
-        found = await self._patiently(number, lambda: self._look(number))
+        found = await self._retry_read(number, lambda: self._look(number))
         fate = None
         if sent is None or found is None:
             return
         if found is not rules.Found.MINE:
-            manifest = await self._patiently(number, self._read_manifest)
+            manifest = await self._retry_read(number, self._read_manifest)
             if manifest is None:
                 return
             fate = self._fate(manifest)
@@ -254,7 +254,7 @@ class ObjectSegmentWriter:
                     return rules.Fate(state=segment.state, mine=mine, end_block=end)
         return rules.Fate(state=None, mine=False)
 
-    async def _patiently(self, number: int, ask: Callable[[], Awaitable[T]]) -> T | None:
+    async def _retry_read(self, number: int, ask: Callable[[], Awaitable[T]]) -> T | None:
         """Retry ``ask`` until it succeeds. Return None if block ``number`` fails meanwhile.
 
         A failed read never counts as a result, not even for a manifest in a newer format.
@@ -264,10 +264,10 @@ class ObjectSegmentWriter:
             try:
                 return await ask()
             except WoodpeckerError as error:
-                await self._bear(error, backoff)
+                await self._back_off(error, backoff)
         return None
 
-    async def _bear(self, error: WoodpeckerError, backoff: Backoff) -> None:
+    async def _back_off(self, error: WoodpeckerError, backoff: Backoff) -> None:
         """Back off before the next attempt. ``_watch`` enforces the timeout."""
         self._last_trouble = str(error)
         if isinstance(error, Closed):

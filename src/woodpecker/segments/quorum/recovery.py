@@ -333,7 +333,7 @@ class Recovery:
         An operator has accepted that the rest is lost, and that an old writer may still be using
         the replicas that do not respond.
         """
-        ballot = await self._vote_of_those_left()
+        ballot = await self._vote_among_reachable()
         end = max((_number(vote.tip) for vote in ballot.votes.values()), default=NO_BLOCK)
         sound, blocks = await self._sound_run(list(ballot.votes), end)
         if sound is None:
@@ -346,7 +346,7 @@ class Recovery:
             await self._make_safe(ballot, Decided(tip=tip, holders=holders))
         return blocks.recovered(sound)
 
-    async def _vote_of_those_left(self) -> _Ballot:
+    async def _vote_among_reachable(self) -> _Ballot:
         ballot, answers = _Ballot(), asyncio.Queue[Answer]()
         tasks = [
             self._runtime.spawn(self._fence(index, answers), f"fence {peer}")

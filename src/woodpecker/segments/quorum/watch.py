@@ -40,7 +40,7 @@ class Writer(Protocol):
         """(log id, segment id)."""
 
     @property
-    def is_heavy(self) -> bool:
+    def should_seal_early(self) -> bool:
         """Whether it should be sealed early."""
 
     @property
@@ -149,7 +149,7 @@ class Watch:
                 timer.cancel()
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_NEWS_S):
-                await asyncio.gather(*self._spread_news(), return_exceptions=True)
+                await asyncio.gather(*self._send_announcements(), return_exceptions=True)
         await cancel_and_wait(self._judging)
 
     def bad_nodes(self, manifest: Manifest) -> AbstractSet[str]:
@@ -201,9 +201,9 @@ class Watch:
         self._news |= dict.fromkeys((name, peer) for peer in peers)
         if self._announcing is None and self._news:
             loop = asyncio.get_running_loop()
-            self._announcing = loop.call_later(NEWS_MS / 1000, self._spread_news)
+            self._announcing = loop.call_later(NEWS_MS / 1000, self._send_announcements)
 
-    def _spread_news(self) -> list[asyncio.Future[Answer]]:
+    def _send_announcements(self) -> list[asyncio.Future[Answer]]:
         self._announcing = None
         news, self._news = self._news, {}
         told = [peer.tell(name) for name, peer in news]
@@ -238,7 +238,9 @@ class Watch:
             writer = self.writers.get(key)
             if writer is None or writer.wants_roll:
                 continue
-            if writer.is_heavy or self._links.nodes.wanted(writer.ensemble, writer.manifest):
+            if writer.should_seal_early or self._links.nodes.wanted(
+                writer.ensemble, writer.manifest
+            ):
                 self._move(writer, now_ms)
 
     async def _judge(self) -> None:

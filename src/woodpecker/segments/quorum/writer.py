@@ -148,10 +148,10 @@ class QuorumSegmentWriter:
         pipeline = self.pipeline
         count = pipeline.sent - pipeline.lac
         if not count:
-            return 0 if pipeline.lost and self._is_doomed() else 1
+            return 0 if pipeline.lost and self._has_lost_quorum() else 1
         window = PRESSED_WINDOW_BYTES if self._is_pressed() else WINDOW_BYTES
         has_room = self._open_bytes + self.cut_bytes <= window and count < WINDOW_BLOCKS
-        if self._is_doomed():
+        if self._has_lost_quorum():
             return count
         return count + 1 if has_room else count
 
@@ -218,10 +218,10 @@ class QuorumSegmentWriter:
     async def _leave(self, ended: WoodpeckerError) -> None:
         self._ended = self._ended or ended
         self._advance(rules.TimedOut())
-        self._let_go()
+        self._shut_down()
         await cancel_and_wait(self._judging)
 
-    def _let_go(self) -> None:
+    def _shut_down(self) -> None:
         """Stop sending and drop all kept blocks. Idempotent."""
         for pipe in self._pipes:
             pipe.stop()
@@ -285,7 +285,7 @@ class QuorumSegmentWriter:
                 # Mark the error as retrieved, because a writer that is being dropped may never
                 # await this future.
                 future.exception()
-        self._let_go()
+        self._shut_down()
 
     # --- resolving a refusal ---
 
@@ -327,7 +327,7 @@ class QuorumSegmentWriter:
         for pipe in self._pipes:
             if pipe.index in self.pipeline.lost and not pipe.is_lost:
                 pipe.peer.trouble = "somebody ended the segment there"
-                self._part_from(pipe)
+                self._drop_replica(pipe)
 
     # --- replicas (``PipeOwner``) ---
 
@@ -350,12 +350,12 @@ class QuorumSegmentWriter:
             return
         self._why = f"too few replicas are left ({pipe.peer.why})"
         self._advance(rules.Lost(member=pipe.index, has_forgotten=has_forgotten))
-        self._part_from(pipe)
+        self._drop_replica(pipe)
 
-    def _part_from(self, pipe: ReplicaPipe) -> None:
+    def _drop_replica(self, pipe: ReplicaPipe) -> None:
         pipe.stop()
         self._release()
-        if self._is_doomed():
+        if self._has_lost_quorum():
             self.leave()
         else:
             self.suspect()
@@ -440,7 +440,7 @@ class QuorumSegmentWriter:
         return waiting is not None and now_ms - waiting.since_ms >= LATE_MS
 
     @property
-    def is_heavy(self) -> bool:
+    def should_seal_early(self) -> bool:
         """Whether to seal early for a replica that is low on space, or at once if one is full."""
         if not self._is_pressed():
             return False
@@ -488,7 +488,7 @@ class QuorumSegmentWriter:
         if moved is not None:
             moved.set_result(None)
 
-    def _is_doomed(self) -> bool:
+    def _has_lost_quorum(self) -> bool:
         """Whether the next block could never be confirmed."""
         pipeline = self.pipeline
         return bool(pipeline.lost) and not rules.can_confirm(pipeline, pipeline.sent + 1)

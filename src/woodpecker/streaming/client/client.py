@@ -109,7 +109,7 @@ class StreamingClient:
         up to ten seconds for its queued messages. It reports any that are left in a
         ``RuntimeWarning``.
         """
-        await self._env.senders.see_off()
+        await self._env.senders.flush_before_close()
         lanes, self._lanes = self._lanes, None
         is_first, self._is_closed = not self._is_closed, True
         if lanes is not None:

@@ -119,7 +119,7 @@ def unreadable_means_fenced() -> Patches:
         fate = None if manifest is None else self._fate(manifest)
         self._advance(rules.Judged(number=number, found=found, fate=fate))
 
-    patiently = ObjectSegmentWriter._patiently
+    patiently = ObjectSegmentWriter._retry_read
     return [(ObjectSegmentWriter, "_judge", judge)]
 
 

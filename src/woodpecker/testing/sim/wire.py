@@ -10,7 +10,7 @@ from functools import partial
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.messages import Message, Reply, Request, Welcome
 from woodpecker.errors import WoodpeckerError
-from woodpecker.rpc.base import Answer, Handler, Link, Responder, Told, Transport
+from woodpecker.rpc.base import Answer, Handler, Link, Responder, ResponseCallback, Transport
 from woodpecker.rpc.calls import waiting
 from woodpecker.testing.sim.trace import Trace
 
@@ -114,14 +114,18 @@ class TracedLink:
         self.call(request, payload, timeout_ms=timeout_ms, told=resolve)
         return future
 
-    def call(self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: Told) -> None:
+    def call(
+        self, request: Request, payload: Buffer = b"", *, timeout_ms: int, told: ResponseCallback
+    ) -> None:
         """Send, and tell."""
         text = as_text(request)
         self._trace.say(self._way, text + (f" ({len(payload)} B)" if len(payload) else ""))
         what = partial(self._answered, text.partition(" ")[0], told)
         self._link.call(request, payload, timeout_ms=timeout_ms, told=what)
 
-    def _answered(self, kind: str, told: Told, outcome: Answer | WoodpeckerError) -> None:
+    def _answered(
+        self, kind: str, told: ResponseCallback, outcome: Answer | WoodpeckerError
+    ) -> None:
         text = as_text(outcome.message) if isinstance(outcome, Answer) else str(outcome)
         self._trace.say(self._back, f"{kind}: {text}")
         told(outcome)

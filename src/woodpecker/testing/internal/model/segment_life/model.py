@@ -16,11 +16,11 @@ from woodpecker.core.segment_life import (
     EndKnown,
     Event,
     Life,
-    NotNow,
     Ready,
+    RetryLater,
+    Signal,
     State,
     Step,
-    Told,
     Unanswered,
     Wanted,
     step,
@@ -46,7 +46,7 @@ class World(NamedTuple):
     is_chosen: bool = False  # the end of the open segment is
     has_end: bool = False  # the last block sent ends the log
     stopped: int = 0  # whiles passed since nothing can be sent
-    is_vain: bool = False  # there is no room for a segment
+    is_futile: bool = False  # there is no room for a segment
     is_leaving: bool = False
     is_gone: bool = False
 
@@ -122,21 +122,21 @@ class SegmentModel(Model[World]):
             raise Broken(f"blocks are sent {wrong}", move="a block is sent")
         at = at._replace(size=size, in_flight=at.in_flight + 1, waits=False, has_end=has_end)
         if at.doing is not None:
-            return self._told(at, Told.OVERGROWN) if size >= OVERGROWN else at
+            return self._told(at, Signal.OVERGROWN) if size >= OVERGROWN else at
         if size >= FULL:
-            return self._told(at, Told.DUE)
-        return self._told(at, Told.NEARLY_FULL) if size == NEARLY_FULL else at
+            return self._told(at, Signal.DUE)
+        return self._told(at, Signal.NEARLY_FULL) if size == NEARLY_FULL else at
 
     # --- from outside ---
 
     def _asked(self, at: World) -> Iterator[tuple[str, World]]:
-        """Told whatever is under way."""
+        """Signal whatever is under way."""
         if not at.is_stuck:
             stuck = at._replace(is_stuck=True)
-            yield "the segment takes no more blocks", self._told(stuck, Told.DUE)
-        yield "somebody wants the next segment", self._told(at, Told.DUE)
+            yield "the segment takes no more blocks", self._told(stuck, Signal.DUE)
+        yield "somebody wants the next segment", self._told(at, Signal.DUE)
         if at.size > EMPTY:
-            yield "the segment is old", self._told(at, Told.AGED)
+            yield "the segment is old", self._told(at, Signal.AGED)
 
     def _leave(self, at: World) -> Iterator[tuple[str, World]]:
         """All was flushed; what has begun to close a segment is waited for, all else broken off."""
@@ -144,7 +144,7 @@ class SegmentModel(Model[World]):
             if at.doing is None:
                 yield "the writer lets go", at._replace(is_gone=True)
         elif not at.waits and not at.in_flight:
-            leaving = self._told(at._replace(is_leaving=True), Told.LEAVING)
+            leaving = self._told(at._replace(is_leaving=True), Signal.LEAVING)
             if at.doing is not None and not self.rules.must_end(at.life):
                 if at.doing in {Effect.ROLL, Effect.CLOSE}:
                     text = "the closing of a segment is broken off"
@@ -154,7 +154,7 @@ class SegmentModel(Model[World]):
 
     def _fail(self, at: World) -> World:
         """Everything in the queue and in flight is told."""
-        return self._told(at._replace(in_flight=0, waits=False), Told.FAILED)
+        return self._told(at._replace(in_flight=0, waits=False), Signal.FAILED)
 
     # --- effects ---
 
@@ -190,7 +190,7 @@ class SegmentModel(Model[World]):
                 return "the next segment is not ready"
             case Effect.ROLL if at.has_end:
                 return "a segment follows the end of the log"
-            case Effect.REFUSE if at.stopped < TIMEOUT and not at.is_vain:
+            case Effect.REFUSE if at.stopped < TIMEOUT and not at.is_futile:
                 return "an append is refused too early"
             case Effect.WAIT if at.waits and at.stopped > TIMEOUT + 1:
                 return "an append waits for longer than it may"
@@ -200,8 +200,8 @@ class SegmentModel(Model[World]):
         match effect:
             case Effect.OPEN:
                 opened = at._replace(size=EMPTY, is_ahead=False)
-                yield "a segment is open", self._after(opened, Told.OPENED)
-                yield "there is no room", self._not_now(at._replace(is_vain=True))
+                yield "a segment is open", self._after(opened, Signal.OPENED)
+                yield "there is no room", self._not_now(at._replace(is_futile=True))
                 yield "a store is away", self._not_now(at)
             case Effect.PREPARE:
                 ready = at._replace(is_ahead=True, is_read=True)
@@ -210,13 +210,13 @@ class SegmentModel(Model[World]):
                 yield "it is ready, the limits are raised", self._after(raised, Ready(at.is_stuck))
                 yield "a store is away", self._not_now(at)
             case Effect.CONFIRM:
-                yield "it is read", self._after(at._replace(is_read=True), Told.CONFIRMED)
+                yield "it is read", self._after(at._replace(is_read=True), Signal.CONFIRMED)
                 yield "a store is away", self._not_now(at)
             case Effect.WAIT:
-                yield "a while passes", self._after(_later(at), Told.WAITED)
+                yield "a while passes", self._after(_later(at), Signal.WAITED)
             case Effect.REFUSE:
-                refused = at._replace(waits=False, stopped=0, is_vain=False)
-                yield "what waits is refused", self._after(refused, Told.REFUSED)
+                refused = at._replace(waits=False, stopped=0, is_futile=False)
+                yield "what waits is refused", self._after(refused, Signal.REFUSED)
             case Effect.GIVE_UP:
                 yield "the writer ends", self._fail(at._replace(doing=None))
             case _:
@@ -243,14 +243,14 @@ class SegmentModel(Model[World]):
                     size=EMPTY if is_open else NONE, is_ahead=at.is_ahead and not is_open,
                     is_chosen=False, is_stuck=False,
                 )  # fmt: skip
-                yield "the CAS is answered", self._after(after, Told.CLOSED)
+                yield "the CAS is answered", self._after(after, Signal.CLOSED)
                 if self.may_fail:
                     yield "the CAS has no answer", self._fail(at._replace(doing=None))
 
     def _not_now(self, at: World) -> World:
-        told = NotNow(
+        told = RetryLater(
             now_ms=0, timeout_ms=TIMEOUT,
-            is_due=_is_due(at), is_stuck=at.is_stuck, is_vain=at.is_vain,
+            is_due=_is_due(at), is_stuck=at.is_stuck, is_futile=at.is_futile,
         )  # fmt: skip
         return self._after(at, told)
 
@@ -260,7 +260,7 @@ class SegmentModel(Model[World]):
         if at.doing is not None:
             return at
         at = at._replace(is_read=False)
-        return self._told(at, Told.DUE) if _is_due(at) else at
+        return self._told(at, Signal.DUE) if _is_due(at) else at
 
 
 def _is_due(at: World) -> bool:

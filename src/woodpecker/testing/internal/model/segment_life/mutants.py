@@ -9,17 +9,17 @@ from woodpecker.core.segment_life import (
     EndKnown,
     Event,
     Life,
-    NotNow,
+    RetryLater,
+    Signal,
     State,
     Step,
-    Told,
     step,
 )
 
 
 def outlives_a_lost_cas(life: Life, event: Event) -> Step:
     """The closing CAS has no answer: the writer goes on in the segment, as if it had failed."""
-    if life.state is State.CLOSING and event is Told.FAILED:
+    if life.state is State.CLOSING and event is Signal.FAILED:
         return replace(life, state=State.OPEN), None
     return step(life, event)
 
@@ -44,14 +44,14 @@ def rolls_over_the_end(life: Life, event: Event) -> Step:
 
 def moves_at_once(life: Life, event: Event) -> Step:
     """A segment that is due is rolled though its next one is being made ready."""
-    if life.state is State.PREPARING and event is Told.DUE:
+    if life.state is State.PREPARING and event is Signal.DUE:
         life = replace(life, state=State.OPEN)
     return step(life, event)
 
 
 def grows_on(life: Life, event: Event) -> Step:
     """Appends never wait for the metadata store."""
-    return (life, None) if event is Told.OVERGROWN else step(life, event)
+    return (life, None) if event is Signal.OVERGROWN else step(life, event)
 
 
 def stays_stopped(life: Life, event: Event) -> Step:
@@ -70,12 +70,12 @@ def waits_for_ever(life: Life, event: Event) -> Step:
 
 def forgets_to_rest(life: Life, event: Event) -> Step:
     """Once all was refused, no other segment is asked for."""
-    return (life, None) if event is Told.REFUSED else step(life, event)
+    return (life, None) if event is Signal.REFUSED else step(life, event)
 
 
 def refuses_at_once(life: Life, event: Event) -> Step:
     """A store that is away for a moment fails what waits."""
-    if isinstance(event, NotNow):
+    if isinstance(event, RetryLater):
         event = replace(event, timeout_ms=0)
     return step(life, event)
 

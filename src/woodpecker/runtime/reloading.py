@@ -21,7 +21,7 @@ from types import ModuleType
 _MFD_CLOEXEC = 1
 
 
-def load_anew(package: str, users: tuple[str, ...]) -> ModuleType:
+def reload_library(package: str, users: tuple[str, ...]) -> ModuleType:
     """Load a new copy of ``package`` and return it.
 
     It is for the modules whose names start with one of ``users``.
