@@ -70,9 +70,9 @@ class AppendQueue:
     but an empty queue always admits one item. All methods are synchronous, so an entry gets its seq
     and its place in the log's order in one step.
 
-    Single entries without headers or timestamps use a fast path. The draft being
-    filled gets a byte allowance, and while that lasts an entry costs one comparison and two list
-    appends. ``settle`` accounts for these entries before anything else reads the queue's state.
+    Single entries without headers or timestamps use a fast path. The draft being filled gets a byte
+    allowance, and while that lasts an entry costs one comparison and two list appends. ``settle``
+    accounts for these entries before anything else reads the queue's state.
     """
 
     def __init__(

@@ -32,9 +32,9 @@ async def take_over(
 
     Raises:
         NotFound: no such log. LogEnded: it has ended. Fenced: another opener was faster.
-        Conflict: the claim is too small. Unavailable: a store does not answer, or the OPEN segment
-            can only
-        be fenced elsewhere. Corrupt: the OPEN segment is damaged below its end.
+        Conflict: the claim is too small.
+        Unavailable: a store is unreachable, or the OPEN segment can only be fenced elsewhere.
+        Corrupt: the OPEN segment is damaged below its end.
     Cancellation: the epoch may have been raised; the old writer may be fenced already.
     """
     started_ms = env.runtime.monotonic_ms()

@@ -60,8 +60,7 @@ class Block:
     """One verified block over a buffer; columns are decoded when first asked for.
 
     The buffer must stay unchanged while the block is in use. Every property may raise Corrupt if
-    the
-    bytes, though their digest is right, are invalid.
+    the bytes, though their digest is right, are invalid.
     """
 
     __slots__ = ("_batches", "_body", "_headers", "_lengths", "_payloads", "_sections",

@@ -1,12 +1,10 @@
 """The envelope of every record in ``codec/records.py``: one line of JSON with a checksum.
 
 ``{"woodpecker": kind, "format": n, "digest": d, "value": {...}}`` and a line feed. The digest
-(XXH3-128)
-covers kind, format and the exact bytes of the value.
+(XXH3-128) covers kind, format and the exact bytes of the value.
 
 Callers make their decoders when they are imported. msgspec learns a class at its first use, and a
-second thread
-that uses the class meanwhile crashes the process.
+second thread that uses the class meanwhile crashes the process.
 """
 
 from __future__ import annotations

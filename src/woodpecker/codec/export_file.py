@@ -10,8 +10,7 @@
     CURS  cursor: length of the name (u16), name, cursor record; any number
     LAST  register record: its value at the end
     TAIL  XXH3-128 of all bytes before this frame, manifest record with next seq, digest, last time
-        and end state;
-          nothing follows
+          and end state; nothing follows
 
 An import checks the whole file before it writes anything. Blocks name their log and are chained:
 ``rebase`` gives each block the new log's id and relinks it, but keeps its body, seqs and numbers.

@@ -9,8 +9,7 @@
     20  u32      CRC-32 of bytes 0 to 20 and the message; payloads carry checksums of their own
 
 Integers are little-endian. Lengths are checked before anything is allocated. After a bad magic,
-CRC, length or
-tag the rest cannot be parsed, so the receiver closes this connection, and no other.
+CRC, length or tag the rest cannot be parsed, so the receiver closes this connection, and no other.
 
 ``Parser`` turns a byte stream into whole frames, and buffers only the start of one message. A
 payload goes into the buffer from ``allocate``, and can be received directly into it.

@@ -1,14 +1,11 @@
-"""Bytes of a LogStore node's journal: file headers, groups of records, records.
+r"""Bytes of a LogStore node's journal: file headers, groups of records, records.
 
 A node's directory holds ``lock``, ``identity`` (a ``disk`` record) and files ``<number>.journal``
-(12 digits). A file is
-preallocated with zeros and written from front to back, never twice in one place
-(``logstore/used_files.py``
-makes a used file look so). Unit: 4096 bytes. It is a header of one unit,
-then groups. A group is what one write and one sync make durable: it
-begins on a unit of its own, and its first record tells its size. Records lie one after another,
-each on a multiple of 8;
-where the rest of a unit is left over, it is zero. All numbers are little-endian.
+(12 digits). A file is preallocated with zeros and written from front to back, never twice in one
+place (``logstore/used_files.py`` makes a used file look so). Unit: 4096 bytes. It is a header of
+one unit, then groups. A group is what one write and one sync make durable: it begins on a unit of
+its own, and its first record tells its size. Records lie one after another, each on a multiple of
+8; where the rest of a unit is left over, it is zero. All numbers are little-endian.
 
     file header                                        record header
     0    8   magic ``WPJOURN\n``                       0   4   magic ``WPR1``
@@ -19,26 +16,19 @@ where the rest of a unit is left over, it is zero. All numbers are little-endian
     32   16  current incarnation                       20  u32 bytes of the payload
     48   u64 number of the file                        24  u32 era of the copy
     56   u64 number of its first record                28  16  log id             44  u64 segment id
-    64   u64 bytes of the file                         52  u64 epoch              60  i64 block
-        number, or -1
-    72   200 name of the node (UTF-8)                  68  16  XXH3-128 of the payload; kinds 1 to
-        3: zeros
-    272  u32 CRC-32 of bytes 0 to 272                  84  u32 CRC-32 of home, file number and bytes
-        0 to 84
+    64   u64 bytes of the file                         52  u64 epoch              60  i64 block number, or -1
+    72   200 name of the node (UTF-8)                  68  16  XXH3-128 of the payload; kinds 1 to 3: zeros
+    272  u32 CRC-32 of bytes 0 to 272                  84  u32 CRC-32 of home, file number and bytes 0 to 84
 
 Kinds: 1 block of the writer, 2 block of a recoverer, 3 a block moved forward, 4 fence (MessagePack:
-epoch, token, reason),
-5 floor (segments below are forgotten), 6 end, 7 name of the log, 8 copy whose blocks are elsewhere
-(MessagePack: fence, end, whether
-it is unsure, LAC), 9 checkpoint: all live state has been rewritten since the start of the file in
-``segment id``.
+epoch, token, reason), 5 floor (segments below are forgotten), 6 end, 7 name of the log, 8 copy
+whose blocks are elsewhere (MessagePack: fence, end, whether it is unsure, LAC), 9 checkpoint: all
+live state has been rewritten since the start of the file in ``segment id``.
 
 The CRC of a record's header is seeded with disk and file number, so that a record of another file,
-or a
-journal stored in a payload, fails the check. The payload of a block is guarded by the block's own
-digest,
-every other one by the digest in the record's header: a record whose payload is damaged can still be
-identified.
+or a journal stored in a payload, fails the check. The payload of a block is guarded by the block's
+own digest, every other one by the digest in the record's header: a record whose payload is damaged
+can still be identified.
 """
 
 from __future__ import annotations

@@ -202,8 +202,7 @@ class GetObject(Message, frozen=True, tag="get_object"):
     The reply is Object.
 
     ``storage`` as in the manifest ("" is the store's own). ``length`` None: to the end. Nodes
-    refuse
-    every other key.
+    refuse every other key.
     """
 
     storage: str

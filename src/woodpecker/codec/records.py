@@ -55,10 +55,8 @@ class _Page:
 class Cursor:
     """A named position in a log. ``position`` is the first seq that has not been processed.
 
-    ``generation`` is the caller's fencing number, ``nonce`` is new for every write, ``data`` is
-    opaque.
-    ``deleted``: the cursor is gone; the record stays where the store cannot remove it
-    conditionally.
+    ``generation`` is the caller's fencing number, ``nonce`` is new for every write, ``data`` is opaque. ``deleted``:
+    the cursor is gone; the record stays where the store cannot remove it conditionally.
     """
 
     position: int

@@ -1,9 +1,9 @@
 """The prices of requests to an object store, and the delays that keep a log within its budget.
 
 Prices are dollars, by default the list prices of Amazon S3 (standard class, us-east-1, without
-tax). A
-writer's budget is a sum for each month, spent evenly: one block per fixed interval. The budget that
-an idle log leaves unused is saved for up to an hour, so a burst after a pause goes out at once.
+tax). A writer's budget is a sum for each month, spent evenly: one block per fixed interval. The
+budget that an idle log leaves unused is saved for up to an hour, so a burst after a pause goes out
+at once.
 """
 
 from __future__ import annotations

@@ -1,23 +1,18 @@
 """Kind ``object``: how a new writer ends the segment of an old one, which may still be writing.
 
 A listing gives the contiguous prefix of blocks (sizes tell marks from blocks). The walker creates
-an end
-mark where the prefix ends. If the old writer was faster, its block is included and the walk
+an end mark where the prefix ends. If the old writer was faster, its block is included and the walk
 continues.
 
 After two losses the walker lists again, which shows how fast the writer is, and puts a mark far
-enough
-ahead that the writer runs into it. From then on it lists after each loss, so it skips all the
-blocks
-that were written meanwhile. The number of requests therefore does not grow with the writer's
-window.
+enough ahead that the writer runs into it. From then on it lists after each loss, so it skips all
+the blocks that were written meanwhile. The number of requests therefore does not grow with the
+writer's window.
 
 [L10] The first mark, whoever wrote it, ends the walk, and the end E is the block before it. Later
-blocks were never
-acknowledged. (Taking a rival's mark for a block would leave a hole in the log.) A listing only lets
-the
-walk skip blocks that follow its position without a gap, so one that is late or incomplete does no
-harm.
+blocks were never acknowledged. (Taking a rival's mark for a block would leave a hole in the log.) A
+listing only lets the walk skip blocks that follow its position without a gap, so one that is late
+or incomplete does no harm.
 
 ``step(walk, event) -> (walk, effect)``: exactly one effect is under way at any time.
 """

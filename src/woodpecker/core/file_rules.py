@@ -210,8 +210,7 @@ def cuts_published(position: Position, published_bytes: int) -> bool:
 
     Args:
         published_bytes: the word as read before the scan began. It was set after the sync of all
-            blocks
-            below it, so a scan that ends before it has met damage, whatever follows.
+            blocks below it, so a scan that ends before it has met damage, whatever follows.
     """
     return position.offset < published_bytes
 

@@ -5,8 +5,7 @@ object first removes the references to it, and then checks for a hold. So either
 relies on the object, or the object stays.
 
 A hold expires by the wall clock, so that a killed backup does not keep a log from shrinking. A
-wrong clock
-can therefore make a backup fail its final check, but never pass it.
+wrong clock can therefore make a backup fail its final check, but never pass it.
 """
 
 from __future__ import annotations

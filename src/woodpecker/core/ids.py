@@ -1,16 +1,14 @@
 """Names and identifiers, one meaning each.
 
 seq       position of an entry in its log: 0, 1, 2, ... dense, the same for ever. Never called
-"offset": offsets
-          are bytes, or what Kafka's clients count.
+          "offset": offsets are bytes, or what Kafka's clients count.
 segment   number of a segment in its log: grows, is never used twice.
 epoch     a writer's number: raised by every take-over.
 token     128 random bits, new for each attempt to open: tells two openers of one epoch apart.
 digest    XXH3-128 as 32 hex digits where it is kept in records and keys, as 16 bytes inside blocks.
 
 Appends and messages are *acknowledged*, and cursors and transactions are *committed*. *Trim* drops
-the
-beginning of a log, *truncate* cuts a torn end.
+the beginning of a log, *truncate* cuts a torn end.
 """
 
 from __future__ import annotations

@@ -5,9 +5,8 @@ small however long the log. ``transitions.py`` is the only place that makes a ne
 old one; ``codec/records.py`` turns it into bytes.
 
 [L5] A manifest is never removed. Deletion writes a tombstone, creation replaces it, and cursor keys
-contain the
-log id. Otherwise a paused writer of a deleted log could mistake a new log with the same name for
-its own.
+contain the log id. Otherwise a paused writer of a deleted log could mistake a new log with the same
+name for its own.
 
 Invariants (checked by ``transitions.check``):
 - at most one segment is OPEN, and it is the last; the rest are CLOSED or SEALED, and have an end;

@@ -131,8 +131,7 @@ class Sighting:
     """What one watcher knows of one node. Times are of the watcher's own monotonic clock.
 
     ``silent_ms``: for how long the record has been seen unchanged while nothing was heard of the
-    node.
-    ``failing_since_ms``: the time of the first failure since the last response, if any.
+    node. ``failing_since_ms``: the time of the first failure since the last response, if any.
     """
 
     version: str

@@ -1,4 +1,4 @@
-"""Refusals, as a node words them."""
+"""Builds the replies with which a node refuses requests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _MEANING = {
 def by_verdict(
     node: str, target: Target, verdict: ReplicaVerdict, last: int = NO_BLOCK
 ) -> RefusedReply:
-    """The copy's rules refuse."""
+    """Build the refusal for a verdict of the replica rules."""
     code, meaning = _MEANING[verdict]
     return RefusedReply(
         code=code,
@@ -38,7 +38,7 @@ def by_verdict(
 
 
 def by_error(error: Exception) -> RefusedReply:
-    """Something else refuses."""
+    """Build the refusal for an exception."""
     if isinstance(error, WoodpeckerError):
         return RefusedReply(code=error.code, text=str(error))
     if isinstance(error, OSError):

@@ -1,4 +1,4 @@
-"""Where the blocks of one copy lie: 32 bytes a block, in one array."""
+"""The journal locations of one copy's blocks, in a single array with 32 bytes per block."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ class BlockIndex:
         return len(self._words) // _WORDS
 
     def append(self, header: BlockHeader, place: Place) -> None:
-        """The next block. Times never go back, whatever blocks without entries say."""
+        """Add the next block.
+
+        Indexed times never decrease, even if an empty block has an older one.
+        """
         words = self._words
         time = header.base_timestamp_us
         if words and words[-1] > time:
@@ -42,7 +45,7 @@ class BlockIndex:
         )
 
     def move(self, number: int, place: Place) -> None:
-        """The block lies elsewhere now."""
+        """Record a block's new location."""
         self._words[number * _WORDS] = _word(place)
 
     def truncate(self, count: int) -> None:
@@ -94,8 +97,8 @@ class BlockIndex:
     def confirmed(self, lac_seq: int, end_seq: int) -> int:
         """The block whose last entry has the seq ``lac_seq`` or a lower one; -1 if none.
 
-        Blocks without entries behind it do not count: they may not be confirmed.
-        ``end_seq``: of the last block.
+        Blocks without entries after it do not count: they may not be confirmed. ``end_seq``: of the
+        last block.
         """
         number = bisect_left(range(len(self)), lac_seq + 1, key=self.base_seq) - 1
         if number < 0:

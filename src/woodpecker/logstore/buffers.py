@@ -1,9 +1,10 @@
-"""Aligned memory for journal writes and reads, used again once nobody looks at it any more.
+"""Aligned buffers for journal writes and reads, which are reused once nothing refers to them.
 
-A buffer is shared without being copied: the transport receives into it, the journal writes it to the disk,
-the tail cache keeps it, answers to readers are sent from it. Whoever holds a view keeps the buffer alive;
-so the number of references tells when it is free, and nobody has to say so. What that number is, is
-measured; an interpreter that does not count views gets a new buffer each time.
+A buffer is shared without copying: the transport receives into it, the journal writes it to disk,
+the tail cache keeps it, and responses to readers are sent from it. Every view keeps its buffer
+alive, so the reference count shows when it is free, and nobody has to release it. The count of a
+free buffer is measured at import. An interpreter that does not count views gets a new buffer each
+time.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from mmap import mmap
 from woodpecker.codec.journal import RECORD_BYTES, padded
 
 SMALLEST_BYTES = 64 << 10
-_SLACK_BYTES = 8 << 10  # a block at a target size, with its headers and lengths, fits that size
+_SLACK_BYTES = 8 << 10  # extra room for the headers and lengths of a block of a target size
 _LARGEST_POOLED_BYTES = 4 << 20
 _TRIES = 4  # oldest buffers looked at before a new one is made
 
@@ -27,12 +28,12 @@ class Place(mmap):
 
 
 def _references(pool: deque[Place]) -> int:
-    """To the newest buffer of a pool, as this interpreter counts them."""
+    """Return the reference count of a pool's newest buffer."""
     return sys.getrefcount(pool[-1])
 
 
 def _references_unused() -> int:
-    """How many there are when nobody looks at a buffer; 0 if a view of it is not counted as one more."""
+    """Return the reference count of an unused buffer, or 0 if a view does not add one to it."""
     pool = deque([Place(-1, 4096)])
     unused = _references(pool)
     view = memoryview(pool[-1])[1:2]
@@ -45,9 +46,9 @@ _UNUSED = _references_unused()
 
 
 class Buffers:
-    """Pool of buffers. ``keep_bytes``: how much it remembers at most, in use or not.
+    """A pool that tracks at most ``keep_bytes`` of buffers, whether they are in use or not.
 
-    A pool from which blocks are handed out by ``for_block`` hands nothing else out that could come back.
+    If a pool serves ``for_block``, no other buffer from it may come back as a block's payload.
     """
 
     def __init__(self, keep_bytes: int) -> None:
@@ -57,11 +58,11 @@ class Buffers:
 
     @property
     def size_bytes(self) -> int:
-        """Of all buffers remembered, in use or not."""
+        """The total size of the tracked buffers, in use or not."""
         return self._bytes
 
     def take(self, size_bytes: int) -> Place:
-        """A buffer of at least so many bytes, in whole units; its bytes are arbitrary."""
+        """Return a buffer of at least ``size_bytes``, in whole units and with arbitrary contents."""
         size = _class_of(size_bytes)
         if size > _LARGEST_POOLED_BYTES + _SLACK_BYTES or not _UNUSED:
             return self._new(padded(size_bytes))
@@ -73,7 +74,7 @@ class Buffers:
         return self._make(pool, size)
 
     def for_block(self, size_bytes: int) -> memoryview:
-        """Room for a block of exactly this size, at the right distance from the buffer's beginning."""
+        """Return a view for a block of exactly this size, with room for its record header before it."""
         place = self.take(RECORD_BYTES + size_bytes)
         return memoryview(place)[RECORD_BYTES : RECORD_BYTES + size_bytes]
 
@@ -96,7 +97,7 @@ class Buffers:
         return place
 
     def _forget_oldest(self) -> None:
-        """Let others look after the oldest buffers: those that are unused are freed at once."""
+        """Stop tracking the older half of the buffers. Unused ones are freed at once."""
         for size, pool in self._pools.items():
             for _ in range(len(pool) // 2):
                 pool.popleft()
@@ -104,6 +105,6 @@ class Buffers:
 
 
 def _class_of(size_bytes: int) -> int:
-    """Sizes are powers of two, and a little more."""
+    """Return the size class, which is a power of two plus some slack."""
     power = max(SMALLEST_BYTES, 1 << max(0, size_bytes - _SLACK_BYTES - 1).bit_length())
     return power + _SLACK_BYTES

@@ -1,6 +1,6 @@
-"""What a node holds: copies of segments by log, where their blocks lie, and how much of it is where.
+"""Tracks a node's segment copies by log, and which journal files hold their blocks.
 
-Only bookkeeping: what a copy accepts is for ``core/replica.py`` to say.
+This is only bookkeeping. ``core/replica.py`` decides what a copy accepts.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from woodpecker.logstore.block_index import BlockIndex, Place
 
 
 class Copy:
-    """One copy: its state by the rules, its blocks, and how much of them lies in which journal file."""
+    """One copy: its replica state, its blocks, and its bytes in each journal file."""
 
     __slots__ = ("heard_ms", "index", "is_dropped", "log", "replica", "segment_id", "size_bytes",
                  "spans")  # fmt: skip
@@ -31,12 +31,12 @@ class Copy:
 
     @property
     def name(self) -> str:
-        """For people."""
+        """A description of the copy for messages."""
         return f"segment {self.segment_id} of log {self.log.name or self.log.log_id}"
 
 
 class HeldLog:
-    """Everything of one log. ``name`` is "" as long as nobody told it."""
+    """A node's state for one log. ``name`` is "" until a request has supplied it."""
 
     __slots__ = ("copies", "floor", "log_id", "name")
 
@@ -54,7 +54,7 @@ class FileUse:
 
     def __init__(self) -> None:
         self.live_bytes = 0
-        self.copies: dict[Copy, None] = {}  # a dict: its order does not depend on addresses
+        self.copies: dict[Copy, None] = {}  # not a set, whose order would depend on addresses
 
 
 class Copies:
@@ -68,7 +68,7 @@ class Copies:
         self.count = 0
 
     def log(self, log_id: str) -> HeldLog:
-        """The log, made if it is new."""
+        """Return the state of a log, creating it if necessary."""
         log = self.logs.get(log_id)
         if log is None:
             log = self.logs[log_id] = HeldLog(log_id)
@@ -80,12 +80,12 @@ class Copies:
         return None if log is None else log.copies.get(segment_id)
 
     def floor(self, log_id: str) -> int:
-        """Below it every request is answered GONE."""
+        """Return the log's floor, below which every request gets GONE."""
         log = self.logs.get(log_id)
         return 0 if log is None else log.floor
 
     def add(self, log_id: str, segment_id: int, replica: Replica, now_ms: float) -> Copy:
-        """A copy that was not here."""
+        """Add a new copy."""
         log = self.log(log_id)
         assert segment_id not in log.copies and segment_id >= log.floor
         copy = log.copies[segment_id] = Copy(log, segment_id, replica, now_ms)
@@ -97,7 +97,7 @@ class Copies:
         return (copy for log in self.logs.values() for copy in log.copies.values())
 
     def stored(self, copy: Copy, header: BlockHeader, place: Place) -> None:
-        """The next block of a copy is in the journal."""
+        """Record that a copy's next block is in the journal."""
         size = header.size_bytes
         if not copy.size_bytes:
             self.unsealed_segments += 1
@@ -107,7 +107,7 @@ class Copies:
         self._use(copy, place[0], record_bytes(size))
 
     def adopt(self, copy: Copy, index: BlockIndex) -> None:
-        """The blocks of a copy that has none yet, as they were found in the journal."""
+        """Give an empty copy the blocks that were found for it in the journal."""
         assert not copy.size_bytes
         copy.index = index
         for number in range(len(index)):
@@ -119,7 +119,7 @@ class Copies:
             self.unsealed_bytes += copy.size_bytes
 
     def moved(self, copy: Copy, number: int, place: Place) -> None:
-        """A block was written again elsewhere."""
+        """Record that a block was rewritten at a new location."""
         size = record_bytes(copy.index.size(number))
         old = copy.index.file(number)
         copy.index.move(number, place)
@@ -173,5 +173,5 @@ class Copies:
 
 
 def record_bytes(block_bytes: int) -> int:
-    """What a block takes in the journal."""
+    """Return the size of a block's record in the journal."""
     return aligned(RECORD_BYTES + block_bytes)

@@ -19,15 +19,15 @@ class JournalFile(Protocol):
     size_bytes: int
 
     def write(self, parts: Sequence[memoryview], offset: int) -> asyncio.Future[None]:
-        """Write ``parts`` one behind the other at ``offset`` and sync; done when both are.
+        """Write ``parts`` consecutively at ``offset`` and sync them.
 
-        All writes to one disk are carried out in the order of the calls, each after the one before is
-        synced. The parts must not change before the future is done. It fails with OSError: then every
-        later write to this disk fails as well, for what a failed sync leaves on the disk is unknown.
+        Writes to one disk run in the order of the calls, each after the previous one is synced. The
+        parts must not change until the future is done. If it fails with OSError, every later write
+        to this disk fails too, because the disk's contents are unknown after a failed sync.
         """
 
     async def read(self, offset: int, size_bytes: int) -> memoryview:
-        """Bytes as they are on the disk or were written; fewer at the end of the file. Raises: OSError."""
+        """Read the stored or written bytes, or fewer at the end of the file. Raises: OSError."""
 
     async def sync(self) -> None:
         """Make everything that ``read`` has shown durable (a disk has a cache). Raises: OSError."""
@@ -40,7 +40,7 @@ class Disk(Protocol):
     """The directory of one node, held by one process."""
 
     async def load(self, name: str) -> bytes | None:
-        """A small file; None: not there. Raises: OSError."""
+        """Read a small file, or return None if it is missing. Raises: OSError."""
 
     async def store(self, name: str, data: bytes) -> None:
         """Replace a small file atomically and durably. Raises: OSError."""
@@ -49,9 +49,9 @@ class Disk(Protocol):
         """Numbers of the journal files, sorted. Raises: OSError."""
 
     async def create(self, number: int, size_bytes: int) -> JournalFile:
-        """Make a journal file, its name durable, to be written from front to back. Raises: OSError (no room).
+        """Durably create a journal file for sequential writing. Raises: OSError (no space).
 
-        Once opened again it shows zeros behind the last write, or ends there.
+        When it is reopened, it has only zeros after the last write, or ends there.
         """
 
     async def open(self, number: int) -> JournalFile:
@@ -64,4 +64,4 @@ class Disk(Protocol):
         """Free and total bytes of the file system. Raises: OSError."""
 
     async def close(self) -> None:
-        """Let go of the directory."""
+        """Release the directory."""

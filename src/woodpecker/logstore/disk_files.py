@@ -34,14 +34,14 @@ THREADS = 4
 SPARE_S = spares.KEEP_MS / 1000
 
 _SUFFIX, _NEW = ".journal", ".new"
-_MODE = 0o600  # journals hold what users wrote: no business of other users of the machine
-_OWN = os.O_CLOEXEC | os.O_NOFOLLOW  # nor may they lay a link that leads to another file
+_MODE = 0o600  # journals hold users' data, so other accounts must not read them
+_OWN = os.O_CLOEXEC | os.O_NOFOLLOW  # never follow a symlink that another account planted
 
 T = TypeVar("T")
 
 
 class _Spare(NamedTuple):
-    """A deleted journal file, of which ``used_bytes`` were written; ``token`` is for its next life."""
+    """A deleted journal file with ``used_bytes`` written. ``token`` identifies its next use."""
 
     path: Path
     size_bytes: int
@@ -50,10 +50,11 @@ class _Spare(NamedTuple):
 
 
 class DirectoryDisk:
-    """``Disk`` in ``path``, made if it is not there. One event loop.
+    """The ``Disk`` in ``path``, which is created if necessary. Use it on one event loop.
 
-    Raises: Unavailable: another process holds it, or it cannot be used. InvalidRequest: not on a local
-    file system: locks and syncs mean nothing there.
+    Raises:
+        Unavailable: another process holds it, or it cannot be used.
+        InvalidRequest: its file system is not local, so locks and syncs cannot be trusted.
     """
 
     def __init__(self, path: Path) -> None:
@@ -136,7 +137,7 @@ class DirectoryDisk:
             os.close(lock)
 
     def _as_spare(self, file: DirectoryJournalFile) -> _Spare | None:
-        """None: it is not worth keeping."""
+        """Describe a file as a spare, or return None if it is not worth keeping."""
         if not self._is_in_place or not spares.is_journal_worth_keeping(
             file.end / file.size_bytes, kept=len(self._spares), free_bytes=self.free_bytes()[0]
         ):
@@ -161,7 +162,10 @@ class DirectoryDisk:
 
 
 class DirectoryJournalFile:
-    """``JournalFile`` of a directory. ``used``: what it was made of. ``end``: of all writes so far."""
+    """A ``JournalFile`` in a directory.
+
+    ``used`` is the spare that it reuses, and ``end`` the offset after the last write.
+    """
 
     def __init__(
         self, number: int, file: DataFile, writer: Writer, threads: Threads, buffers: Buffers,
@@ -260,7 +264,7 @@ def _replace(directory: Path, name: str, data: bytes) -> None:
 
 
 def _create(path: Path, size_bytes: int, spare: _Spare | None) -> tuple[DataFile, _Spare | None]:
-    """The file, and the spare if it is made of it."""
+    """Create the file, and return it with the spare if that was reused."""
     if path.exists():
         raise FileExistsError(errno.EEXIST, "the journal file already exists", str(path))
     used_files.forget(path)

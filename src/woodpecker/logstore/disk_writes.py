@@ -1,12 +1,12 @@
-"""How groups get into the journal files of a directory.
+"""Writes groups to the journal files of a directory.
 
-Journal files are written around the page cache where the file system can, by one thread for the whole
-directory. Into space that is merely allocated a small synced write takes twice as long as into written
-one, so zeros are written ahead of small writes, by another thread.
+One thread writes for the whole directory, bypassing the page cache where the file system allows. A
+small synced write takes twice as long in space that is only allocated as in space that was written
+before, so another thread writes zeros ahead of small writes.
 
-A hop to a thread and back costs as much as a quick disk needs for a small write. While nothing else is under
-way and syncs are quick (``core.file_rules.Pace``), such a write is made in the loop's thread: what comes
-meanwhile would have waited for it anyway.
+Switching to a thread and back costs as much as a small write to a fast disk. So while no other
+write is in progress and syncs are fast (``core.file_rules.Pace``), a small write runs in the event
+loop's thread. Requests that arrive meanwhile would have had to wait for it anyway.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from woodpecker.runtime.threads import Threads, post
 
 MAX_PARTS = 512  # of one system call; Linux takes 1024
 ZEROS_BYTES = 512 << 10
-ZERO_FOR_BYTES = 128 << 10  # larger writes gain less from zeros than those cost
-INLINE_BYTES = 16 << 10  # more than that has come from several writers: they gain by overlap
+ZERO_FOR_BYTES = 128 << 10  # for larger writes, zeroing costs more than it saves
+INLINE_BYTES = 16 << 10  # a larger group comes from several writers, which gain from overlap
 # A node's event loop has little to do but wait for its journal, so it accepts slower syncs than that
 # of an application. The measured time includes the wait for a CPU after the sync.
 INLINE_MAX_MS = 1.0
@@ -61,7 +61,7 @@ class Write:
         self.file.sync()
 
     def settle(self, error: OSError | None) -> None:
-        """In the loop's thread."""
+        """Complete the write's future. This runs in the event loop's thread."""
         self.parts = ()
         if self.future.done():
             return
@@ -72,13 +72,13 @@ class Write:
 
 
 class Writer:
-    """Writes in order, and nothing any more after a failure: by one thread, or in the loop's (``put``)."""
+    """Runs writes in order, in its own thread or the event loop's, and stops after a failure."""
 
     def __init__(self) -> None:
         self._queue: SimpleQueue[Write | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._error: OSError | None = None
-        self._at_thread = 0  # writes that it has and that are not settled
+        self._at_thread = 0  # writes handed to the thread and not yet completed
         self._usual_bytes = 0.0  # largest of the last writes; falls slowly
         self._pace = Pace(INLINE_MAX_MS)
         self._now_ms = SystemRuntime().monotonic_ms  # a real disk has the real time
@@ -117,7 +117,7 @@ class Writer:
                 return
             self._run(write)
             post(write.loop, self._thread_settled, write, self._error)
-            del write  # it holds buffers; the next may be long in coming
+            del write  # it holds buffers, and the next write may not come soon
 
     def _may_block(self, write: Write) -> bool:
         """Whether the loop may wait for this write."""
@@ -146,7 +146,7 @@ class Writer:
         self._settle(write, error)
 
     def _settle(self, write: Write, error: OSError | None) -> None:
-        """In the loop's thread."""
+        """Handle the result of a write. This runs in the event loop's thread."""
         if write.size_bytes <= INLINE_BYTES:
             self._pace.took(write.took_ms, self._now_ms())
         if error is None and write.size_bytes <= ZERO_FOR_BYTES:
@@ -167,17 +167,17 @@ class ZeroAhead:
         self._limit = file.size
 
     def take(self, end: int) -> None:
-        """Before a group is written up to ``end``: no zeros will be written there, nor are now."""
+        """Claim the space up to ``end`` for a group, waiting for any zeroing in progress there."""
         if end > self._end:
             with self._lock:
                 self._end = max(self._end, end)
 
     def cover(self, end: int) -> bool:
-        """Whether a write up to ``end`` meets what was written before."""
+        """Whether the space up to ``end`` was written before, or needs no zeroing."""
         return self._is_off or end <= self._end
 
     def ask(self, position: int) -> None:
-        """After a small group that ends at ``position``: see to it that the next ones meet zeros."""
+        """Schedule more zeroing after a small group that ends at ``position``."""
         if not self._is_off and not self._is_asked and position + ZEROS_BYTES // 2 > self._end:
             self._is_asked = True
             self._threads.put(self._zero)
@@ -194,7 +194,7 @@ class ZeroAhead:
                     self._file.write(_ZEROS[:count], self._end)
                     self._end += count
                 except OSError:
-                    self._is_off = True  # the write of a group will meet the same and report it
+                    self._is_off = True  # the next group's write will hit this error and report it
         self._is_asked = False
 
 
@@ -212,7 +212,7 @@ def _write_all(file: DataFile, parts: Sequence[memoryview], offset: int, end: in
 
 
 def _without(parts: Sequence[memoryview], count: int) -> list[memoryview]:
-    """What is left of the parts behind their first ``count`` bytes."""
+    """Return the parts without their first ``count`` bytes."""
     for index, part in enumerate(parts):
         if count < len(part):
             return [part[count:], *parts[index + 1 :]]

@@ -1,7 +1,7 @@
-"""One group of the journal while it is put together: what one write and one sync make durable.
+"""Assembles a journal group, which is what one write and one sync make durable.
 
-Small records are packed one behind the other into a stage of aligned memory; a block that lies in a place
-of its own (``buffers.py``) is written from there. Parts are whole units.
+Small records are packed consecutively into an aligned staging buffer. A block that has its own
+buffer (``buffers.py``) is written from there. All parts are whole units.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ STAGE_BYTES = 256 << 10
 _ZEROS = memoryview(bytes(UNIT_BYTES))
 
 Done = Callable[[Exception | None], None]
-"""Told when a group is on the disk (None), or that it never will be."""
+"""A callback that gets None when a group is on the disk, or the error if its write failed."""
 
 
 class Stage:
-    """Where small records are packed. Groups follow one another in it; a full one is replaced."""
+    """The staging buffer for the small records of consecutive groups. It is replaced when full."""
 
     def __init__(self, buffers: Buffers) -> None:
         self._buffers = buffers
@@ -34,7 +34,7 @@ class Stage:
         self.free_at = 0  # whole units
 
     def ensure(self, size_bytes: int) -> None:
-        """Have room for so many bytes from ``free_at`` on."""
+        """Make sure that ``size_bytes`` fit from ``free_at`` on."""
         if self.free_at + size_bytes > len(self.view):
             self.view = memoryview(self._buffers.take(max(STAGE_BYTES, size_bytes)))
             self.free_at = 0
@@ -49,9 +49,7 @@ class WriteGroup:
     def __init__(self, file: int, offset: int, stage: Stage) -> None:
         self.file = file
         self.offset = offset
-        self.records_at = (
-            offset  # where the first record lies: behind the file header, if it has one
-        )
+        self.records_at = offset  # the first record's offset, after the file header if there is one
         self.parts: list[memoryview] = []
         self.size_bytes = 0  # of ``parts``, records only
         self.payload_bytes = 0  # handed over by callers, for flow control
@@ -64,7 +62,7 @@ class WriteGroup:
 
     @property
     def total_bytes(self) -> int:
-        """Of all records so far, in whole units."""
+        """The size of all records so far, rounded up to whole units."""
         return self.size_bytes + padded(self._at - self._from)
 
     def put_header(self, unit: Buffer) -> None:
@@ -84,7 +82,10 @@ class WriteGroup:
         return self.total_bytes + padded(aligned(RECORD_BYTES + payload_bytes)) + UNIT_BYTES
 
     def small(self, payload: Buffer) -> tuple[memoryview, int, int]:
-        """Put a payload behind room for its record's header: (memory, where in it, offset in the file)."""
+        """Copy a payload into the stage, leaving room for its record header.
+
+        Return the buffer, the record's offset in it, and its offset in the file.
+        """
         size = RECORD_BYTES + len(payload)
         whole = aligned(size)
         view = self._open(whole)
@@ -98,7 +99,10 @@ class WriteGroup:
         return view, at, self.records_at + self.size_bytes + at - self._from
 
     def in_place(self, place: Place, payload_bytes: int) -> tuple[memoryview, int, int]:
-        """A block that lies in ``place`` behind room for its record's header; as ``small``."""
+        """Add a block that is in ``place``, after room for its record header.
+
+        Returns as ``small``.
+        """
         self._close()
         size = RECORD_BYTES + payload_bytes
         whole = padded(size)
@@ -112,14 +116,14 @@ class WriteGroup:
         return view, 0, offset
 
     def finish(self, seed: int) -> None:
-        """No record is added any more."""
+        """Complete the group. No more records may be added."""
         self._close()
         assert self._head is not None, "a group of nothing"
         begin_group(*self._head, seed, self.size_bytes // UNIT_BYTES)
         self._head = None
 
     def _open(self, size_bytes: int) -> memoryview:
-        """The stage, with room for so many bytes at ``_at``."""
+        """Return the staging buffer, with room for ``size_bytes`` at ``_at``."""
         view = self._view
         if view is not None:
             if self._at + size_bytes <= len(view):

@@ -476,11 +476,11 @@ class NodeMaintenance:
 
 
 class Schedule:
-    """Each name at most once; the earlier time counts. Times in milliseconds of any one clock."""
+    """Names ordered by due time, in milliseconds of any one clock. Each keeps its earliest time."""
 
     def __init__(self) -> None:
         self._due_ms: dict[str, float] = {}
-        self._heap: list[tuple[float, str]] = []  # with entries that do not count any more
+        self._heap: list[tuple[float, str]] = []  # may contain outdated entries
 
     def __len__(self) -> int:
         return len(self._due_ms)
@@ -489,7 +489,7 @@ class Schedule:
         return name in self._due_ms
 
     def put(self, name: str, due_ms: float) -> None:
-        """``name`` is due at that time, if not earlier."""
+        """Schedule ``name`` for that time, unless it is already due earlier."""
         known = self._due_ms.get(name)
         if known is None or due_ms < known:
             self._due_ms[name] = due_ms

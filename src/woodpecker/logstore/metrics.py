@@ -141,7 +141,7 @@ _QUANTILES = {"0.5": "p50_ms", "0.99": "p99_ms", "1": "max_ms"}
 
 
 class StatusCollector(Collector):
-    """Knows one status, and is asked once."""
+    """Collects the metrics of one status snapshot. It is used once."""
 
     def __init__(self, status: Status) -> None:
         self._status = status

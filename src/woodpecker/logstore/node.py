@@ -1,7 +1,8 @@
-"""A LogStore node: takes requests to the part that serves them, and is what others in its process hold.
+"""A LogStore node, which routes requests to its components and exposes them to its process.
 
-All of it runs in one event loop; only the disk has threads. ``writing.py`` and ``reading.py`` serve, the
-journal makes durable, ``upkeep.py`` keeps the journal going, ``replay.py`` reads it back at the start.
+It runs on one event loop, and only the disk uses threads. ``writing.py`` and ``reading.py`` serve
+requests, the journal makes them durable, ``upkeep.py`` maintains the journal, and ``replay.py``
+reads it back at startup.
 """
 
 from __future__ import annotations
@@ -58,12 +59,12 @@ from woodpecker.rpc.base import Responder
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 
-SPARE_BUFFER_BYTES = 32 << 20  # beside what waits for the disk and what is cached
+SPARE_BUFFER_BYTES = 32 << 20  # in addition to the write queue and the cache
 CLOSE_S = 10.0
 
 Serve = Callable[[Any, memoryview, Responder], None]
 
-MAX_LOGS = 1000  # told of one by one
+MAX_LOGS = 1000  # the most logs that the status lists individually
 MAX_SEGMENTS = 10_000  # of one listing
 
 Facts = dict[str, Any]
@@ -143,14 +144,17 @@ class Node:
         progress: Progress = ("", 0),
         observer: Observer = SILENT,
     ) -> Node:
-        """Read the journal of a disk and be ready to serve; from then on the disk is the node's to close.
+        """Replay a disk's journal and return a node that is ready to serve and now owns the disk.
+
+        If the call is cancelled, only the disk stays open.
 
         Args:
-            boot_seen: boot number in the node's session record; None: there is none.
-            progress: of its journal, by the same record.
-        Raises: InvalidRequest: the disk is another node's, or a newer version's. Corrupt: it cannot be
-            understood. Unavailable: it fails, or has no room for a journal file.
-        Cancellation: nothing is left open but the disk.
+            boot_seen: the boot number in the node's session record, or None if it has none.
+            progress: the journal's progress according to the same record.
+        Raises:
+            InvalidRequest: the disk belongs to another node or a newer version.
+            Corrupt: its contents are invalid.
+            Unavailable: it has failed, or has no space for a journal file.
         """
         try:
             replayed = await replay(
@@ -171,7 +175,7 @@ class Node:
         return node
 
     def attach(self, keeper: Maintenance) -> None:
-        """From now on ``keeper`` is told of logs that appear here and of segments that are fenced."""
+        """Start notifying ``keeper`` of logs that appear here and of segments that are fenced."""
         self._keeper = keeper
 
     async def wait_stopped(self) -> None:
@@ -179,10 +183,10 @@ class Node:
         await self._stopped.wait()
 
     async def close(self, *, clean: bool = True) -> None:
-        """Stop serving, close the journal and the disk.
+        """Stop serving, and close the journal and the disk.
 
-        ``clean``: sync what is queued, and note where the journal ends, so that the next start would see if
-        something were missing. Otherwise only let go of everything, as after a failure.
+        With ``clean``, sync the queued records and store where the journal ends, so that the next
+        startup can detect a loss. Otherwise only release the resources, as after a failure.
         """
         was_sound = self.failure is None
         self.failure = self.failure or Unavailable(f"node {self.identity.node} stops")
@@ -197,7 +201,7 @@ class Node:
     # --- Handler ---
 
     def welcome(self) -> Welcome:
-        """Who this node is."""
+        """Return this node's identity for the handshake."""
         settings = self._settings
         return Welcome(
             node=self.identity.node,
@@ -217,7 +221,7 @@ class Node:
         return None
 
     def handle(self, request: Request, payload: memoryview, responder: Responder) -> None:
-        """Serve one request. What it raises of ``woodpecker.errors`` is answered as ``Refused``."""
+        """Serve one request. An error from ``woodpecker.errors`` becomes a ``RefusedReply``."""
         try:
             if self.failure is not None:
                 raise self.failure
@@ -235,7 +239,7 @@ class Node:
 
     @property
     def synced(self) -> int:
-        """See ``Journal``."""
+        """The number of the first journal record that is not synced yet."""
         return self.journal.synced_record
 
     def held_logs(self) -> Sequence[tuple[str, str]]:
@@ -278,7 +282,10 @@ class Node:
         await self.journal.synced()
 
     def set_end(self, log_id: str, segment_id: int, end_block: int) -> None:
-        """A manifest shows the segment closed at this block. Idempotent. Raises: Unavailable."""
+        """Record the block at which a manifest closed a segment.
+
+        Idempotent. Raises: Unavailable.
+        """
         if self.failure is not None:
             raise self.failure
         copy = self.copies.get(log_id, segment_id)
@@ -292,11 +299,11 @@ class Node:
     # --- for people and metrics ---
 
     def status(self) -> Facts:
-        """How the node fares, as plain values."""
+        """Return the node's status as plain values."""
         return status_of(self)
 
     def segments(self, log_id: str = "", segment_id: int = -1, limit: int = 1000) -> list[Facts]:
-        """Copies from that one on, by log id and segment."""
+        """List the copies from the given one on, ordered by log id and segment."""
         return segments_of(self, log_id, segment_id, limit)
 
     def now_ms(self) -> float:
@@ -350,7 +357,7 @@ class Node:
             raise Unavailable(f"node {self.identity.node} has no object store yet; try again")
         return self._keeper
 
-    # --- inner works ---
+    # --- internals ---
 
     def _tell_keeper(self, log: HeldLog) -> None:
         if self._keeper is not None:
@@ -360,7 +367,7 @@ class Node:
         self.upkeep.wake()
 
     def _failed(self, error: OSError) -> None:
-        """The journal cannot be written: nothing is acknowledged any more."""
+        """Stop the node, because its journal cannot be written and nothing can be acknowledged."""
         self.failure = self.journal.failure or Unavailable(str(error))
         self.reading.stop(self.failure)
         self._observer.event(Event.NODE_STOPPED, node=self.identity.node, error=str(error))
@@ -373,7 +380,7 @@ class Node:
             self._observer.event(Event.CORRUPT, log="", where=f"{self.identity.node}: {what}")
 
     async def _note_end(self) -> None:
-        """Sync what is queued; the identity says where the journal ends."""
+        """Sync the queued records, and store the journal's end in the identity file."""
         with contextlib.suppress(TimeoutError, WoodpeckerError, OSError):
             async with asyncio.timeout(CLOSE_S):
                 await self.journal.synced()
@@ -416,7 +423,7 @@ def _disk_failed(node: str, error: OSError) -> Unavailable:
 
 
 def status_of(node: Node) -> Facts:
-    """Everything about a node, but for its segments. docs/monitoring.md says what each part means."""
+    """Return a node's status, without its segments. docs/monitoring.md explains each field."""
     journal, upkeep, cache, reading, writing = (
         node.journal, node.upkeep, node.cache, node.reading, node.writing,
     )  # fmt: skip
@@ -464,7 +471,7 @@ def status_of(node: Node) -> Facts:
 
 
 def segments_of(node: Node, log_id: str, segment_id: int, limit: int) -> list[Facts]:
-    """Copies from that one on, by log id and segment."""
+    """List the copies from the given one on, ordered by log id and segment."""
     logs = sorted(name for name in node.copies.logs if name >= log_id)
     copies = (
         copy
@@ -529,7 +536,7 @@ def _copy_facts(copy: Copy, now_ms: float) -> Facts:
 
 
 def _percentiles(values: Sequence[float]) -> Facts:
-    """Of the newest syncs, in milliseconds; None if there was none."""
+    """Return the percentiles of recent syncs in milliseconds. They are None without any sync."""
     ordered = sorted(values)
     if not ordered:
         return dict.fromkeys(("p50_ms", "p99_ms", "max_ms"))

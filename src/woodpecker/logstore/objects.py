@@ -1,4 +1,4 @@
-"""Sealed objects given out to clients that have no rights on the bucket."""
+"""Serves sealed objects to clients that have no access to the bucket."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from woodpecker.core.manifest import Manifest
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 
 MAX_OBJECT_BYTES = 8 << 20  # of one answer
-STORAGES_MS = 30_000.0  # all manifests are read for an unknown storage at most so often
+STORAGES_MS = 30_000.0  # the minimum interval between scans of all manifests for a storage
 STORAGES_PAGE = 50  # manifests decoded between two turns of the loop
 
 
 class ObjectProxy:
-    """Reads what a client may see: sealed segments, pages, registers, where some log keeps them."""
+    """Reads sealed segments, pages and registers for clients, but only from storages that logs use."""
 
     def __init__(self, env: Environment) -> None:
         self._env = env
@@ -24,17 +24,18 @@ class ObjectProxy:
         self._asked_ms: float | None = None
 
     def learn(self, manifest: Manifest) -> None:
-        """The storages that a manifest names may be read from."""
+        """Allow reads from the storages that a manifest names."""
         self._storages.update(manifest.storages)
 
     async def get(
         self, storage: str, key: str, start: int, length: int | None
     ) -> tuple[int | None, Buffer]:
-        """Size of the object (None: not there) and bytes of it, at most MAX_OBJECT_BYTES.
+        """Return an object's size, or None if it is missing, and up to MAX_OBJECT_BYTES of it.
 
-        ``start`` below 0 counts from the end, ``length`` None goes to the end. Fewer bytes than that:
-        ask for the rest.
-        Raises: InvalidRequest: another kind of key, or a storage of no log. Unavailable.
+        A negative ``start`` counts from the end, and a ``length`` of None reads to the end. If the
+        result is short, the caller asks for the rest.
+
+        Raises: InvalidRequest: the key is of another kind, or no log uses the storage. Unavailable.
         """
         found = keys.parse_object(key)
         if not isinstance(found, keys.SealedKey | keys.PageKey | keys.RegisterKey):
@@ -64,7 +65,7 @@ class ObjectProxy:
         return info.size, data
 
     async def _is_named(self, storage: str) -> bool:
-        """Whether any manifest names the storage; they are not all read again for every stranger."""
+        """Whether any manifest names the storage. Scans of all manifests are rate-limited."""
         now_ms = self._env.runtime.monotonic_ms()
         if self._asked_ms is not None and now_ms - self._asked_ms < STORAGES_MS:
             return False

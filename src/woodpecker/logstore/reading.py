@@ -25,8 +25,8 @@ from woodpecker.rpc.base import Responder
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet
 
-_GAP_BYTES = 16 << 10  # rather read so much in vain than read twice
-_RUN_BYTES = 8 << 20  # read at once, but for one larger block
+_GAP_BYTES = 16 << 10  # reading across a gap of this size is better than a second read
+_RUN_BYTES = 8 << 20  # the limit for one read, unless a single block is larger
 _MAX_BLOCKS = 1024  # of one answer
 _CLOSE_S = 10.0
 _TRIES = 3  # a block may be moved while it is being looked for
@@ -75,7 +75,7 @@ class Reading:
     # --- requests ---
 
     def read(self, request: Read, responder: Responder) -> None:
-        """Answer, now or when there is something to tell. Raises: InvalidRequest."""
+        """Respond now, or when blocks arrive or the wait ends. Raises: InvalidRequest."""
         if request.first < NO_BLOCK:
             raise InvalidRequest(f"first={request.first}: there is no such block")
         key = request.target.log_id, request.target.segment_id
@@ -90,7 +90,7 @@ class Reading:
         wait.timer = self._loop.call_later(wait_ms / 1000, self._expired, key, wait)
 
     def find(self, request: Find, responder: Responder) -> None:
-        """Answer, after some reads of the disk."""
+        """Find a block by timestamp, which may need disk reads."""
         target = request.target
         copy = self._copies.get(target.log_id, target.segment_id)
         verdict = refusal(
@@ -109,7 +109,7 @@ class Reading:
     # --- what happens to copies ---
 
     def progressed(self, copy: Copy) -> None:
-        """More of the copy may be shown."""
+        """Answer the waiting readers for which more of the copy has become visible."""
         if not self._waits:
             return
         key = copy.log.log_id, copy.segment_id
@@ -121,7 +121,7 @@ class Reading:
                 self._drop(key, wait)
 
     def wake_readers(self, log_id: str, segment_id: int) -> None:
-        """Something else happened that readers want to know at once."""
+        """Answer all waiting readers at once, because the segment's state has changed."""
         key = log_id, segment_id
         for wait in self._waits.pop(key, {}):
             wait.stop()
@@ -129,13 +129,13 @@ class Reading:
                 self._answer_nothing(key, wait.request, wait.responder)
 
     def floor_raised(self, log_id: str, floor: int) -> None:
-        """The segments below it are gone."""
+        """Answer the waiting readers of the segments below the new floor."""
         for waiting_for, segment_id in list(self._waits):
             if waiting_for == log_id and segment_id < floor:
                 self.wake_readers(log_id, segment_id)
 
     def stop(self, error: Unavailable) -> None:
-        """Nobody waits any more: they are told why."""
+        """Fail all waiting readers with ``error``."""
         waits, self._waits = self._waits, {}
         for each in waits.values():
             for wait in each:
@@ -143,7 +143,7 @@ class Reading:
                 wait.responder.reply(by_error(error))
 
     async def close(self, error: Unavailable) -> None:
-        """Stop, and wait until nothing is read any more."""
+        """Stop, and wait for the reads in progress."""
         self.stop(error)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CLOSE_S):
@@ -160,10 +160,10 @@ class Reading:
                 continue
         raise Unavailable(f"{copy.name}: its blocks were moved or dropped while they were read")
 
-    # --- inner works ---
+    # --- internals ---
 
     def _answer(self, copy: Copy | None, request: Read, responder: Responder) -> bool:
-        """Answer if there is anything to show, or to refuse."""
+        """Respond if there are visible blocks or the request is refused, and return whether it did."""
         target = request.target
         replica = None if copy is None else copy.replica
         verdict = refusal(self._identity, self._copies.floor(target.log_id), replica, target)
@@ -196,7 +196,7 @@ class Reading:
         self._spawn(self._show_from_disk(copy, chosen, top, responder), responder)
 
     def _cached(self, copy: Copy, numbers: Sequence[int], limit_bytes: int) -> list[Buffer]:
-        """The first of the blocks, as far as they are in memory."""
+        """Return the leading blocks that are cached, within the size limit."""
         parts: list[Buffer] = []
         size = 0
         for number in numbers[:_MAX_BLOCKS]:
@@ -208,7 +208,7 @@ class Reading:
         return parts
 
     def _uncached(self, copy: Copy, numbers: Sequence[int], limit_bytes: int) -> list[int]:
-        """The first of the blocks, up to one that is in memory."""
+        """Return the numbers of the leading blocks before a cached one, within the size limit."""
         chosen: list[int] = []
         size = 0
         for number in numbers[:_MAX_BLOCKS]:
@@ -228,13 +228,13 @@ class Reading:
     async def _load(self, copy: Copy, numbers: Sequence[int]) -> list[Buffer]:
         parts: list[Buffer] = []
         while len(parts) < len(numbers):
-            async with self._slots:  # only then looked for: blocks are moved while this waits
+            async with self._slots:  # locate the blocks after this wait, as they may move during it
                 run = _first_run(copy, numbers[len(parts) :])
                 parts += await self._load_run(copy, run)
         return parts
 
     async def _load_run(self, copy: Copy, numbers: Sequence[int]) -> list[Buffer]:
-        """Blocks that lie near one another in one file. Raises: _Moved: they do not any more."""
+        """Read blocks that are close together in one file. Raises: _Moved: they have moved."""
         index = copy.index
         if copy.is_dropped:
             raise _Moved
@@ -350,7 +350,7 @@ def _first(copy: Copy, request: Read) -> int:
 
 
 def _count(copy: Copy, number: int) -> int:
-    """Entries of a block."""
+    """Return the number of entries in a block."""
     return _end_seq(copy, number) - copy.index.base_seq(number)
 
 
@@ -371,7 +371,7 @@ def _blocks(copy: Copy, first: int, top: int, parts: Sequence[Buffer]) -> Blocks
 
 
 def _first_run(copy: Copy, numbers: Sequence[int]) -> list[int]:
-    """The first of the blocks, as far as they are read together: of one file, near one another."""
+    """Return the leading blocks that are close enough together in one file for a single read."""
     run: list[int] = []
     file, start, end = 0, 0, 0
     for number in numbers:

@@ -1,9 +1,9 @@
-"""What a node holds, put together again from the records of its journal.
+"""Rebuilds a node's copies from the records of its journal.
 
-Records are taken in their order, but a block that was moved forward comes later than blocks behind it, and
-the file it first was in may be gone. So blocks are collected by number, and judged at the end: a copy whose
-blocks are not complete up to the highest that any record speaks of has lost some. It keeps those before the
-first hole, and is *unsure* (``core/replica.py``).
+Records are processed in order, but a block that was moved appears after its successors, and its
+original file may be gone. So blocks are collected by number and checked at the end. A copy has lost
+blocks if any is missing up to the highest number that a record mentions. It then keeps the blocks
+before the first hole, and is marked *unsure* (``core/replica.py``).
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class Rebuild:
         self._drafts: dict[str, dict[int, _Draft]] = {}
 
     def take(self, file: int, found: Found) -> None:
-        """The next record. Raises: Corrupt: it speaks of an incarnation that the disk does not know."""
+        """Process the next record. Raises: Corrupt: it names an incarnation unknown to the disk."""
         header = found.header
         match header.kind:
             case Kind.CHECKPOINT:
@@ -47,7 +47,7 @@ class Rebuild:
                     self._draft(header).take(file, found)
 
     def finish(self, now_ms: float) -> tuple[Copies, list[str]]:
-        """Everything that is held, and what was lost of it, in words."""
+        """Return all copies, and a description of each loss."""
         copies, lost = Copies(), []
         for log_id, floor in self._floors.items():
             copies.log(log_id).floor = floor
@@ -92,13 +92,13 @@ class _Draft:
         self.replica = replica
         self.index = BlockIndex()
         self._tip: Tip | None = None  # of the last block in the index
-        self._ahead: dict[int, tuple[BlockHeader, Place]] = {}  # blocks behind a hole
-        self._highest = NO_BLOCK  # block that any record speaks of
+        self._ahead: dict[int, tuple[BlockHeader, Place]] = {}  # blocks after a hole
+        self._highest = NO_BLOCK  # the highest block that any record mentions
         self._lac_seq = NO_ENTRY
         self._why = ""  # what was lost
 
     def take(self, file: int, found: Found) -> None:
-        """A record about this copy."""
+        """Apply a record about this copy."""
         header = found.header
         if header.epoch != self.replica.epoch:
             self._why = f"records of epochs {self.replica.epoch} and {header.epoch}"
@@ -118,7 +118,10 @@ class _Draft:
             self._take_copy(found)
 
     def finish(self) -> str:
-        """All records were read: the copy is as far as it is complete. Why it is not; "" if it is."""
+        """Keep the copy's complete prefix, after all records were read.
+
+        Return what was lost, or "".
+        """
         tip, last = self._tip, len(self.index) - 1
         if tip is not None:
             lac = self.index.confirmed(self._lac_seq, tip.end_seq)

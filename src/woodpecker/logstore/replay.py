@@ -120,14 +120,14 @@ class _Reading:
                 await window.close()
 
     async def _drop_blank(self, windows: list[_Window]) -> None:
-        """Delete the last files as long as they are blank: made ahead, never used."""
+        """Delete trailing blank files, which were created in advance and never used."""
         while windows and await windows[-1].is_blank():
             file = windows.pop().file
             await self.files.pop(file.number).close()
             await self._disk.delete(file.number)
 
     async def finish(self, node: str, boot_seen: int, progress: Progress) -> Replayed:
-        """Judge, and make the outcome durable."""
+        """Decide the node's incarnation, and store it durably."""
         token = self._runtime.token()
         if self._state is None:
             start = new_disk(node, token, boot_seen)
@@ -152,7 +152,7 @@ class _Reading:
         return file
 
     async def _read(self, window: _Window, after: _Window | None) -> None:
-        """One file; ``after``: the next one that is there."""
+        """Replay one file. ``after`` is the next existing file."""
         assert self._state is not None
         number = window.file.number
         header = await self._header(window)
@@ -176,7 +176,7 @@ class _Reading:
         self._end = number, ending.offset, self._next_record
 
     async def _header(self, window: _Window) -> FileHeader | None:
-        """None: it is damaged."""
+        """Return the file's header, or None if it is damaged."""
         number = window.file.number
         try:
             header = parse_file_header(
@@ -250,6 +250,6 @@ class _Window:
             )
 
     async def close(self) -> None:
-        """Nothing is read any more."""
+        """Cancel the prefetch."""
         ahead, self._ahead = self._ahead, None
         await cancel_and_wait(ahead)

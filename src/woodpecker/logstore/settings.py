@@ -10,20 +10,22 @@ from woodpecker.errors import InvalidRequest
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSettings:
-    """What a node is told at its start. The defaults are meant to be right.
+    """A node's startup settings. The defaults should rarely need changing.
 
     Attributes:
-        node: its name, for ever. store_id, storage_url, metadata_url, zone: handed to clients (``Welcome``).
-        file_bytes: of one journal file; the largest block that is taken is half a MiB smaller.
-        journal_max_bytes: how much of the disk the journal may use; None: all but ``keep_free_bytes``.
-        keep_free_bytes: of the file system, never used; one journal file at least, for the next start.
-        soft_full, hard_full: share of that room in use above which nodes ask to be spared, and above which
-            they take no blocks from writers any more.
-        queue_max_bytes: blocks that wait for the disk; above, they are refused.
-        cache_bytes: newest blocks kept in memory for readers.
-        read_max_bytes: most bytes of one answer to a reader, but for one larger block.
-        wait_max_ms: longest time a reader may ask to wait.
-        reads_at_once: reads of the disk under way at any time.
+        node: its permanent name.
+        store_id, storage_url, metadata_url, zone: sent to clients in ``Welcome``.
+        file_bytes: the size of a journal file. The largest accepted block is half a MiB smaller.
+        journal_max_bytes: the journal's size limit. None means the disk except ``keep_free_bytes``.
+        keep_free_bytes: the space left free on the file system. At least one journal file's worth
+            is left, for the next startup.
+        soft_full, hard_full: the used fractions of the journal's capacity above which the node asks
+            for less load, and refuses blocks from writers.
+        queue_max_bytes: the limit on blocks that wait for the disk. Further ones are refused.
+        cache_bytes: the memory for the newest blocks, which serves readers.
+        read_max_bytes: the limit for one response to a reader, unless a single block is larger.
+        wait_max_ms: the longest wait that a reader may request.
+        reads_at_once: the limit on concurrent disk reads.
     """
 
     node: str
@@ -43,7 +45,7 @@ class NodeSettings:
     reads_at_once: int = 8
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work. Raises: InvalidRequest."""
+        """Validate the settings. Raises: InvalidRequest."""
         check_name(self.node, "node")
         least = 4 * self.file_bytes
         if self.file_bytes < MIN_FILE_BYTES or self.file_bytes % MIN_FILE_BYTES:

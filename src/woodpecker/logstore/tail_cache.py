@@ -7,12 +7,12 @@ from collections import deque
 from woodpecker.codec.compression import Buffer
 from woodpecker.logstore.copies import Copy
 
-_COST_BYTES = 400  # of the objects around each block
-_SLACK = 1024  # entries of dropped copies that may stay in line
+_COST_BYTES = 400  # the memory overhead of each cached block
+_SLACK = 1024  # how many entries of dropped copies may stay in the eviction queue
 
 
 class TailCache:
-    """Blocks by copy and number, whether synced or not: what may be shown is not decided here."""
+    """Caches blocks by copy and number, even unsynced ones. Callers decide what is visible."""
 
     def __init__(self, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
@@ -25,7 +25,7 @@ class TailCache:
         return self._count
 
     def put(self, copy: Copy, number: int, block: Buffer) -> None:
-        """Keep a block that has just come; once for each number."""
+        """Cache a block that has just arrived. Call this once for each number."""
         blocks = self._blocks.get(copy)
         if blocks is None:
             blocks = self._blocks[copy] = {}
@@ -42,7 +42,7 @@ class TailCache:
         return None if blocks is None else blocks.get(number)
 
     def forget(self, copy: Copy) -> None:
-        """The copy is dropped."""
+        """Remove the blocks of a dropped copy."""
         blocks = self._blocks.pop(copy, {})
         self._count -= len(blocks)
         self.size_bytes -= sum(map(len, blocks.values())) + _COST_BYTES * len(blocks)

@@ -19,13 +19,13 @@ from woodpecker.logstore.settings import NodeSettings
 from woodpecker.runtime.runtime import Runtime
 
 TICK_S = 2.0
-CHUNK_RECORDS = 256  # of a checkpoint, put at once
+CHUNK_RECORDS = 256  # checkpoint records written between two syncs
 MOVE_BYTES, MOVE_BLOCKS = 4 << 20, 256  # moved at once: in one turn of the loop
-OLD_FILES = 4  # files this far back are old enough to have their rest moved
-LIVE_SHARE = 0.25  # at most so much of a file is moved
-HURRIED_SHARE = 0.5  # ... above the soft watermark
-WRITERS_RESERVE = 8  # one part in so many of the last file is kept for others than writers,
-REPAIRS_RESERVE = 32  # ... and for others than writers and recoverers
+OLD_FILES = 4  # live blocks are moved out of files that are at least this far back
+LIVE_SHARE = 0.25  # but only if at most this fraction of the file is live
+HURRIED_SHARE = 0.5  # the same above the soft watermark
+WRITERS_RESERVE = 8  # writers may not use the last 1/n of the last file
+REPAIRS_RESERVE = 32  # neither writers nor repairs may use the last 1/n
 
 FINE, SOFT, HARD = 0, 1, 2
 
@@ -69,25 +69,27 @@ class JournalUpkeep:
         self._eras = {name: era for era, name in enumerate(state.incarnations)}
         self._wake = asyncio.Event()
         self._checkpointed = 0  # file in which the last complete checkpoint began
-        self._checkpoint_end = 0  # ... and ended: one larger than a file must not call for the next
+        # The file in which it ended, so that a checkpoint that spans files does not trigger
+        # another.
+        self._checkpoint_end = 0
         self._is_short = False  # there was no room for the next file
         self._stuck: dict[int, None] = {}  # files with a block that can no longer be read
 
     def wake(self) -> None:
-        """Something may be due: a file was begun, copies were dropped."""
+        """Check for work, for example after a file was started or copies were dropped."""
         self._wake.set()
 
     async def begin(self) -> None:
         """Create this run's first files and write a checkpoint. Raises: OSError, Unavailable."""
         await self._journal.prepare(ahead=False)
         await self._write_checkpoint()
-        # Every start makes a file: many short lives must not fill the disk.
+        # Every startup creates a file, so frequent restarts would otherwise fill the disk.
         await self._delete_dead()
         await self._make_files()
         self._measure()
 
     async def run(self) -> None:
-        """For as long as the node lives; ends when its journal has failed."""
+        """Maintain the journal until the node stops or the journal fails."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(TICK_S):
@@ -110,7 +112,7 @@ class JournalUpkeep:
         return self._fits(size_bytes, REPAIRS_RESERVE)
 
     def room_text(self) -> str:
-        """Why there is no room, for people."""
+        """Explain why there is no space, for an error message."""
         if self.pressure < HARD:
             return "the next file of its journal is not there yet"
         return (
@@ -133,7 +135,7 @@ class JournalUpkeep:
             self._measure()
 
     async def _step(self) -> bool:
-        """Do the most urgent thing; False: nothing is due."""
+        """Do the most urgent step, and return False if nothing is due."""
         if not self._journal.has_next and await self._make_files():
             return True
         if await self._delete_dead():
@@ -144,7 +146,7 @@ class JournalUpkeep:
         return await self._move_live_blocks()
 
     async def _make_files(self) -> bool:
-        """Whether the current and the next file are there now."""
+        """Try to create the current and the next file, and return whether both exist."""
         size = self._settings.file_bytes
         limit = self._settings.journal_max_bytes
         on_disk = sum(file.size_bytes for file in self._journal.files.values())
@@ -157,7 +159,7 @@ class JournalUpkeep:
         return not self._is_short
 
     def _measure(self) -> None:
-        """Set ``pressure`` by what is used of what could be used."""
+        """Set ``pressure`` from the journal's usage and capacity."""
         settings, journal = self._settings, self._journal
         on_disk = sum(file.size_bytes for file in journal.files.values())
         unused = journal.room_bytes if journal.current in journal.files else 0
@@ -188,7 +190,7 @@ class JournalUpkeep:
         self._checkpointed, self._checkpoint_end = begun, ended
 
     def _checkpoint_log(self, log: HeldLog) -> int:
-        """Put all that stands of one log; how many records that took."""
+        """Write one log's current state to the journal, and return about how many records that took."""
         put, log_id = self._journal.put, log.log_id
         if log.name:
             put(Kind.NAME, log.name.encode(), log_id=log_id)
@@ -206,7 +208,9 @@ class JournalUpkeep:
         numbers = self._dead()
         if not numbers:
             return False
-        await self._synced()  # the floors and moves that made them so; what died meanwhile waits
+        # First sync the floors and moves that made these files obsolete. Files that become obsolete
+        # meanwhile wait for the next round.
+        await self._synced()
         for number in numbers:
             file = self._journal.files.pop(number)
             self._copies.uses.pop(number, None)
@@ -238,14 +242,14 @@ class JournalUpkeep:
         if not found:
             self._stuck[number] = None
             return True
-        # all in one turn: they lie side by side, and so take less room than before
+        # Put them in one iteration of the loop, so that they are packed and take less space.
         put = [
             (copy, block, self._put_moved(copy, block, data))
             for copy, block, data in found
             if not copy.is_dropped
         ]
         await self._synced()
-        for copy, block, place in put:  # from now on looked for in their new places
+        for copy, block, place in put:  # reads now use the new locations
             if not copy.is_dropped and copy.index.file(block) == number:
                 self._copies.moved(copy, block, place)
         return True
@@ -258,7 +262,7 @@ class JournalUpkeep:
         return self._live_bytes(number) <= share * self._settings.file_bytes
 
     async def _pick(self, file: int) -> list[tuple[Copy, int, Buffer]]:
-        """Blocks that live in a file, of as many copies as it takes; those that can be read."""
+        """Load a batch of a file's live blocks, from any copies, skipping unreadable ones."""
         found: list[tuple[Copy, int, Buffer]] = []
         size = 0
         for copy in list(self._copies.use(file).copies):

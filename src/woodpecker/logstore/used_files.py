@@ -1,12 +1,14 @@
-r"""Journal files that are written again: a disk overwrites its blocks faster than it fills new ones.
+r"""Reuses journal files, because a disk overwrites blocks faster than it fills new ones.
 
-Replay expects zeros behind the last group, and a used file has old records there. So each write to it ends with
-a mark of one unit, which the next write replaces: ``WPUSED1\n``, a random token of 32 hex digits, zeros. The empty
-file ``<number>.<token>.used`` names the token; no payload can know it.
+Replay expects zeros after the last group, but a reused file has old records there. So each write to
+it ends with a mark of one unit, which the next write replaces. The mark is ``WPUSED1\n``, a random
+token of 32 hex digits, and zeros. The name of the empty file ``<number>.<token>.used`` records the
+token, which no payload can know.
 
-[L32] Before replay, a used file is cut at a mark behind which none of its records stands. (A lost write leaves an
-earlier mark, and acknowledged groups follow it.) Without such a mark it stays whole, and replay takes the old
-records for damage. So do versions that know no marks, which is why a node also cuts its files when it stops.
+[L32] Before replay, a reused file is truncated at a mark that none of its own records follows. The
+condition matters because a lost write leaves an earlier mark in front of acknowledged groups.
+Without such a mark the file stays whole, and replay treats the old records as damage. Versions that
+do not know marks do the same, so a node also truncates its files when it stops.
 
 Everything here blocks.
 """
@@ -29,20 +31,23 @@ _MAGIC, _SUFFIX = b"WPUSED1\n", ".used"
 
 
 def mark_of(token: str) -> memoryview:
-    """The unit that stands behind the last write, aligned."""
+    """Return the aligned unit that follows the last write."""
     unit = mmap(-1, UNIT_BYTES)
     unit.write(_MAGIC + token.encode())
     return memoryview(unit)
 
 
 def begin(file: DataFile, path: Path, token: str) -> None:
-    """Make a used file empty, before it is synced and named ``path``. Raises: OSError."""
+    """Mark a reused file as empty, before it is synced and renamed to ``path``. Raises: OSError."""
     file.write(mark_of(token), 0)
     path.with_suffix(f".{token}{_SUFFIX}").touch(0o600, exist_ok=False)
 
 
 def cut(file: DataFile, end: int | None = None) -> None:
-    """Take the old records off a file that has any. ``end``: of its last write, if known. Raises: OSError."""
+    """Truncate a reused file to remove its old records.
+
+    ``end`` is the end of its last write, if known. Raises: OSError.
+    """
     for note in _notes(file.path):
         at = _last_mark(file, mark_of(note.suffixes[0][1:])) if end is None else end
         if at is not None:
@@ -58,7 +63,7 @@ def noted(directory: Path) -> list[int]:
 
 
 def forget(path: Path) -> None:
-    """No used file has this name any more. Raises: OSError."""
+    """Remove the note that says that ``path`` is a reused file. Raises: OSError."""
     for note in _notes(path):
         note.unlink()
 

@@ -39,10 +39,8 @@ class Link(Protocol):
         """Send a request at once, without a copy of ``payload`` where the socket takes it.
 
         ``payload`` must not change until the future is done. The future fails with Unavailable when
-        the
-        link breaks or ``timeout_ms`` pass; the request may have taken effect. Cancelling the future
-        only
-        stops waiting. A ``RefusedReply`` is returned as a normal response.
+        the link breaks or ``timeout_ms`` pass; the request may have taken effect. Cancelling the
+        future only stops waiting. A ``RefusedReply`` is returned as a normal response.
         """
 
     def call(

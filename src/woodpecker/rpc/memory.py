@@ -1,14 +1,11 @@
 """An in-process transport with fault injection, for tests and simulated clusters.
 
 As with TCP, what is sent one way on one link arrives in order or not at all: a lost message is a
-broken
-link. Links do not wait for one another, so requests of two links can be reordered. Messages are
-encoded and
-decoded as on a wire, and payloads copied.
+broken link. Links do not wait for one another, so requests of two links can be reordered. Messages
+are encoded and decoded as on a wire, and payloads copied.
 
 Everything a side does runs in the context in which it was made (``serve``, ``connect``): a
-simulated
-process that was stopped or killed neither receives nor answers.
+simulated process that was stopped or killed neither receives nor answers.
 """
 
 from __future__ import annotations

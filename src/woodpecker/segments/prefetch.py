@@ -50,8 +50,7 @@ async def in_width(
     """Yield the results of ``loads`` in their order, while the next ones are under way.
 
     A gentle start means that a caller that wants one result does not pay for many. A load that is
-    larger
-    than the width runs alone. The first failure ends the iteration. Closing the iterator, or
+    larger than the width runs alone. The first failure ends the iteration. Closing the iterator, or
     cancelling the consumer, cancels what runs and waits for that.
     """
     waiting = iter(loads)

@@ -7,8 +7,7 @@
     <directory>/<log id>/<segment>-spare.seg       kept for reuse (``spares.py``)
 
 The token (of the writer that opened the segment) is part of the name because two openers may
-prepare
-the same segment number. The slower one must never open or replace the other's file.
+prepare the same segment number. The slower one must never open or replace the other's file.
 """
 
 from __future__ import annotations

@@ -1,12 +1,10 @@
 """Keeps the files of finished segments for reuse by their log. ``core/spares.py`` has the rules.
 
 A spare is named like a file that an overtaken writer left behind, ``<segment>-spare.seg``. So if
-this process
-dies, the sweep of any version deletes it, and so does the deletion of the log.
+this process dies, the sweep of any version deletes it, and so does the deletion of the log.
 
 A writer that closes its file gives it the extended attribute ``user.woodpecker.plain`` unless a
-payload imitates a
-block. Only such files are kept.
+payload imitates a block. Only such files are kept.
 """
 
 from __future__ import annotations

@@ -130,7 +130,7 @@ class SegmentModel(Model[World]):
     # --- from outside ---
 
     def _asked(self, at: World) -> Iterator[tuple[str, World]]:
-        """Signal whatever is under way."""
+        """Told whatever is under way."""
         if not at.is_stuck:
             stuck = at._replace(is_stuck=True)
             yield "the segment takes no more blocks", self._told(stuck, Signal.DUE)
