@@ -10,8 +10,8 @@ from woodpecker.runtime.tasks import cancel_and_wait
 
 # The manual gives a running reader 30 seconds to find a new partition.
 PATIENCE_S = 35
-# A subscription stores its acknowledgements within a second.
-COMMIT_S = 1.2
+# On a bucket, a subscription stores its acknowledgements within two seconds.
+COMMIT_S = 2.2
 
 
 class Consumer:

@@ -15,7 +15,7 @@ import sys
 
 from tests.stateful.search import draw, run, shrink
 
-MAX_SEEDS = 3_000
+MAX_SEEDS = 10_000
 
 FAULTS = {
     "A subscription that starts at latest skips the messages of an added partition": (

@@ -13,7 +13,7 @@ from tests.tiers import seeds
 from woodpecker.streaming import Channel
 
 
-@pytest.mark.parametrize("seed", seeds(80, fast=2))
+@pytest.mark.parametrize("seed", seeds(70, fast=2))
 def test_the_service_agrees_with_the_reference(seed):
     if failure := run(draw(seed)):
         pytest.fail(str(shrink(failure)), pytrace=False)

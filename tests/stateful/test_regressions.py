@@ -9,6 +9,10 @@ CASES = {
         "Setup(); Send(); Send(how='ephemeral'); Send(); Read(reader='count'); "
         "Read(reader='console_messages'); TrimAll(before=4)"
     ),
+    "a trim removes a returned job from the backlog": (
+        "Setup(); Send(); Take(name='queue', leave_first=True); Send(count=6); Trim(); "
+        "Read(reader='queues')"
+    ),
 }
 
 
@@ -16,3 +20,15 @@ CASES = {
 def test_the_service_agrees_with_the_reference(name):
     if failure := run(parse(CASES[name])):
         pytest.fail(str(failure), pytrace=False)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("option", ["retention_age_s", "retention_bytes", "compact"])
+def test_an_interrupted_change_removes_nothing_unless_it_is_reported(option):
+    for after_ms in range(4, 28, 3):
+        steps = (
+            "Setup(logs=2, partitions=2, eager_archive=True); Send(count=6); Send(count=6); "
+            f"Wait(seconds=30); CrashDuringAlter({option=}, {after_ms=}); Wait(); Read()"
+        )
+        if failure := run(parse(steps)):
+            pytest.fail(str(failure), pytrace=False)
