@@ -125,10 +125,10 @@ class MigrationModel(Model[State]):
         yield from self._log(state)
         for number, leader in enumerate(state.leaders):
             is_owner = number == len(state.leaders) - 1
-            steps = (
-                *self._on_cursor(state, leader, is_owner=is_owner),
-                *self._in_log(state, leader),
-            )
+            steps = list(self._on_cursor(state, leader, is_owner=is_owner))
+            # The records of a replaced leader have no effect, so they would only multiply the states.
+            if is_owner:
+                steps += self._in_log(state, leader)
             for text, changed, after in steps:
                 leaders = (*state.leaders[:number], changed, *state.leaders[number + 1 :])
                 yield f"leader {number} {text}", after._replace(leaders=leaders)
