@@ -27,6 +27,7 @@ from woodpecker.core.manifest import Manifest
 from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import records as stream_records
+from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.core.records import CheckpointsRecord
 
 DECODERS: dict[str, Callable[..., Any]] = {
@@ -38,6 +39,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "node": records.decode_node,
     "disk": records.decode_disk,
     "proof": records.decode_tokens,
+    "fork": decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
 }
 BARE = Manifest(name="x", log_id=LOG_ID, created_at_ms=1)
