@@ -13,7 +13,7 @@ SLOW_OPENING = 98  # a member leaves while it opens the queues of a share group
 
 FOUND_BY_SEED = {
     "queue_passes_open_transactions": 1,
-    "queue_loses_dead_letters": 0,
+    "queue_loses_dead_letters": 3,
     "queue_has_no_timer": 0,
     "queue_ignores_keys": 3,
     "queue_blames_every_lost_job": 6,
