@@ -11,7 +11,7 @@ from woodpecker.core.membership import Load
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.metadata.etcd import EtcdMetadata
 from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.metadata.node_session import StreamNodeSession as LogStoreSession
+from woodpecker.metadata.node_session import NodeSession as LogStoreSession
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import COUNTERS, NODES
 from woodpecker.streaming.core.records import Counters

@@ -26,8 +26,8 @@ from woodpecker.codec import records
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.streaming.codec import forks
 from woodpecker.streaming.codec import records as stream_records
-from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.core.records import CheckpointsRecord
 
 DECODERS: dict[str, Callable[..., Any]] = {
@@ -39,7 +39,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "node": records.decode_node,
     "disk": records.decode_disk,
     "proof": records.decode_tokens,
-    "fork": decode_fork,
+    "fork": forks.decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
 }
 BARE = Manifest(name="x", log_id=LOG_ID, created_at_ms=1)
@@ -129,7 +129,11 @@ def test_forged_values(kind: str, value: bytes) -> None:
 
 @pytest.mark.parametrize("kind", DECODERS)
 def test_a_record_above_its_limit_is_not_even_looked_at(kind: str) -> None:
-    limits = {"page": records.MAX_PAGE_BYTES, "register": records.MAX_REGISTER_BYTES}
+    limits = {
+        "page": records.MAX_PAGE_BYTES,
+        "register": records.MAX_REGISTER_BYTES,
+        "fork": forks.MAX_BYTES,
+    }
     data = bytes(limits.get(kind, records.MAX_RECORD_BYTES) + 1)
     with pytest.raises(Corrupt, match="too many"):
         DECODERS[kind](data)
