@@ -1,4 +1,4 @@
-"""A three times faster ``dataclasses.replace``, for states that change with every block."""
+"""A three times faster ``dataclasses.replace``, for values on hot paths."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ NODE = (
     ),
     Metric(
         name="beat_age_ms", path="beat_age_ms", unit="ms",
-        meaning="since the metadata store last took its sign of life",
+        meaning="since the metadata store last accepted its heartbeat",
     ),
     Metric(name="connections", path="connections", unit="connections", meaning="of clients"),
     Metric(
@@ -133,7 +133,7 @@ LOGS = (
     ),
     Metric(
         name="log_fenced_segments", path="fenced", unit="segments", labels=("log",),
-        meaning="segments of the log that were ended by a taker-over and are still held",
+        meaning="segments of the log that a takeover has ended and that are still held",
     ),
 )  # fmt: skip
 ALL = (INFO, *NODE, SYNC, *LOGS)

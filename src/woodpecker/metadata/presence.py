@@ -1,4 +1,4 @@
-"""A sign of life that is written once: the metadata store takes it away when the process is gone.
+"""A record of presence that is written once. The metadata store removes it when the process is gone.
 
 etcd keeps the history of all that is written: beats of an idle cluster would fill it within weeks. So where the
 store can, a process announces itself under a lease, whose renewals leave no trace, and reads its own record where
