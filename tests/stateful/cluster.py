@@ -39,7 +39,6 @@ _SETTINGS = replace(
 )
 _EAGER_ARCHIVE = {
     "archive_interval_ms": 3_000,
-    "archive_min_age_ms": 0,
     "archive_slice_bytes": 2_000,
     "archive_block_bytes": 700,
     "checkpoint_age_ms": 3_000,
@@ -52,12 +51,13 @@ class Cluster:
     """One store and its members. A restore makes a new cluster."""
 
     def __init__(self, setup, name):
+        eager = _EAGER_ARCHIVE | {"archive_min_age_ms": setup.archive_delay_s * 1000}
         settings = replace(
             _SETTINGS,
             pchannels=setup.logs,
             expected_nodes=setup.members,
             tail_bytes=setup.tail_bytes,
-            **(_EAGER_ARCHIVE if setup.eager_archive else {}),
+            **(eager if setup.eager_archive else {}),
         )
         plan = Plan(members=setup.members, combined=True, net_ms=(0.1, 0.5), settings=settings)
         self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)

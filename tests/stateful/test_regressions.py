@@ -13,6 +13,10 @@ CASES = {
         "Setup(); Send(); Take(name='queue', leave_first=True); Send(count=6); Trim(); "
         "Read(reader='queues')"
     ),
+    "an expired aborted batch does not take the held messages before it along": (
+        "Setup(eager_archive=True, archive_delay_s=22, retention_age_s=20); Take(); Send(); "
+        "Wait(seconds=30); KafkaTransaction(then='abort'); Wait(seconds=30); Take()"
+    ),
 }
 
 

@@ -28,6 +28,8 @@ class Setup(Step):
     logs: int = one_of(1, 2)
     tail_bytes: int = one_of(1 << 20, 2_000)
     eager_archive: bool = one_of(False, True)
+    # With a delay beyond the retention age, the eager archive meets expired messages.
+    archive_delay_s: int = one_of(0, 22)
     own_log: bool = one_of(False, False, False, True)
     partitions: int = one_of(1, 1, 2)
     retention_age_s: int = one_of(0, 20)

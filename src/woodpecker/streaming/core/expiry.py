@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec import Struct, structs
 
+from woodpecker.streaming.core.archive_records import Slice
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
 from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.fold import Fold
@@ -156,12 +157,17 @@ def _oversize_below(fold: Fold, vcid: int, size_bytes: int, committed: range) ->
     return below
 
 
+def cut_after(last: Slice) -> ExactCut:
+    """Return the record that removes a slice and everything before it."""
+    end = (last.end_seq - 1, last.end_index) if last.end_index else (last.end_seq, 0)
+    return ExactCut(before=last.end_seq, offset=last.end_offset, removed_end=end)
+
+
 def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> ExactCut | None:
     """Return the record that raises a channel's start past its expired slices, if any [C53]."""
     cut = None
     for one in fold.archives.of(vcid).slices:
-        end = (one.end_seq - 1, one.end_index) if one.end_index else (one.end_seq, 0)
-        further = ExactCut(before=one.end_seq, offset=one.end_offset, removed_end=end)
+        further = cut_after(one)
         if not expiry.covers(further, one.last_tick):
             break
         cut = further

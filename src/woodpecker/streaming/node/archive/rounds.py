@@ -11,7 +11,7 @@ from woodpecker.streaming.codec.slices import Entry, SliceWriter
 from woodpecker.streaming.core.archive import MOST_SLICES
 from woodpecker.streaming.core.archive_records import Extension, Slice
 from woodpecker.streaming.core.batch_meta import AbortTxn, Cut, Data, ExactCut
-from woodpecker.streaming.core.expiry import Expiry, limits_of, removed_end_of
+from woodpecker.streaming.core.expiry import Expiry, cut_after, limits_of, removed_end_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.isolation import Visibility
 from woodpecker.streaming.core.merging import sharing_objects, slice_bytes_of
@@ -252,6 +252,9 @@ class Round:
         if is_removed and start.is_exact:
             return True
         end = start.removed_end.seq, start.removed_end.index
+        # The cut also removes all slices, even if this batch is a marker or was aborted.
+        if slices := self._fold.archives.of(vcid).slices:
+            end = max(end, cut_after(slices[-1]).removed_end)
         if has_messages(self._leader, meta, committed=True):
             last = NumberedBatch(offset, channel.offset, batch).position_at(channel.offset - 1)
             end = last.seq, last.index + 1
