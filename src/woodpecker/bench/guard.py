@@ -18,6 +18,7 @@ from woodpecker.bench.distant.flood import share_of_bare_puts
 from woodpecker.bench.distant.kafka import small_batches
 from woodpecker.bench.distant.members import bill_against_one_log_each
 from woodpecker.bench.distant.model import run_model
+from woodpecker.bench.distant.topics import requests_against_one_topic
 from woodpecker.bench.figures import Slice, pair_ratio
 from woodpecker.bench.keyed.idle import idle_fetches
 from woodpecker.bench.pairs import Plan, measure
@@ -132,6 +133,12 @@ async def _bill(_base: str, _plan: Plan, say: Say) -> Scores:
     return _named("three members (model)", {"bill": share})
 
 
+async def _topics(_base: str, _plan: Plan, say: Say) -> Scores:
+    say("the bucket requests of a new producer on many topics")
+    share = await asyncio.to_thread(run_model, requests_against_one_topic)
+    return _named("1,000 topics (model)", {"requests": share})
+
+
 async def _kafka(base: str, plan: Plan, say: Say) -> Scores:
     say("Fetch requests for idle partitions")
     async with open_target(base) as target:
@@ -158,6 +165,7 @@ PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _kafka,
     _distant,
     _bill,
+    _topics,
     _produce,
 )
 

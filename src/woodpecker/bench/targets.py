@@ -43,7 +43,12 @@ PARTS = (
     "workers",
     "queues",
     "start",
+    "topics",
+    "many_topics",
+    "partitions",
 )
+# Names for ``--only`` that stand for several parts.
+GROUPS = {"scale": ("topics", "many_topics", "partitions", "queues")}
 RESULT = "result.json"
 
 
@@ -59,10 +64,11 @@ async def run(target: Target, plan: Plan, say: Say, *, only: Sequence[str] = ())
             "bench targets works in a directory: give --store DIR, without --nodes"
         )
     for name in only:
-        if name not in PARTS:
-            raise InvalidRequest(f"--only {name!r}: choose from {', '.join(PARTS)}")
+        if name not in PARTS and name not in GROUPS:
+            raise InvalidRequest(f"--only {name!r}: choose from {', '.join((*PARTS, *GROUPS))}")
+    chosen = dict.fromkeys(part for name in only for part in GROUPS.get(name, (name,)))
     found, omitted = list[Found](), list[str]()
-    for name in only or PARTS:
+    for name in chosen or PARTS:
         say(name)
         result = await _measure_in_child(name, target.directory, plan)
         if isinstance(result, str):

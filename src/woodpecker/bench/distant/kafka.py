@@ -67,8 +67,7 @@ class Producer(asyncio.Transport):
     async def send(self, frame: bytes) -> None:
         """Send a request as soon as the broker reads. Raises: Unavailable: one has failed."""
         await self._is_read.wait()
-        if self._problem:
-            raise Unavailable(f"the Kafka producer on the model has failed: {self._problem}")
+        self.check()
         self._sent_at.append(self._loop.time())
         rest = memoryview(frame)
         while rest:
@@ -76,6 +75,11 @@ class Producer(asyncio.Transport):
             size = min(len(buffer), len(rest))
             buffer[:size], rest = rest[:size], rest[size:]
             self._connection.buffer_updated(size)
+
+    def check(self) -> None:
+        """Raise Unavailable if a request has failed."""
+        if self._problem:
+            raise Unavailable(f"the Kafka producer on the model has failed: {self._problem}")
 
     def writelines(self, list_of_data: Iterable[Part]) -> None:
         """Take responses from the broker, which writes only whole ones."""
@@ -174,14 +178,14 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
 def requests_of(value_bytes: int, records: int = 1) -> Iterable[bytes]:
     """Return endless requests with one batch each, for each partition in turn."""
     data = pack([Record(at, 0, b"key", bytes(value_bytes)) for at in range(records)], base_offset=0)
-    frames = []
-    for index in range(PARTITIONS):
-        topic = ProduceTopic(
-            name=TOPIC, partition_data=[ProducePartition(index=index, records=data)]
-        )
-        request = ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=[topic])
-        frames.append(write_request(PRODUCE, VERSION, index, "model", request))
-    return cycle(frames)
+    return cycle([produce_request(TOPIC, index, data) for index in range(PARTITIONS)])
+
+
+def produce_request(name: str, index: int, batch: bytes) -> bytes:
+    """Return a request that sends one batch to one partition."""
+    topic = ProduceTopic(name=name, partition_data=[ProducePartition(index=index, records=batch)])
+    request = ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=[topic])
+    return write_request(PRODUCE, VERSION, index, "model", request)
 
 
 async def flood_mb_s(

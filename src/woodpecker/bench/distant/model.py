@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from bisect import bisect_left, bisect_right, insort
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Sequence
 from copy import deepcopy
 from dataclasses import dataclass, field
@@ -79,6 +80,7 @@ class ModelBucket:
         self.runtime = virtual.VirtualRuntime(distance.seed)
         self._chance = random.Random(distance.seed)  # noqa: S311  latencies are no secret
         self._objects: dict[str, tuple[_Content, ObjectInfo]] = {}
+        self._sorted_keys: list[str] = []
         self._traffic = Traffic()
         self._writes = 0
         self._link = asyncio.Lock()
@@ -130,8 +132,10 @@ class ModelBucket:
         """See the port."""
 
         def next_page() -> Sequence[ObjectInfo]:
-            keys = sorted(key for key in self._objects if key.startswith(prefix) and key > last)
-            return [self._objects[key][1] for key in keys[:PAGE_OBJECTS]]
+            keys = self._sorted_keys
+            first = max(bisect_left(keys, prefix), bisect_right(keys, last))
+            end = bisect_right(keys, prefix, key=lambda key: key[: len(prefix)])
+            return [self._objects[key][1] for key in keys[first : min(end, first + PAGE_OBJECTS)]]
 
         last = start_after
         while page := await self._request("list", next_page):
@@ -167,7 +171,7 @@ class ModelBucket:
     async def delete(self, keys: Sequence[str]) -> None:
         """See the port."""
         if keys:
-            await self._request("delete", lambda: [self._objects.pop(key, None) for key in keys])
+            await self._request("delete", lambda: self._remove(keys))
 
     async def probe(self, feature: Feature) -> str | None:
         """The model has every feature."""
@@ -219,7 +223,14 @@ class ModelBucket:
                     await asyncio.sleep(chunk_bytes / (self.link_mb_s * 1e6))
         await asyncio.sleep(done_at - loop.time())
 
+    def _remove(self, keys: Sequence[str]) -> None:
+        for key in keys:
+            if self._objects.pop(key, None) is not None:
+                del self._sorted_keys[bisect_left(self._sorted_keys, key)]
+
     def _store(self, key: str, content: _Content) -> str:
+        if key not in self._objects:
+            insort(self._sorted_keys, key)
         self._writes += 1
         now_ms = self.runtime.now_us() // 1000
         info = ObjectInfo(key=key, size=content.size, etag=str(self._writes), modified_ms=now_ms)

@@ -17,15 +17,13 @@ from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 from woodpecker.bench.append import Say
-from woodpecker.bench.distant.distance import Distance
-from woodpecker.bench.distant.proxy import delayed
+from woodpecker.bench.distant.server import distant_store
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
-from woodpecker.bench.peers.base import NotHere, client_library
+from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, serving
-from woodpecker.bench.servers import started
-from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.errors import Unavailable
 
 RESTART = Goal("rolling restart of 3 members, PUT 60 ms, longest Kafka acknowledgement", 2, " s")
 
@@ -156,14 +154,7 @@ async def _until(is_done: Callable[[], bool], problem: str) -> None:
 @asynccontextmanager
 async def _cluster(base: str) -> AsyncIterator[Sequence[_Member]]:
     async with AsyncExitStack() as stack:
-        try:
-            # The faster localbucket has no compare-and-swap, which metadata needs.
-            place = await stack.enter_async_context(started("seaweed"))
-        except InvalidRequest as error:
-            raise NotHere(str(error)) from error
-        # SeaweedFS lists a folder of its own at the top of a new bucket.
-        store = place.store.replace("/?", "/wal?")
-        far = await stack.enter_async_context(delayed(store, Distance(put_ms=60)))
+        far = await stack.enter_async_context(distant_store())
         directory = Path(stack.enter_context(TemporaryDirectory(dir=base)))
         members = [_Member(far.url, directory / str(number)) for number in range(MEMBERS)]
         for member in members:
