@@ -34,6 +34,7 @@ from woodpecker.host.file_names import file_for, new_file_for
 from woodpecker.host.syncs import sync_file
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.election import NOBODY
@@ -54,6 +55,7 @@ from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
 FORMAT = 1
 INDEX, LOGS = "backup.json", "logs"
 COPY_TRIES = 3
+RECORDS_AT_ONCE = 64
 
 Values = Mapping[str, bytes]  # The records of the streaming service, by key.
 Told = Callable[[str, ExportReport], None]
@@ -225,8 +227,7 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
         codec.VCHANNELS.key(name).path: _encoded(replace(record, epoch=0))
         for name, record in prepared.channels.items()
     }
-    for key, value in {**backup.records, **channels}.items():
-        await env.catalog.store.put(key, _for_new_store(key, value, logs, term), expect=None)
+    await _put_records(env.catalog.store, {**backup.records, **channels}, logs, term)
     if broken := prepared.broken:
         raise Corrupt(
             f"{directory} is restored except for the channels in these logs, which cannot be opened. Use "
@@ -262,6 +263,15 @@ async def _values(store: MetadataStore) -> dict[str, bytes]:
         found.update((record.key, record.value) for record in page)
         start_after = page[-1].key
     return found
+
+
+async def _put_records(
+    store: MetadataStore, values: Values, logs: Mapping[str, Log], term: int
+) -> None:
+    async def put(key: str) -> None:
+        await store.put(key, _for_new_store(key, values[key], logs, term), expect=None)
+
+    await in_pool(put, list(values), RECORDS_AT_ONCE)
 
 
 def _next_term(values: Values, now_us: int) -> int:

@@ -7,7 +7,6 @@ nonce. Nothing is removed: object stores have no removal under a condition.
 
 from __future__ import annotations
 
-import asyncio
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,10 +23,11 @@ from woodpecker.metadata.base import Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.waves import in_pool
 from woodpecker.storage.base import ObjectInfo, ObjectStore
 
 LISTED_BYTES = 32 << 20  # records kept from listings
-PARALLEL_GETS = 16
+PARALLEL_GETS = 64
 POLL_MIN_MS = 50
 POLL_MAX_MS = 1000
 REMEMBERED_POLLS = 1024
@@ -92,11 +92,14 @@ class ObjectMetadata(LeasesAsRecords):
         self._check_open()
         found: list[Record] = []
         async for page in self._store.list(prefix, start_after=start_after):
-            for first in range(0, len(page), PARALLEL_GETS):
-                wanted = page[first : first + PARALLEL_GETS][: limit - len(found)]
-                if not wanted:
-                    return found
-                found += await self._get_some(wanted)
+            rest = page
+            # An object may have vanished since it was listed, and the next one takes its place.
+            while rest and (room := limit - len(found)) > 0:
+                records = await in_pool(self._get_listed, rest[:room], PARALLEL_GETS)
+                found += [record for record in records if record is not None]
+                rest = rest[room:]
+            if len(found) >= limit:
+                break
         return found
 
     async def wait_change(self, key: str, version: str | None, timeout_ms: int) -> None:
@@ -126,10 +129,6 @@ class ObjectMetadata(LeasesAsRecords):
                 f"{self.url}: {key} has not changed since it was read, but the store refuses to write it ({error}): "
                 "look for a lock on the object, or a proxy that changes ETags"
             ) from error
-
-    async def _get_some(self, infos: Sequence[ObjectInfo]) -> Sequence[Record]:
-        records = await asyncio.gather(*(self._get_listed(info) for info in infos))
-        return [record for record in records if record is not None]
 
     async def _get_listed(self, info: ObjectInfo) -> Record | None:
         """A listing tells the version: what has not changed since the last one costs no request."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import TypeVar
 
@@ -33,6 +34,30 @@ async def in_waves(
         wave.append(item)
         load += weight(item)
     return results + await together(work, wave)
+
+
+async def in_pool(
+    work: Callable[[Item], Awaitable[Result]], items: Sequence[Item], most: int
+) -> list[Result]:
+    """Apply ``work`` to ``most`` items at a time, and return the results in their order.
+
+    Unlike in a wave, a slow item delays no other. That suits long runs of requests to a store.
+
+    Raises: an error of ``work``, once the running items have ended. No further item begins.
+    """
+    results: dict[int, Result] = {}
+    waiting = deque(enumerate(items))
+
+    async def take_turns(_: int) -> None:
+        try:
+            while waiting:
+                number, item = waiting.popleft()
+                results[number] = await work(item)
+        finally:
+            waiting.clear()
+
+    await together(take_turns, range(min(most, len(items))))
+    return [results[number] for number in range(len(items))]
 
 
 async def together(work: Callable[[Item], Awaitable[Result]], wave: Sequence[Item]) -> list[Result]:
