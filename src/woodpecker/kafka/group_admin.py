@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
@@ -41,6 +42,9 @@ from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
 MOST_LOOKS = 8  # fetches that return only markers, before a lag is reported as it stands
+LOOKS_AT_ONCE = 100  # partitions in one fetch
+# A broker may leave a partition for the next fetch, so one empty response proves nothing.
+MOST_EMPTY_FETCHES = 2
 DEAD = "Dead"
 NO_COMMIT = -1
 OFFSET_FETCH, CONSUMER_GROUP_DESCRIBE, SHARE_GROUP_DESCRIBE = 9, 69, 77  # API keys
@@ -103,6 +107,33 @@ class GroupFacts:
         return max(
             (one.seconds for one in self.partitions if one.seconds is not None), default=None
         )
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """The unread offsets of one partition. ``seconds`` is the age of its first message."""
+
+    first: int
+    end: int
+    seconds: float | None = None
+    looks_left: int = MOST_LOOKS
+
+    @property
+    def needs_look(self) -> bool:
+        return self.first < self.end and self.looks_left > 0
+
+    def look_at(self, data: bytes, now_s: float) -> None:
+        """Learn from the first batch at or after ``first``."""
+        head = read_head(data)
+        if head.attributes & CONTROL:
+            self.first, self.looks_left = head.base_offset + 1, self.looks_left - 1
+            return
+        self.looks_left = 0
+        with suppress(Corrupt):
+            for record in unpack(data):
+                if (offset := head.base_offset + record.offset_delta) >= self.first:
+                    self.first, self.seconds = offset, max(now_s - record.time_ms / 1000, 0.0)
+                    return
 
 
 class GroupAdmin(Admin):
@@ -344,22 +375,26 @@ class GroupAdmin(Admin):
         ends = await self._offsets(committed, LATEST, leaders)
         unread = [place for place, offset in committed.items() if offset < ends.get(place, 0)]
         begins = await self._offsets(unread, EARLIEST, leaders)
+        backlogs = {
+            place: _Backlog(max(begins.get(place, 0), offset, 0), max(ends.get(place, offset), 0))
+            for place, offset in sorted(committed.items())
+        }
+        for leader in dict.fromkeys(filter(None, leaders.values())):
+            led = [p for p, one in backlogs.items() if one.needs_look and leaders.get(p) == leader]
+            for at in range(0, len(led), LOOKS_AT_ONCE):
+                some = {place: backlogs[place] for place in led[at : at + LOOKS_AT_ONCE]}
+                await self._find_first_unread(leader, some)
         progress = []
-        for place, offset in sorted(committed.items()):
-            first = max(begins.get(place, 0), offset, 0)
-            end = max(ends.get(place, offset), 0)
-            seconds = None
-            if (leader := leaders.get(place)) is not None:
-                first, seconds = await self._first_unread(leader, place, first, end)
+        for place, backlog in backlogs.items():
             topic, partition = place
             progress.append(
                 Progress(
                     topic=topic,
                     partition=partition,
-                    offset=offset,
-                    end=end,
-                    messages=max(end - first, 0),
-                    seconds=seconds,
+                    offset=committed[place],
+                    end=backlog.end,
+                    messages=max(backlog.end - backlog.first, 0),
+                    seconds=backlog.seconds,
                 )
             )
         return progress
@@ -403,39 +438,36 @@ class GroupAdmin(Admin):
                     found[topic.name, one.partition_index] = one.offset
         return found
 
-    async def _first_unread(
-        self, leader: Address, place: Place, offset: int, end: int
-    ) -> tuple[int, float | None]:
-        """Pass over gaps from ``offset`` on, and return the offset reached and its message's age."""
-        for _ in range(MOST_LOOKS):
-            if offset >= end or not (data := await self._batch_at(leader, place, offset)):
-                break
-            head = read_head(data)
-            if head.attributes & CONTROL:
-                offset = head.base_offset + 1
-                continue
-            try:
-                records = unpack(data)
-            except Corrupt:
-                break
-            for record in records:
-                if (found := head.base_offset + record.offset_delta) >= offset:
-                    return found, max(self._runtime.now_us() / 1e6 - record.time_ms / 1000, 0.0)
-            break
-        return offset, None
+    async def _find_first_unread(self, leader: Address, backlogs: dict[Place, _Backlog]) -> None:
+        """Move each backlog past its gaps, and find the age of its first message."""
+        empty_fetches = 0
+        while empty_fetches < MOST_EMPTY_FETCHES and (
+            offsets := {place: one.first for place, one in backlogs.items() if one.needs_look}
+        ):
+            batches = await self._batches_at(leader, offsets)
+            empty_fetches = 0 if batches else empty_fetches + 1
+            for place, data in batches.items():
+                backlogs[place].look_at(data, self._runtime.now_us() / 1e6)
 
-    async def _batch_at(self, leader: Address, place: Place, offset: int) -> bytes:
-        """Return the first committed batch from ``offset`` on, without waiting for one."""
-        topic, index = place
-        asked = FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=LOOK_BYTES)
+    async def _batches_at(self, leader: Address, offsets: dict[Place, int]) -> dict[Place, bytes]:
+        """Return the first committed batch from each offset on, where the broker has one ready."""
+        asked: dict[str, list[FetchPartition]] = defaultdict(list)
+        for (topic, index), offset in offsets.items():
+            asked[topic].append(
+                FetchPartition(partition=index, fetch_offset=offset, partition_max_bytes=LOOK_BYTES)
+            )
         request = FetchRequest(
             max_wait_ms=1000,
             min_bytes=0,
             isolation_level=READ_COMMITTED,
-            topics=[FetchTopic(topic=topic, partitions=[asked])],
+            topics=[FetchTopic(topic=topic, partitions=of) for topic, of in asked.items()],
         )
-        (found,) = (await self._ask(leader, request)).responses[0].partitions
-        return b"".join(found.records)
+        return {
+            (topic.topic, one.partition_index): data
+            for topic in (await self._ask(leader, request)).responses
+            for one in topic.partitions
+            if (data := b"".join(one.records))
+        }
 
 
 def _instead_of(offset: int) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.cli.common.output import bytes_text, print_json, print_table
@@ -19,7 +20,9 @@ if TYPE_CHECKING:
     from woodpecker.streaming.requests import Channel, ReadPoint
 
 COUNT_FOR_S = 0.5  # each of two counts of a channel
-AT_ONCE = 8
+PARTITIONS_AT_ONCE = 256
+# Counts have a time limit, so few large channels are counted together, but many small ones.
+LARGE_AT_ONCE, SMALL_BYTES = 8, 16 << 10
 RATE_OVER_S = 60
 
 
@@ -43,15 +46,17 @@ def print_sizes(session: Session, listed: Sequence[tuple[Channel, dict[str, Any]
     """Count the messages of these channels, and print them with the facts given for each."""
 
     async def measure(admin: AdminClient) -> list[dict[str, Any] | None]:
-        return await in_waves(lambda one: _with_stored_bytes(admin, *one), listed, AT_ONCE)
+        return await in_waves(
+            lambda one: _with_stored_bytes(admin, *one),
+            listed,
+            PARTITIONS_AT_ONCE,
+            lambda one: one[0].partitions,
+        )
 
     channels = [facts for facts in with_admin(session, measure) if facts is not None]
 
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
-        found = []
-        for first in range(0, len(channels), AT_ONCE):
-            some = channels[first : first + AT_ONCE]
-            found += await asyncio.gather(*(_counted(client, facts) for facts in some))
+        found = await in_waves(partial(_counted, client), channels, PARTITIONS_AT_ONCE, _weight)
         return [facts for facts in found if facts is not None]
 
     found = with_streaming(session, work)
@@ -60,6 +65,12 @@ def print_sizes(session: Session, listed: Sequence[tuple[Channel, dict[str, Any]
         return
     head = ("name", "messages", "size", "messages/s", "stored")
     print_table(head, [_row(facts) for facts in found])
+
+
+def _weight(facts: dict[str, Any]) -> int:
+    """Return how many small partitions take as long to count as this channel."""
+    weight: int = facts["partitions"] + facts["stored_bytes"] // SMALL_BYTES
+    return min(weight, PARTITIONS_AT_ONCE // LARGE_AT_ONCE)
 
 
 async def _with_stored_bytes(

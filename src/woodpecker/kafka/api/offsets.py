@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import islice
 
 from woodpecker.kafka.api.login import note, open_partition
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import READ_COMMITTED, KafkaRefusal, Partition
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
+    DeleteRecordsPartition,
     DeleteRecordsPartitionResponse,
     DeleteRecordsRequest,
     DeleteRecordsResponse,
@@ -25,11 +26,14 @@ from woodpecker.kafka.wire.records_api import (
     ListOffsetsResponse,
     ListOffsetsTopicResponse,
 )
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access import Right
 
 LATEST, EARLIEST = -1, -2
 # Partitions that are looked up together share a proof of ownership, and a write of their starts.
 AT_ONCE = 64
+# Finding an end reads no messages, so many more partitions can wait for the same proof.
+ENDS_AT_ONCE = 1024
 
 
 async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
@@ -47,13 +51,13 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
                 opened.append((topic.name, partition, one.timestamp, answers[-1]))
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=answers))
 
-    async def look_up() -> None:
-        for name, partition, time_ms, answer in waiting:
-            with _reporting(context, name, answer):
-                await _fill(answer, partition, time_ms, committed=committed)
+    async def look_up(one: tuple[str, Partition, int, ListOffsetsPartitionResponse]) -> None:
+        name, partition, time_ms, answer = one
+        with _reporting(context, name, answer):
+            await _fill(answer, partition, time_ms, committed=committed)
 
-    waiting = iter(opened)
-    await asyncio.gather(*(look_up() for _ in opened[:AT_ONCE]))
+    wants_ends = all(time_ms == LATEST for _, _, time_ms, _ in opened)
+    await in_pool(look_up, opened, ENDS_AT_ONCE if wants_ends else AT_ONCE)
     return ListOffsetsResponse(topics=topics)
 
 
@@ -87,9 +91,11 @@ async def leader_epochs(
     context: RequestContext, request: LeaderEpochRequest
 ) -> LeaderEpochResponse:
     """Report the log end for every epoch, unless a restore or a loss has truncated the log since."""
+    asked = [(topic.topic, one) for topic in request.topics for one in topic.partitions]
+    answers = iter(await in_pool(lambda one: _epoch_end(context, *one), asked, ENDS_AT_ONCE))
     topics = []
     for topic in request.topics:
-        partitions = [await _epoch_end(context, topic.topic, one) for one in topic.partitions]
+        partitions = list(islice(answers, len(topic.partitions)))
         topics.append(LeaderEpochTopicResponse(topic=topic.topic, partitions=partitions))
     return LeaderEpochResponse(topics=topics)
 
@@ -115,19 +121,23 @@ async def delete_records(
     context: RequestContext, request: DeleteRecordsRequest
 ) -> DeleteRecordsResponse:
     """Remove the records below the given offsets, and return the new log start offsets."""
+    asked = [(topic.name, one) for topic in request.topics for one in topic.partitions]
+    answers = iter(await in_pool(lambda one: _delete_below(context, *one), asked, AT_ONCE))
     topics = []
     for topic in request.topics:
-        partitions = []
-        for one in topic.partitions:
-            answer = DeleteRecordsPartitionResponse(partition_index=one.partition_index)
-            try:
-                partition = await open_partition(
-                    context, Right.MANAGE, topic.name, one.partition_index
-                )
-                answer.low_watermark = await partition.delete_records(one.offset)
-                note(context, "delete records of", f"{topic.name}:{one.partition_index}")
-            except KafkaRefusal as error:
-                answer.error_code = error.reason
-            partitions.append(answer)
+        partitions = list(islice(answers, len(topic.partitions)))
         topics.append(DeleteRecordsTopicResponse(name=topic.name, partitions=partitions))
     return DeleteRecordsResponse(topics=topics)
+
+
+async def _delete_below(
+    context: RequestContext, topic: str, asked: DeleteRecordsPartition
+) -> DeleteRecordsPartitionResponse:
+    answer = DeleteRecordsPartitionResponse(partition_index=asked.partition_index)
+    try:
+        partition = await open_partition(context, Right.MANAGE, topic, asked.partition_index)
+        answer.low_watermark = await partition.delete_records(asked.offset)
+        note(context, "delete records of", f"{topic}:{asked.partition_index}")
+    except KafkaRefusal as error:
+        answer.error_code = error.reason
+    return answer

@@ -15,7 +15,10 @@ from woodpecker.kafka.topic_ids import topic_id
 from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.share_groups import DeleteShareGroup
+
+TOPICS_AT_ONCE = 64
 
 
 async def _topics(context: RequestContext, names: list[str]) -> dict[str, Topic]:
@@ -33,16 +36,18 @@ def _error_of(context: RequestContext, name: str, topic: Topic | None) -> Error:
 
 
 async def _has_workers(group: RunningShareGroup) -> bool:
-    for name, topic in group.stored.topics.items():
+    topics = dict(group.stored.topics)
+
+    async def has_workers_in(name: str) -> bool:
         try:
-            found = await group.queues.progress(group.name, name, topic.vcid)
+            found = await group.queues.progress(group.name, name, topics[name].vcid)
         except KafkaRefusal as refused:
             if refused.reason is not Error.UNKNOWN_TOPIC_OR_PARTITION:
                 raise
-        else:
-            if any(one.workers for one in found.values()):
-                return True
-    return False
+            return False
+        return any(one.workers for one in found.values())
+
+    return any(await in_pool(has_workers_in, list(topics), TOPICS_AT_ONCE))
 
 
 async def _check_empty(group: RunningShareGroup) -> None:
@@ -81,11 +86,16 @@ async def _offsets(
     else:
         wanted = {one.topic_name: one.partitions for one in asked.topics}
     topics, answers = await _topics(context, list(wanted)), []
-    for name, indexes in wanted.items():
-        topic, error = topics.get(name), topic_error(context, name)
-        found: Mapping[int, QueueProgress] = {}
-        if topic is not None and not error:
-            found = await group.queues.progress(group.name, name, topic.partitions[0].vcid)
+    errors = {name: topic_error(context, name) for name in wanted}
+
+    async def progress_in(name: str) -> Mapping[int, QueueProgress]:
+        if name not in topics or errors[name]:
+            return {}
+        return await group.queues.progress(group.name, name, topics[name].partitions[0].vcid)
+
+    progress = await in_pool(progress_in, list(wanted), TOPICS_AT_ONCE)
+    for (name, indexes), found in zip(wanted.items(), progress, strict=True):
+        topic, error = topics.get(name), errors[name]
         partitions = []
         for index in sorted(found) if indexes is None else indexes:
             one = api.SharePartitionOffset(partition_index=index, error_code=error)

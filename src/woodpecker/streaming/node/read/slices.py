@@ -40,8 +40,13 @@ IDLE_MS = 5_000.0  # a stream that was not used for this long makes room for a n
 FORGET_MS = 30_000.0  # after this long it is dropped in any case
 MOST_STREAMS = 256  # of one channel
 MESSAGE_OVERHEAD_BYTES = 100  # the approximate cost of a decoded payload beyond its own bytes
+# A consumer of thousands of quiet topics needs a tiny slice of each, and those lie side by side. So
+# while many channels are being read, such slices are fetched in pages that their readers share.
+MANY_CHANNELS = 64
+TINY_SLICE_BYTES, PAGE_BYTES = 4 << 10, 32 << 10
+_BLANK = Slice(0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 
-# A range of bytes: the slice, and the start and length within it.
+# A range of bytes: the slice or page, and the start and length within it.
 _Range = tuple[Slice, int, int]
 
 
@@ -275,14 +280,31 @@ class Slices:
         """Return bytes of a slice, and request the chunks that follow them."""
         skipped = start % CHUNK_BYTES
         count = -(-(skipped + length) // CHUNK_BYTES)
-        parts = []
+        parts, ranges = [], list[_Range]()
         for at in range(count):
             ahead = min(stream.window, self._share_chunks())
-            chunks = _chunks(slices, number, start - skipped)
-            self._hold(stream, list(islice(chunks, count + ahead)), needed=count)
-            parts.append(await self._arrived(stream, stream.ranges[at], waits=waits))
+            chunks = islice(_chunks(slices, number, start - skipped), count + ahead)
+            ranges = [self._page_or_chunk(chunk) for chunk in chunks]
+            self._hold(stream, ranges, needed=count)
+            parts.append(await self._arrived(stream, ranges[at], waits=waits))
+        # A page may begin before the slice.
+        skipped += slices[number].at - ranges[0][0].at
         data = parts[0] if count == 1 else b"".join(parts)
         return memoryview(data)[skipped : skipped + length]
+
+    def _page_or_chunk(self, chunk: _Range) -> _Range:
+        """Return the page that holds a tiny slice if that is likely to save requests."""
+        of, _, length = chunk
+        stored = self._fold.archive_objects.get(of.token)
+        is_tiny = length == of.size_bytes <= TINY_SLICE_BYTES
+        if not is_tiny or stored is None or chunk in self._loads:
+            return chunk
+        # Pages overlap, so that each holds the whole of every tiny slice that begins in it.
+        at = of.at - of.at % PAGE_BYTES
+        size_bytes = min(PAGE_BYTES + TINY_SLICE_BYTES, stored.size_bytes - at)
+        page = structs.replace(_BLANK, token=of.token, at=at, size_bytes=size_bytes), 0, size_bytes
+        is_useful = len(self._by_vcid) > MANY_CHANNELS and 2 * self.size_bytes < self._limit_bytes
+        return page if is_useful or page in self._loads else chunk
 
     async def _arrived(self, stream: _Stream, wanted: _Range, *, waits: bool) -> Buffer:
         """Return a range that the stream holds. Having to wait for it doubles the window."""
