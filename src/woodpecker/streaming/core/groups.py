@@ -8,7 +8,8 @@ Rows are immutable and by name of the group. Assignments are not kept: members a
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from zlib import crc32
 
@@ -68,8 +69,17 @@ class Group:
 
 def committed(before: Group, offsets: Iterable[tuple[int, Committed]], tick: int) -> Group:
     """After a commit; offsets of other channels stay."""
-    merged = dict(before.offsets) | dict(offsets)
-    return replace(before, offsets=tuple(sorted(merged.items())), tick=tick)
+    # A group may read thousands of partitions, and commit a few of them at a time.
+    merged = list(before.offsets)
+    for vcid, one in offsets:
+        merged[_slot_of(merged, vcid)] = [(vcid, one)]
+    return replace(before, offsets=tuple(merged), tick=tick)
+
+
+def _slot_of(offsets: Sequence[tuple[int, Committed]], vcid: int) -> slice:
+    """Return the slice that holds a partition's offset, or the empty one where it belongs."""
+    at = bisect_left(offsets, (vcid,))
+    return slice(at, at + (at < len(offsets) and offsets[at][0] == vcid))
 
 
 def rebalanced(
@@ -124,7 +134,8 @@ def _size_of(change: Member | str) -> int:
 
 def forgotten(before: Group, vcids: tuple[int, ...]) -> Group | None:
     """After offsets were deleted; without vcids, or when nothing is left: None."""
-    kept = tuple((vcid, one) for vcid, one in before.offsets if vcid not in vcids)
+    deleted = set(vcids)
+    kept = tuple((vcid, one) for vcid, one in before.offsets if vcid not in deleted)
     if not vcids or (not kept and before.generation is None):
         return None
     return replace(before, offsets=kept)
@@ -141,8 +152,10 @@ def changes(
     """What of a commit has to be written: what differs, or all if nothing was said of the group for a day."""
     if before is None or tick - before.tick >= SAID_AGAIN_US:
         return tuple(sorted(offsets.items()))
-    known = dict(before.offsets)
-    return tuple(sorted(one for one in offsets.items() if known.get(one[0]) != one[1]))
+    known = before.offsets
+    return tuple(
+        sorted(one for one in offsets.items() if one not in known[_slot_of(known, one[0])])
+    )
 
 
 def expired(groups: Mapping[str, Group], tick: int) -> list[str]:

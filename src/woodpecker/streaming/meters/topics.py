@@ -29,10 +29,14 @@ class TopicMeter:
         self.totals: Mapping[Labels, Totals] = {}
         self._turns = Turns(runtime)
         self._leaders: Sequence[PchannelLeader] = ()
+        self._log_bounds: Sequence[tuple[int, int]] = ()
 
     async def measure(self, leaders: Sequence[PchannelLeader]) -> None:
         """Take new readings."""
-        await self.sizes.publish({leader: await self._sizes_in(leader) for leader in leaders})
+        bounds = [(leader.earliest, leader.sequencer.fold.next_seq) for leader in leaders]
+        # Sizes change only with the logs, so an idle node need not visit its channels.
+        if (leaders, bounds) != (self._leaders, self._log_bounds):
+            await self.sizes.publish({leader: await self._sizes_in(leader) for leader in leaders})
         named = self.sizes.named
         others: Labels = (OTHERS,)
         totals = {name: self.totals.get(name, _NOTHING) for name in (*named, others)}
@@ -43,7 +47,7 @@ class TopicMeter:
                 name = others if channel is None else shown_as((topic_of(channel.name),), named)
                 totals[name] = _plus(totals[name], traffic)
                 await self._turns.step()
-        self.totals, self._leaders = totals, leaders
+        self.totals, self._leaders, self._log_bounds = totals, leaders, bounds
 
     async def _sizes_in(self, leader: PchannelLeader) -> Counter[Labels]:
         fold, sizes = leader.sequencer.fold, Counter[Labels]()

@@ -21,7 +21,8 @@ def topic_of(channel: str) -> str:
 async def list_ends(leader: PchannelLeader, request: ListEnds) -> PartitionEnds:
     """Answer with one page of the log's channels."""
     fold = leader.sequencer.fold
-    following = sorted([vcid for vcid in fold.offsets if vcid > request.after])
+    page = fold.vchannels.vcids_after(request.after, CHANNELS_A_PAGE + 1)
+    following = [vcid for vcid in page if vcid in fold.offsets]
     vcids = following[:CHANNELS_A_PAGE]
     return PartitionEnds(
         vcids=vcids,

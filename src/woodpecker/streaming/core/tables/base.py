@@ -32,3 +32,42 @@ class Table(dict[K, V]):
         """Take the state beside the rows from the fields of a checkpoint."""
         for name in vars(self):
             setattr(self, name, stored[name])
+
+
+class PerChannelTable(Table[tuple[int, K], V]):
+    """A table whose keys begin with a vcid. It finds a channel's rows without visiting the others.
+
+    Add and remove rows with ``put`` and ``remove``, which keep the index current.
+    """
+
+    # The index is built when it is first needed. As a slot it is neither copied nor stored.
+    __slots__ = ("_index",)
+    _index: dict[int, dict[K, None]]
+
+    def keys_of(self, vcid: int) -> list[tuple[int, K]]:
+        """Return the keys of one channel."""
+        if not hasattr(self, "_index"):
+            self._index = {}
+            for channel, name in self:
+                self._index.setdefault(channel, {})[name] = None
+        return [(vcid, name) for name in self._index.get(vcid, ())]
+
+    def put(self, key: tuple[int, K], row: V) -> None:
+        """Add or replace a row."""
+        self[key] = row
+        if hasattr(self, "_index"):
+            self._index.setdefault(key[0], {})[key[1]] = None
+
+    def remove(self, key: tuple[int, K]) -> V:
+        """Remove a row and return it."""
+        if hasattr(self, "_index"):
+            names = self._index[key[0]]
+            del names[key[1]]
+            if not names:
+                del self._index[key[0]]
+        return self.pop(key)
+
+    def drop_channel(self, vcid: int) -> None:
+        """Remove the rows of a deleted channel."""
+        for key in self.keys_of(vcid):
+            self.remove(key)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
@@ -28,17 +29,29 @@ class ChannelTable(Table[int, Vchannel]):
     would bring it back, and only its old producers would know about it.
     """
 
+    # The order is found when it is first needed. As a slot it is neither copied nor stored.
+    __slots__ = ("_sorted",)
+
     def __init__(
         self, rows: Mapping[int, Vchannel] | None = None, deleted: Iterable[int] = ()
     ) -> None:
         super().__init__(rows or ())
         self.deleted = set(deleted)
+        self._sorted: list[int] | None = None
+
+    def vcids_after(self, vcid: int, count: int) -> list[int]:
+        """Return the ``count`` lowest vcids above ``vcid``, in order."""
+        if self._sorted is None:
+            self._sorted = sorted(self)
+        first = bisect_right(self._sorted, vcid)
+        return self._sorted[first : first + count]
 
     def create(self, meta: BatchMeta, create: Create) -> bool:
         """Add the channel unless it exists or was deleted. Return whether it was added."""
         vcid = meta.column.vcid
         if vcid in self or vcid in self.deleted:
             return False
+        self._sorted = None
         self[vcid] = Vchannel(
             name=create.name,
             seq=meta.seq,
@@ -50,6 +63,7 @@ class ChannelTable(Table[int, Vchannel]):
 
     def delete(self, vcid: int) -> None:
         """Remove the channel for good."""
+        self._sorted = None
         self.pop(vcid, None)
         self.deleted.add(vcid)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records, TableLimits
 from woodpecker.streaming.core.offsets import KafkaSession, session_after
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import PerChannelTable
 from woodpecker.streaming.core.tables.participants import OpenTxnTable
 
 # Recent sessions are never evicted, because their producers may still retry. They may fill the
@@ -13,7 +13,7 @@ from woodpecker.streaming.core.tables.participants import OpenTxnTable
 OVERFLOW = 4
 
 
-class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
+class KafkaProducerTable(PerChannelTable[int, KafkaSession]):
     """Holds the sessions by (vcid, producer id), longest idle first.
 
     An evicted session leaves no trace, so its producer may continue at any sequence number. A
@@ -30,12 +30,9 @@ class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
         session = self.pop(key, None)
         if session is None:
             self._make_room(meta.tick, limits, open_txns)
-        self[key] = session_after(session, meta, records)
-
-    def drop_channel(self, vcid: int) -> None:
-        """Remove the sessions in a deleted channel."""
-        for key in [key for key in self if key[0] == vcid]:
-            del self[key]
+            self.put(key, session_after(None, meta, records))
+        else:
+            self[key] = session_after(session, meta, records)
 
     def has_room(self, tick: int, limits: TableLimits) -> bool:
         """Return whether a batch at ``tick`` may start a new session."""
@@ -56,4 +53,4 @@ class KafkaProducerTable(Table[tuple[int, int], KafkaSession]):
             if open_txns.of(*key) is None:
                 evicted.append(key)
         for key in evicted:
-            del self[key]
+            self.remove(key)

@@ -22,26 +22,18 @@ from woodpecker.streaming.core.queue_records import (
     StartQueue,
 )
 from woodpecker.streaming.core.spans import Range, Spans, count_of, include, missing, overlapping
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import PerChannelTable
 
 V = TypeVar("V")
 _Rows = tuple[tuple[int, int, V], ...]
 
 
-class QueueTable(Table[tuple[int, str], QueueRow]):
+class QueueTable(PerChannelTable[str, QueueRow]):
     """Holds each queue by the vcid of its channel and its name."""
-
-    # The index is built when it is first needed. As a slot it is neither copied nor stored.
-    __slots__ = ("_names",)
-    _names: dict[int, list[str]]
 
     def of_channel(self, vcid: int) -> list[QueueRow]:
         """Return the queues of one channel."""
-        if not hasattr(self, "_names"):
-            self._names = {}
-            for channel, name in self:
-                self._names.setdefault(channel, []).append(name)
-        return [self[vcid, name] for name in self._names.get(vcid, ()) if (vcid, name) in self]
+        return [self[key] for key in self.keys_of(vcid)]
 
     def apply(self, record: QueueRecord, tick: int, channels: Container[int]) -> None:
         """Change the queue that the record names, if its channel exists."""
@@ -49,22 +41,15 @@ class QueueTable(Table[tuple[int, str], QueueRow]):
         row = self.get(key)
         if isinstance(record, StartQueue):
             if record.channel in channels:
-                self[key] = started(row, record, tick)
-                if row is None and hasattr(self, "_names"):
-                    del self._names
+                self.put(key, started(row, record, tick))
         elif row is None:
             return
         elif isinstance(record, DeleteQueue):
-            del self[key]
+            self.remove(key)
         elif isinstance(record, ConfigureQueue):
             self[key] = replace(row, settings=record.settings)
         elif is_current(row, record.generation):
             self[key] = progressed(row, record)
-
-    def drop_channel(self, vcid: int) -> None:
-        """Remove the queues of a deleted channel."""
-        for key in [key for key in self if key[0] == vcid]:
-            del self[key]
 
 
 def started(before: QueueRow | None, record: StartQueue, tick: int) -> QueueRow:

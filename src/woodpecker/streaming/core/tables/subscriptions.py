@@ -26,10 +26,10 @@ from woodpecker.streaming.core.subscription_records import (
     SubscriptionRow,
     SubscriptionsMigrated,
 )
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import PerChannelTable
 
 
-class SubscriptionTable(Table[Key, SubscriptionRow]):
+class SubscriptionTable(PerChannelTable[str, SubscriptionRow]):
     """Holds each subscription by the vcid of its channel and its name.
 
     Attributes:
@@ -66,15 +66,10 @@ class SubscriptionTable(Table[Key, SubscriptionRow]):
         key = (record.channel, record.name)
         if isinstance(record, SetSubscription):
             if record.channel in channels:
-                self[key] = record.row
+                self.put(key, record.row)
         elif key not in self:
             return
         elif isinstance(record, DeleteSubscription):
-            self.deleted_generation = max(self.deleted_generation, self.pop(key).generation)
+            self.deleted_generation = max(self.deleted_generation, self.remove(key).generation)
         else:
             self[key] = replace(self[key], acknowledged=record.acknowledged)
-
-    def drop_channel(self, vcid: int) -> None:
-        """Remove the subscriptions of a deleted channel."""
-        for key in [key for key in self if key[0] == vcid]:
-            del self[key]

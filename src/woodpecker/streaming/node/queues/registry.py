@@ -148,7 +148,8 @@ class Queues:
 
     def names(self, vcid: int = 0) -> list[tuple[int, str]]:
         """Return the vcid and name of each queue of one channel, or of all if ``vcid`` is 0."""
-        return sorted(key for key in self._leader.sequencer.fold.queues if vcid in (0, key[0]))
+        rows = self._leader.sequencer.fold.queues
+        return sorted(rows.keys_of(vcid) if vcid else rows)
 
     def with_rejected(self) -> list[Queue]:
         """Return the queues that have rejected messages which are not finished."""

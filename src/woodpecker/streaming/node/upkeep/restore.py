@@ -285,7 +285,7 @@ def _add_queues(fold: Fold, missing: Mapping[tuple[int, str], QueueSettings]) ->
     for (vcid, name), settings in missing.items():
         if vcid in fold.offsets:
             end = fold.offsets[vcid].next
-            fold.queues[vcid, name] = QueueRow(settings=settings, generation=0, first=end)
+            fold.queues.put((vcid, name), QueueRow(settings=settings, generation=0, first=end))
 
 
 async def _check_archive(log: Log, fold: Fold) -> None:

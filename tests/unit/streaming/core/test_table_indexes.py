@@ -1,0 +1,33 @@
+"""The lookups that avoid scanning a table give the same answers as a scan."""
+
+import random
+
+from woodpecker.streaming.core.groups import Committed, Group, changes, committed
+from woodpecker.streaming.core.tables.base import PerChannelTable
+
+
+def test_the_keys_of_a_channel_follow_every_change_and_copies_are_independent():
+    chance, table = random.Random(1), PerChannelTable()
+    for step in range(500):
+        vcid = chance.randrange(4)
+        key = vcid, chance.choice("abc")
+        if step % 50 == 0:
+            original, table = table, table.copy()
+            original.drop_channel(vcid)
+            assert all(channel != vcid for channel, _ in original)
+        if key in table and chance.random() < 0.5:
+            table.remove(key)
+        else:
+            table.put(key, step)
+        assert table.keys_of(vcid) == [one for one in table if one[0] == vcid]
+    assert table.checkpoint("rows") == {"rows": table}
+
+
+def test_commits_keep_one_offset_for_each_partition_in_order():
+    chance, group, expected = random.Random(1), Group(), {}
+    for tick in range(200):
+        offsets = {chance.randrange(30): Committed(offset=chance.randrange(3)) for _ in range(4)}
+        assert set(changes(group, offsets, tick)) == offsets.items() - expected.items()
+        group = committed(group, offsets.items(), tick)
+        expected |= offsets
+        assert group.offsets == tuple(sorted(expected.items()))
