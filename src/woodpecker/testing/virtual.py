@@ -88,6 +88,7 @@ class VirtualRuntime:
     def __init__(self, seed: int = 0) -> None:
         self.rng = random.Random(seed)
         self.tasks: list[asyncio.Task[Any]] = []
+        self._prune_at = 0
         self.clock_jump_us = 0  # set it to let the wall clock jump
 
     def now_us(self) -> int:
@@ -107,7 +108,10 @@ class VirtualRuntime:
 
     def spawn(self, work: Coroutine[Any, Any, Any], name: str) -> asyncio.Task[Any]:
         task = asyncio.get_running_loop().create_task(work, name=name)
-        self.tasks = [other for other in self.tasks if not other.done()]
+        if len(self.tasks) >= self._prune_at:
+            self.tasks = [other for other in self.tasks if not other.done()]
+            # With thousands of tasks, pruning at every call would take quadratic time.
+            self._prune_at = len(self.tasks) + len(self.tasks) // 16
         self.tasks.append(task)
         return task
 

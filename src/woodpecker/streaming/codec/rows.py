@@ -165,6 +165,9 @@ def _slice_row(one: Slice) -> tuple[Any, ...]:
 
 def to_wire(value: Any) -> Any:  # noqa: ANN401 - rows of any table
     """A value of the core as what is encoded."""
+    # Most calls are for single fields, and a checkpoint has several rows for each channel.
+    if type(value) is int or type(value) is str or value is None:
+        return value
     flat = _slice_row if type(value) is Slice else _FLAT.get(type(value))
     if flat is not None:
         return flat(value)
