@@ -19,6 +19,7 @@ from tests.golden import (
     subscription_samples,
     txn_samples,
 )
+from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -49,6 +50,7 @@ from woodpecker.core.register import (
     ProducerState,
     Register,
 )
+from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
@@ -434,6 +436,16 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
+    Golden(
+        file="stream-catalog-head.v1.json",
+        make=lambda: stream_records.encode(CATALOG_HEAD, nonce="5" * 32),
+        value=CATALOG_HEAD,
+    ),
+    Golden(
+        file="stream-catalog-page.v1.json",
+        make=lambda: stream_records.encode(CATALOG_PAGE, nonce="5" * 32),
+        value=CATALOG_PAGE,
+    ),
     Golden(file="proof.v1.json", make=lambda: records.encode_tokens(PROOF), value=PROOF),
     # As commit 3a66e54 writes it.
     Golden(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -23,9 +24,11 @@ from tests.golden.stream_samples import decode_columns
 
 from woodpecker.codec import endmark, records, sealed
 from woodpecker.codec.block import Block, parse_header
+from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
+from woodpecker.streaming.core.records import CatalogHead, CatalogPage
 
 HERE = Path(__file__).parent
 DECODERS: dict[str, Callable[[bytes], Any]] = {
@@ -35,6 +38,12 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "node.v1.json": records.decode_node,
     "disk.v1.json": records.decode_disk,
     "proof.v1.json": records.decode_tokens,
+    "stream-catalog-head.v1.json": partial(
+        stream_records.decode, type_=CatalogHead, where="golden"
+    ),
+    "stream-catalog-page.v1.json": partial(
+        stream_records.decode, type_=CatalogPage, where="golden"
+    ),
     "stream-fork.v1.json": decode_fork,
     "journal.v1": read_journal,
     "page.v1.json": records.decode_page,

@@ -285,6 +285,7 @@ GRPC = {
     "AddPchannels": (OPERATE, fixed(requests.AddPchannels(count=4))),
     "ListBroadcasts": (OPERATE, fixed(requests.ListBroadcasts())),
     "ResumeBroadcast": (OPERATE, resume_broadcast),
+    "SyncCatalog": (NO_USER, fixed(requests.SyncCatalog())),
     "GetCommitted": (NO_USER, fixed(requests.GetCommitted(pchannel="p0", group="g"))),
     "Assign": (NO_USER, fixed(requests.Assign(log="none", log_id="none", **LIFE))),
     "Release": (NO_USER, fixed(requests.Release(**LIFE))),

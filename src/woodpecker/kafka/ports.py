@@ -151,8 +151,12 @@ class Topics(Protocol):
     Every method can raise KafkaRefusal with LEADER_NOT_AVAILABLE or REQUEST_TIMED_OUT.
     """
 
-    async def list(self) -> Sequence[Topic]:
-        """Return all topics whose names are valid in Kafka, ordered by name."""
+    async def list(self, *, confirm: bool = False) -> Sequence[Topic]:
+        """Return all topics whose names are valid in Kafka, ordered by name.
+
+        Args:
+            confirm: spend a read of the store to rule out the answer of a replaced coordinator.
+        """
 
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
         """Return the named topics that exist, according to stored metadata and not to a cache."""

@@ -29,7 +29,9 @@ class TopicNames:
         """
         if not all(vcid in self._names for vcid in vcids):
             listed = {
-                one.vcid: topic.name for topic in await topics.list() for one in topic.partitions
+                one.vcid: topic.name
+                for topic in await topics.list(confirm=True)
+                for one in topic.partitions
             }
             # A partition that is no longer listed never comes back.
             deleted = [vcid for vcid, name in self._names.items() if name == DELETED]
@@ -39,6 +41,6 @@ class TopicNames:
     async def of_claimed(self, vcids: Collection[int], topics: Topics) -> list[str]:
         """Do the same for vcids that a client names, which may not have been given out yet."""
         if not all(vcid in self._names for vcid in vcids):
-            listed = await topics.list()
+            listed = await topics.list(confirm=True)
             self._names |= {one.vcid: topic.name for topic in listed for one in topic.partitions}
         return sorted({self._names.get(vcid, DELETED) for vcid in vcids} - {DELETED})

@@ -39,6 +39,7 @@ class Swap(Generic[State]):
             version has moved. An error that it raises ends the change.
         what: names the record in error messages.
         seen: what ``read`` would return, if the caller has just read or written the record.
+        before_write: is awaited with the expected version before each new write.
         has_lost_reply: whether the reply to any write was lost. That write may have taken effect,
             even if the state that ``decide`` sees no longer shows it.
     """
@@ -51,6 +52,7 @@ class Swap(Generic[State]):
     what: str
     seen: tuple[State, str | None] | None = None
     timeout_ms: int = CHANGE_TIMEOUT_MS
+    before_write: Callable[[str | None], Awaitable[None]] | None = None
     has_lost_reply: bool = False
     # A write that may have taken effect, or still may, and the version that it expects.
     _in_doubt: tuple[Write[State], str | None] | None = None
@@ -89,6 +91,8 @@ class Swap(Generic[State]):
         # The version has moved, so an earlier write either shows in this state or can never land.
         self._in_doubt = None
         write = self.decide(state)
+        if write is not None and self.before_write is not None:
+            await self.before_write(version)
         return (state, version) if write is None else await self._send(write, version)
 
     async def _send(self, write: Write[State], expect: str | None) -> tuple[State, str] | None:

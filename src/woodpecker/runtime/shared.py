@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -44,3 +45,32 @@ def share_of(future: asyncio.Future[T]) -> asyncio.Future[T]:
 
     future.add_done_callback(pass_on)
     return own
+
+
+class SharedCall:
+    """Gives each caller the outcome of a run of ``work`` that began after its call.
+
+    Callers that arrive during one run share the next. If a caller is cancelled while it does the
+    work, another one starts it again.
+    """
+
+    def __init__(self, work: Callable[[], Awaitable[None]]) -> None:
+        self._work = work
+        self._turn = asyncio.Lock()
+        self._begun = self._ended = 0
+        self._error: Exception | None = None
+
+    async def __call__(self) -> None:
+        """Wait for a run. Raises: the error of that run."""
+        earlier = self._begun
+        async with self._turn:
+            if self._ended <= earlier:
+                self._begun += 1
+                try:
+                    await self._work()
+                    self._error = None
+                except Exception as error:  # noqa: BLE001  every caller raises it below
+                    self._error = error
+                self._ended = self._begun
+            if self._error is not None:
+                raise self._error

@@ -149,6 +149,7 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ChangeChannel,
     requests.DeleteChannel,
     requests.ListChannels,
+    requests.SyncCatalog,
     requests.ScopeSubscription,
     requests.DescribeCluster,
     requests.Move,

@@ -242,8 +242,7 @@ class Roll(Request["Done"]):
 class Locate(Request["Channels"]):
     """-> Channels: those that exist, in any order.
 
-    With ``cached``, the coordinator may answer from memory. The partitions of a channel are then
-    current, but its settings may not be.
+    Below feature level 5, the coordinator reads their records unless ``cached`` is set.
     """
 
     names: Sequence[str]
@@ -294,6 +293,34 @@ class Channels:
 
     channels: Sequence[Channel]
     more: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SyncCatalog(Request["CatalogChanges"]):
+    """Asks for the changes of channels after position ``since`` of the coordinator ``epoch``.
+
+    With ``confirm``, the coordinator first proves that it still leads. It also makes sure that no
+    other coordinator has created the channels in ``missing`` [C173].
+    """
+
+    epoch: int = 0
+    since: int = 0
+    limit: int = 0
+    confirm: bool = False
+    missing: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CatalogChanges:
+    """Brings a copy of the catalog to position ``until``. It is complete at ``latest``."""
+
+    epoch: int = 0
+    until: int = 0
+    latest: int = 0
+    starts_empty: bool = False
+    channels: Sequence[Channel] = ()
+    removed: Sequence[str] = ()
+    is_loading: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -53,7 +53,7 @@ async def ports_of(url: str) -> AsyncIterator[Ports]:
         records = StreamRecords(store.environment.catalog.store, env.runtime)
         groups = LedGroups(node, records, env.routing.owner, functools.partial(ask_home, env))
         groups.start()
-        yield Ports(client, ChannelTopics(env), LedPartitions(node, records), groups)
+        yield Ports(client, ChannelTopics(env), LedPartitions(node), groups)
         await groups.close()
 
 

@@ -153,7 +153,7 @@ class MemoryLog:
         )
         return Topic(name=name, partitions=infos, settings=self.settings[name])
 
-    async def list(self):
+    async def list(self, *, confirm=False):
         return [self._topic(name) for name in sorted(self.by_name)]
 
     async def find(self, names):

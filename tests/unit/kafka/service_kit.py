@@ -24,7 +24,6 @@ from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Quota
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -146,14 +145,15 @@ class Service:
         self.native, self.runtime = native, store.environment.runtime
         self.records = StreamRecords(store.environment.catalog.store, self.runtime)
         self.node, env = service._member.node, native._env
+        self._coordinator = service._member.coordinator
         ask = functools.partial(ask_home, env)
         groups = LedGroups(self.node, self.records, env.routing.owner, ask)
         self.server = KafkaServer(self.runtime)
-        partitions = LedPartitions(self.node, self.records)
+        partitions = LedPartitions(self.node)
         self.context = RequestContext(
             session=KafkaConnectionState(listener="", host=""),
             runtime=self.runtime,
-            topics=ChannelTopics(env),
+            topics=ChannelTopics(env, self.node.catalog.copy),
             partitions=partitions,
             transactions=LedTransactions(self.node, partitions),
             queues=ShareQueues(env, groups, partitions),
@@ -164,6 +164,10 @@ class Service:
             quotas=self.node.quotas,
             feature_level=KnownLevel(self.records, self.runtime).get,
         )
+
+    @property
+    def catalog(self):
+        return self._coordinator.leadership.channels.catalog
 
     async def all(self, listener):
         return [BrokerAddress(number=1, node=standalone.NAME, host="localhost", port=9092)]
@@ -192,8 +196,8 @@ class Service:
     async def store_attributes(self, topic, settings):
         """Adds settings to the topic's record and does nothing else, as release 81fc9c8 did."""
         added = {f"kafka.{name}": value for name, value in settings.items()}
-        await self.records.change(
-            VCHANNELS.key(topic),
+        await self.catalog.change(
+            topic,
             lambda found: replace(
                 found, attributes=tuple((dict(found.attributes) | added).items())
             ),

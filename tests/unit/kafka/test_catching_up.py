@@ -12,8 +12,9 @@ from tests.unit.kafka.test_fetch import fetch
 from woodpecker.bench.distant.model import run_model
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.kafka.backend import views
-from woodpecker.kafka.backend.lookup import LedPartitions
+from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.tail_buffer import TailBuffer
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read import runs
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -90,23 +91,19 @@ def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatc
     assert close == (False, False, False, True, True)
 
 
-def test_the_first_fetch_looks_up_many_partitions_at_once(monkeypatch):
-    load, under_way, rounds = LedPartitions.record, [], []
+def test_the_first_fetch_reads_no_record_of_its_partitions(monkeypatch):
+    load, paths = StreamRecords.load, []
 
-    async def counted(*arguments):
-        rounds.extend([] if under_way else [1])
-        under_way.append(1)
-        try:
-            return await load(*arguments)
-        finally:
-            under_way.pop()
+    async def counted(records, key):
+        paths.append(key.path)
+        return await load(records, key)
 
     async def work(_bucket, client, ends):
-        monkeypatch.setattr(LedPartitions, "record", counted)
+        monkeypatch.setattr(StreamRecords, "load", counted)
         assert [one.high_watermark for one in await fetch(client, ends)] == ends
 
     after_a_restart(work, 64)
-    assert len(rounds) < 10
+    assert not [path for path in paths if path.startswith(VCHANNELS.prefix)]
 
 
 @on_virtual_time

@@ -96,7 +96,7 @@ async def test_listing_groups_does_not_list_all_topics_for_each_group(monkeypatc
         await service.native.delete_channel("t0")
         await client.create("t0")
         listings, listed = [], topics.list
-        monkeypatch.setattr(topics, "list", lambda: listings.append(1) or listed())
+        monkeypatch.setattr(topics, "list", lambda **how: listings.append(1) or listed(**how))
         for _ in range(2):
             found = [lags(group) for group in await admin_of(service).all()]
             assert found == [[], *[[(f"t{number}", 0, 0, 0)] for number in range(1, 10)]]

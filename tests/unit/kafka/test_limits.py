@@ -196,7 +196,7 @@ async def test_topics_that_cannot_be_listed_are_not_said_to_be_none(monkeypatch)
     async with a_service() as service:
         await service.connect().create("t")
         with monkeypatch.context() as patch:
-            patch.setattr(type(service.records), "page", unreachable)
+            patch.setattr(service.catalog, "_is_ready", unreachable)
             with pytest.raises(EOFError):
                 await service.connect().ask(MetadataRequest(topics=None))
         listed = await service.connect().ask(MetadataRequest(topics=None))

@@ -35,7 +35,7 @@ async def test_a_commit_does_not_describe_every_partition(monkeypatch):
         )
         unknown = Error.UNKNOWN_TOPIC_OR_PARTITION
         assert await commit(client, -1, 15, 16) == [unknown, 0, unknown]
-        assert len(described) == 1
+        assert not described
 
 
 @on_virtual_time

@@ -95,7 +95,7 @@ class Broker:
         self._native = await StreamingClient(dialer, [HEAD], runtime=runtime).__aenter__()
         env, records = self._native._env, StreamRecords(self.site.store, runtime)
         groups = LedGroups(self.node, records, env.routing.owner, functools.partial(ask_home, env))
-        partitions = LedPartitions(self.node, records)
+        partitions = LedPartitions(self.node)
         self.context = RequestContext(
             session=KafkaConnectionState(listener="", host=""),
             runtime=runtime,

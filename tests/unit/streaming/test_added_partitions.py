@@ -244,8 +244,7 @@ async def test_a_new_coordinator_completes_channels_that_an_earlier_version_has_
         return None
 
     async def record_nothing(self, topic):
-        key = VCHANNELS.key(topic.name)
-        return (await self._records.change(key, lambda one: replace(one, covered=0))).record
+        return (await self._catalog.change(topic.name, lambda one: replace(one, covered=0))).record
 
     async with a_town() as (town, client):
         channel = await client.create_channel("c", partitions=2)

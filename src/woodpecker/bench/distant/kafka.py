@@ -159,7 +159,7 @@ async def service_on(bucket: ModelBucket) -> AsyncIterator[ModelService]:
             session=KafkaConnectionState(listener="", host=""),
             runtime=runtime,
             topics=ChannelTopics(env),
-            partitions=LedPartitions(member.node, records),
+            partitions=LedPartitions(member.node),
             groups=groups,
             coordinator=GroupCoordinator(runtime, groups),
             brokers=_NoBrokers(),

@@ -148,8 +148,8 @@ class SeenTopics:
         """All topics of the service, to decide what this client may do. Never show them to it."""
         return self._topics
 
-    async def list(self) -> Sequence[Topic]:
-        return self._seen(await self._topics.list())
+    async def list(self, *, confirm: bool = False) -> Sequence[Topic]:
+        return self._seen(await self._topics.list(confirm=confirm))
 
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
         return self._seen(await self._topics.find(names))

@@ -38,11 +38,11 @@ def start_backend(
     coordinator = GroupCoordinator(node.runtime, groups)
     coordinator.start()
     parts.push_async_callback(coordinator.close)
-    partitions = LedPartitions(node, records)
+    partitions = LedPartitions(node)
     return RequestContext(
         session=KafkaConnectionState(listener="", host=""),
         runtime=node.runtime,
-        topics=ChannelTopics(env),
+        topics=ChannelTopics(env, node.catalog.copy),
         partitions=partitions,
         transactions=LedTransactions(node, partitions),
         queues=ShareQueues(env, groups, partitions),

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
+from collections.abc import Callable
 from dataclasses import dataclass
-from itertools import islice
 
+from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender
 from woodpecker.kafka.backend.backfill import count_older
@@ -15,17 +14,14 @@ from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core import records, refusals
-from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
+from woodpecker.streaming.requests import Channel
 
-MOST_KNOWN = 100_000
-LOOKED_UP_AT_ONCE = 32
-# After a move, a client still has many requests on their way to the old leader. Reading the store
+SPARE_KNOWN = 1_000
+# After a move, a client still has many requests on their way to the old leader. A lookup
 # for each of them would hold up the other requests of its connection.
 MOVED_FRESH_MS = 500.0
 
@@ -38,8 +34,6 @@ class _Led:
         self.producing = BatchAppender(leader)
         self.log = LogState(leader)
         self.partitions: dict[int, LedPartition] = {}
-        # Each topic's record is kept with the tail seq at which it was read.
-        self.topics: dict[str, tuple[VchannelRecord, int]] = {}
         leader.runtime.spawn(self._watch(), f"Kafka's readers of {leader.name}")
         self._older = leader.runtime.spawn(count_older(leader), f"older offsets of {leader.name}")
         self._older.add_done_callback(lambda _: self.log.note_change())
@@ -62,10 +56,11 @@ class _Known:
 class LedPartitions:
     """Opens and caches the partitions that this node leads, on one event loop."""
 
-    def __init__(self, node: StreamingNode, store: StreamRecords) -> None:
+    def __init__(self, node: StreamingNode) -> None:
         self._node = node
-        self._records = store
+        self._catalog = node.catalog
         self._known: dict[tuple[str, int], _Known] = {}
+        self._most_known = SPARE_KNOWN
         self._led: dict[str, _Led] = {}
 
     @property
@@ -82,12 +77,9 @@ class LedPartitions:
                 return found
         try:
             if known is None or self._may_be_outdated(known):
-                is_new = known is None
                 known = await self._look_up(topic, index)
-                if is_new:
-                    await self._look_up_others(topic, known.pchannel)
             partition = self._find(known) or await self._open_partition(known)
-            await self._configure(partition, topic, self._led[known.pchannel])
+            await self._configure(partition, topic, index, self._led[known.pchannel].leader)
             return partition
         except refusals.Refused as error:
             raise refused(error.refusal) from error
@@ -100,34 +92,29 @@ class LedPartitions:
         return self._node.leader_of("" if known is None else known.pchannel)
 
     async def _look_up(self, topic: str, index: int) -> _Known:
-        record = await self.record(topic, index)
-        if len(self._known) >= MOST_KNOWN:
-            self._known.clear()
-        known = _Known(
-            record.vcid, record.pchannel, record.epoch, self._node.runtime.monotonic_ms()
-        )
+        found = await self.channel(topic, index, self._is_served)
+        self._forget_deleted()
+        known = _Known(found.vcid, found.pchannel, found.epoch, self._node.runtime.monotonic_ms())
         self._known[topic, index] = known
         return known
 
-    async def _look_up_others(self, topic: str, pchannel: str) -> None:
-        """Look up more partitions of a topic at once, if another one is already open.
+    def _forget_deleted(self) -> None:
+        """Drop the partitions that are gone, whenever the number of known ones has doubled."""
+        if len(self._known) >= self._most_known:
+            self._known = {key: one for key, one in self._known.items() if self._is_served(one)}
+            self._most_known = 2 * len(self._known) + SPARE_KNOWN
+            for led in self._led.values():
+                for vcid in [one for one in led.partitions if not _is_there(led.leader, one)]:
+                    led.partitions.pop(vcid).close()
 
-        A client opens its partitions one after the other, and each read of a bucket takes long.
-        """
-
-        async def attempt(index: int) -> None:
-            # The request for that partition will meet the error again, and report it.
-            with suppress(KafkaRefusal, WoodpeckerError):
-                await self._look_up(topic, index)
-
-        led = self._led.get(pchannel)
-        if led is not None and topic in led.topics:
-            indexes = range(led.topics[topic][0].partitions)
-            unknown = (index for index in indexes if (topic, index) not in self._known)
-            await asyncio.gather(*map(attempt, islice(unknown, LOOKED_UP_AT_ONCE)))
+    def _is_served(self, channel: Channel | _Known) -> bool:
+        try:
+            return _is_there(self._node.leader_of(channel.pchannel), channel.vcid)
+        except refusals.Refused:
+            return False
 
     def _may_be_outdated(self, known: _Known) -> bool:
-        """Return whether to read the partition's record again, because it may have been deleted.
+        """Return whether to look the partition up again, because it may have been deleted.
 
         A vcid is never reused, so a channel that exists here is still the same.
         """
@@ -136,23 +123,20 @@ class LedPartitions:
         except refusals.Refused:
             return self._node.runtime.monotonic_ms() - known.read_ms >= MOVED_FRESH_MS
 
-    async def _configure(self, partition: LedPartition, topic: str, led: _Led) -> None:
+    async def _configure(
+        self, partition: LedPartition, topic: str, index: int, leader: PchannelLeader
+    ) -> None:
         """Give a partition the settings of its topic.
 
         Raises: KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION. Unavailable.
         """
-        fold = led.leader.sequencer.fold
-        # Counting first means that a change during the read leads to another read.
-        announced = led.leader.reconfigured.get(partition.vcid, 0)
-        record, read_at = led.topics.get(topic, (None, 0))
-        # Partitions share one read, unless it may be older than the partition or its last change.
-        if record is None or announced or read_at <= fold.vchannels[partition.vcid].seq:
-            read_at = fold.next_seq
-            record = await self.record(topic, 0)
-            if len(led.topics) >= MOST_KNOWN:
-                led.topics.clear()
-            led.topics[topic] = record, read_at
-        partition.configure(record, announced)
+        settings = leader.topic_settings
+        # Counting first means that a change during the lookup leads to another one.
+        announced = settings.announced.get(partition.vcid, 0)
+        found = await settings.of(partition.vcid, records.partition_name(topic, index), topic)
+        if found is None or found.state != records.Life.ACTIVE:
+            raise _unknown(topic, index)
+        partition.configure(found, announced)
 
     def _find(self, known: _Known) -> LedPartition | None:
         """Return the partition if it is open and still served here, without waiting."""
@@ -166,25 +150,25 @@ class LedPartitions:
             return None
         return led.partitions.get(known.vcid)
 
-    async def record(self, topic: str, index: int) -> VchannelRecord:
-        """Load the partition's channel record from the store, bypassing all caches.
+    async def channel(
+        self, topic: str, index: int, is_current: Callable[[Channel], bool]
+    ) -> Channel:
+        """Return the channel of a partition, as ``NodeCatalog.find`` does.
 
         Raises:
             KafkaRefusal: UNKNOWN_TOPIC_OR_PARTITION or INVALID_TOPIC_EXCEPTION.
         """
         name = records.partition_name(topic, index)
         try:
-            key = VCHANNELS.key(name)
+            check_name(name, "channel")
         except InvalidRequest as error:
             raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, str(error)) from error
-        record = (await self._records.load(key)).record
+        found = await self._catalog.find(name, is_current)
         # An unrelated channel may be named like a partition. It must not be served, because
         # permissions were checked for the topic.
-        is_other = record is not None and index != 0 and record.topic != topic
-        if record is None or record.state is not records.Life.ACTIVE or is_other:
-            text = f"there is no partition {index} of topic {topic!r}"
-            raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, text)
-        return record
+        if found is None or (index != 0 and found.topic != topic):
+            raise _unknown(topic, index)
+        return found
 
     async def _open_partition(self, known: _Known) -> LedPartition:
         """Open the partition under the current leader of its pchannel.
@@ -208,6 +192,11 @@ class LedPartitions:
                 leader, known.vcid, led.producing, led.log, known.epoch
             )
         return led.partitions[known.vcid]
+
+
+def _unknown(topic: str, index: int) -> KafkaRefusal:
+    text = f"there is no partition {index} of topic {topic!r}"
+    return KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, text)
 
 
 def _is_there(leader: PchannelLeader, vcid: int) -> bool:

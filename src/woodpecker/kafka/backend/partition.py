@@ -28,11 +28,11 @@ from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.isolation import last_stable
-from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import apply_age, delete_below, exact_start
 from woodpecker.streaming.node.read.offset_reader import OffsetReader
+from woodpecker.streaming.requests import Channel
 
 # A Fetch applies the retention age only this long after it was last applied. Otherwise the start
 # that a consumer has just been told could expire through its own first Fetch.
@@ -73,9 +73,9 @@ class LedPartition:
     @property
     def is_configured(self) -> bool:
         """Whether it has the topic's settings, and no change was announced since they were read."""
-        return self._configured == self._leader.reconfigured.get(self.vcid, 0)
+        return self._configured == self._leader.topic_settings.announced.get(self.vcid, 0)
 
-    def configure(self, topic: VchannelRecord, announced: int) -> None:
+    def configure(self, topic: Channel, announced: int) -> None:
         """Apply topic settings that were read after ``announced`` changes had been announced."""
         if announced >= self._configured:
             self._configured = announced

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
@@ -30,7 +30,9 @@ from woodpecker.streaming.core.topic_attributes import (
     settings_of,
 )
 from woodpecker.streaming.core.topic_policy import POLICY_SETTINGS
+from woodpecker.streaming.metadata.catalog_copy import CatalogCopy
 from woodpecker.streaming.requests import (
+    CatalogChanges,
     ChangeChannel,
     Channel,
     CreateChannel,
@@ -40,10 +42,11 @@ from woodpecker.streaming.requests import (
     ListEnds,
     Locate,
     Request,
+    SyncCatalog,
 )
 
 ANSWER_MS = 15_000  # Kafka clients give up after 30 s
-MOST_REMEMBERED = 100_000
+SPARE_DESCRIPTIONS = 10_000
 LOOK_MS = 50.0
 LOCATED_AT_ONCE = 256  # partitions
 
@@ -59,41 +62,43 @@ async def ask_home(env: Environment, request: GetCommitted | ListEnds) -> object
 class ChannelTopics:
     """Finds and manages topics through the cluster's coordinator, on one event loop.
 
-    The coordinator reads the record of each requested topic. The pchannels of partitions above 0
-    never change, so they are cached. Leaders come from the routing map.
+    Topics are described from a copy of the catalog, after fetching its changes. Leaders come from
+    the routing map. A coordinator that has no catalog, because it is still loading it or is of an
+    earlier version, is asked for each topic instead.
+
+    Args:
+        copy: the member's copy of the catalog. By default the object has its own.
     """
 
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Environment, copy: CatalogCopy | None = None) -> None:
         self._env = replace(env, timeout_ms=min(env.timeout_ms, ANSWER_MS))
-        self._parts: dict[int, list[Channel]] = {}  # by vcid of partition 0
-        # Every commit of offsets finds its topic, so the partitions above 0 are described only
-        # once for each routing map.
-        self._described: dict[int, tuple[PartitionInfo, ...]] = {}
+        self._copy = copy or CatalogCopy()
+        # Every commit of offsets finds its topic, which may have thousands of partitions. So a
+        # description is kept until the topic or the routing map changes.
+        self._described: dict[str, tuple[Channel, Topic]] = {}
         self._described_map = env.routing.map
 
-    async def list(self) -> Sequence[Topic]:
+    async def list(self, *, confirm: bool = False) -> Sequence[Topic]:
         """Return all topics whose names are valid in Kafka, ordered by name. Raises: KafkaRefusal."""
-        found = await self._listed(ListChannels(parts=True))
-        named = {channel.name: channel for channel in found}
-        topics = []
-        for channel in found:
-            if not channel.topic and is_name(channel.name):
-                names = [partition_name(channel.name, at) for at in range(1, channel.partitions)]
-                # A topic that lacks a partition is being deleted.
-                if all(name in named for name in names):
-                    topics.append(self._topic(channel, [named[name] for name in names]))
-        return topics
+        named = self._copy.channels
+        if not await self._sync(confirm=confirm):
+            named = {one.name: one for one in await self._listed(ListChannels(parts=True))}
+        return self._topics(sorted(filter(is_name, named)), named)
 
     async def find(self, names: Sequence[str]) -> Sequence[Topic]:
         """Return the named topics that exist. Raises: KafkaRefusal."""
         wanted = [name for name in names if is_name(name)]
         if not wanted:
             return ()
-        found = await self._ask(Locate(names=wanted), "find topics")
-        heads = [channel for channel in found.channels if not channel.topic]
-        unknown = [head for head in heads if head.partitions > 1 and head.vcid not in self._parts]
-        await in_waves(self._parts_of, unknown, LOCATED_AT_ONCE, lambda head: head.partitions)
-        return [self._topic(head, await self._parts_of(head)) for head in heads]
+        if await self._sync():
+            missing = [name for name in wanted if name not in self._copy.channels]
+            if not missing or await self._sync(missing=missing):
+                found = self._topics(wanted, self._copy.channels)
+                # Below feature level 5, the coordinator may have found a topic without its partitions.
+                if len(found) == sum(name in self._copy.channels for name in wanted):
+                    return found
+        heads = (await self._ask(Locate(names=wanted), "find topics")).channels
+        return await in_waves(self._located, heads, LOCATED_AT_ONCE, lambda head: head.partitions)
 
     async def channels(self, name: str) -> Sequence[Channel]:
         """Return the channels of a topic's partitions, or none if it is missing. Raises: KafkaRefusal."""
@@ -161,6 +166,20 @@ class ChannelTopics:
         except WoodpeckerError as error:
             raise _refused(error) from error
 
+    async def _sync(self, *, confirm: bool = False, missing: Sequence[str] = ()) -> bool:
+        """Bring the copy up to date, and return False if the coordinator has no catalog."""
+
+        async def ask(request: SyncCatalog) -> CatalogChanges:
+            return await ask_coordinator(self._env, request, "find topics")
+
+        try:
+            return await self._copy.sync(ask, confirm=confirm, missing=missing)
+        except InvalidRequest:
+            # An earlier version does not know the request.
+            return False
+        except WoodpeckerError as error:
+            raise _refused(error) from error
+
     async def _listed(self, request: ListChannels) -> Sequence[Channel]:
         found: list[Channel] = []
         while True:
@@ -174,35 +193,46 @@ class ChannelTopics:
         """Return the channels of the partitions above 0."""
         if head.partitions == 1:
             return ()
-        known = self._parts.get(head.vcid, ())
-        if len(known) < head.partitions - 1:
-            names = [partition_name(head.name, index) for index in range(1, head.partitions)]
-            found = await self._ask(Locate(names=names), f"find partitions of {head.name!r}")
-            named = {channel.name: channel for channel in found.channels}
-            if len(named) < len(names):
-                raise KafkaRefusal(
-                    Error.LEADER_NOT_AVAILABLE, f"topic {head.name!r} is being deleted"
-                )
-            if len(self._parts) >= MOST_REMEMBERED:
-                self._parts.clear()
-            known = self._parts[head.vcid] = [named[name] for name in names]
-        return known[: head.partitions - 1]
+        names = _names_of_parts(head)
+        found = await self._ask(Locate(names=names), f"find partitions of {head.name!r}")
+        named = {channel.name: channel for channel in found.channels}
+        if len(named) < len(names):
+            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, f"topic {head.name!r} is being deleted")
+        return [named[name] for name in names]
+
+    async def _located(self, head: Channel) -> Topic:
+        return self._known(head) or self._topic(head, await self._parts_of(head))
+
+    def _topics(self, names: Iterable[str], named: Mapping[str, Channel]) -> Sequence[Topic]:
+        """Describe those of the topics whose partitions are all in ``named``."""
+        topics = []
+        for head in filter(None, map(named.get, names)):
+            if (known := self._known(head)) is not None:
+                topics.append(known)
+                continue
+            parts = list(filter(None, map(named.get, _names_of_parts(head))))
+            if len(parts) == head.partitions - 1:
+                topics.append(self._topic(head, parts))
+        return topics
+
+    def _known(self, head: Channel) -> Topic | None:
+        known = self._described.get(head.name)
+        if known is None or self._env.routing.map is not self._described_map:
+            return None
+        return known[1] if known[0] is head or known[0] == head else None
 
     def _topic(self, head: Channel, parts: Sequence[Channel]) -> Topic:
-        settings = settings_of(head.attributes, head.retention_age_s)
-        partitions = (self._partition(0, head), *self._partitions_after(head, parts))
-        active = frozenset(active_settings(head.attributes))
-        return Topic(name=head.name, partitions=partitions, settings=settings, active=active)
-
-    def _partitions_after(self, head: Channel, parts: Sequence[Channel]) -> Sequence[PartitionInfo]:
-        routes = self._env.routing.map
-        if routes is not self._described_map or len(self._described) >= MOST_REMEMBERED:
+        routes, most = self._env.routing.map, len(self._copy.channels) + SPARE_DESCRIPTIONS
+        if routes is not self._described_map or len(self._described) >= most:
             self._described, self._described_map = {}, routes
-        known = self._described.get(head.vcid, ())
-        if len(known) != len(parts):
-            known = tuple(self._partition(index, one) for index, one in enumerate(parts, 1))
-            self._described[head.vcid] = known
-        return known
+        topic = Topic(
+            name=head.name,
+            partitions=tuple(self._partition(at, one) for at, one in enumerate((head, *parts))),
+            settings=settings_of(head.attributes, head.retention_age_s),
+            active=frozenset(active_settings(head.attributes)),
+        )
+        self._described[head.name] = head, topic
+        return topic
 
     def _partition(self, index: int, channel: Channel) -> PartitionInfo:
         owner = self._env.routing.owner(channel.pchannel)
@@ -225,6 +255,10 @@ class ChannelTopics:
                 text = f"topic {head.name!r} exists, but not all of its partitions are served yet"
                 raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
             await runtime.sleep_ms(LOOK_MS)
+
+
+def _names_of_parts(head: Channel) -> list[str]:
+    return [partition_name(head.name, index) for index in range(1, head.partitions)]
 
 
 def _of_policy(settings: Mapping[str, str]) -> tuple[str, ...]:

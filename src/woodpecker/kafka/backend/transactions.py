@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.kafka.backend.lookup import MOST_KNOWN, LedPartitions
+from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import Guard, KafkaRefusal, ProducerState
 from woodpecker.kafka.wire.errors import Error
@@ -36,7 +36,6 @@ class LedTransactions:
         self._node = node
         self._transactions = node.transactions
         self._partitions = partitions
-        self._located: dict[tuple[str, int], tuple[Participant, float]] = {}
 
     async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
         """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
@@ -46,16 +45,10 @@ class LedTransactions:
 
     async def locate(self, topic: str, index: int) -> Participant:
         """Return a partition as a participant, as of at most a minute ago."""
-        now_ms = self._node.runtime.monotonic_ms()
-        known = self._located.get((topic, index))
-        if known is None or now_ms >= known[1]:
-            with _translated():
-                record = await self._partitions.record(topic, index)
-            if len(self._located) >= MOST_KNOWN:
-                self._located.clear()
-            found = Participant(record.pchannel, record.name, record.vcid)
-            known = self._located[topic, index] = found, now_ms + LOCATED_MS
-        return known[0]
+        is_recent = self._node.catalog.age_ms < LOCATED_MS
+        with _translated():
+            found = await self._partitions.channel(topic, index, lambda _: is_recent)
+        return Participant(found.pchannel, found.name, found.vcid)
 
     async def locate_group(self, group: str) -> Participant:
         """Return a consumer group as a participant."""

@@ -24,6 +24,8 @@ from woodpecker.streaming.requests import DescribeCluster
 FRESH_MS = 250
 PATIENCE_MS = 1_000
 RETRY_MS = 5_000
+# A member publishes its addresses once, normally within this time after it has joined.
+STARTING_MS = 30_000
 
 _log = logging.getLogger("woodpecker.kafka")
 
@@ -59,6 +61,7 @@ class BrokerList:
         self._alive = {node}
         self._has_other_store: dict[str, bool] = {}  # Keyed by the member's incarnation.
         self._looked_ms = float("-inf")
+        self._joined_ms = self._read_ms = float("-inf")
         self._wanted = asyncio.Event()
         self._refreshed = asyncio.Event()
         self._patient_until_ms: float | None = None  # set while requests wait for a refresh
@@ -158,7 +161,14 @@ class BrokerList:
             node.incarnation: known.get(node.incarnation, node.address in others) for node in alive
         }
         self._alive = {node.node for node in alive if not known[node.incarnation]} | {self._node}
-        self._known = (await self._records.load(KAFKA_BROKERS)).record or self._known
+        now_ms = self._env.runtime.monotonic_ms()
+        if new:
+            self._joined_ms = now_ms
+        # In case a member was slower than that, the pause between reads doubles from then on.
+        age_ms = self._read_ms - self._joined_ms
+        if alive and (age_ms < STARTING_MS or now_ms - self._read_ms >= age_ms):
+            self._known = (await self._records.load(KAFKA_BROKERS)).record or self._known
+            self._read_ms = now_ms
 
 
 async def withdraw(records: StreamRecords, node: str) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
+import msgspec
 from msgspec.json import Decoder
 
 from woodpecker.codec import envelope
@@ -18,6 +19,8 @@ from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.records import (
     BroadcastKey,
     BroadcastRecord,
+    CatalogHead,
+    CatalogPage,
     CheckpointsRecord,
     CoordinatorRecord,
     Counters,
@@ -33,12 +36,16 @@ MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
 ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive
 ROOT = "stream/"
 ALIVE = f"{ROOT}alive/"
+# This is outside ROOT, so that no backup copies it. A restore changes the channels' records.
+CATALOG = "meta/channels/"
 
 _KINDS: dict[type[object], str] = {
     CoordinatorRecord: "scoordinator",
     NodeRecord: "snode",
     PchannelRecord: "pchannel",
     VchannelRecord: "vchannel",
+    CatalogHead: "cataloghead",
+    CatalogPage: "catalogpage",
     Counters: "scounters",
     Features: "sfeatures",
     Policy: "spolicy",
@@ -78,6 +85,7 @@ COUNTERS = Key(path=f"{ROOT}counters", type=Counters)
 KAFKA_BROKERS = Key(path=f"{ROOT}kafka", type=KafkaBrokers)
 FEATURES = Key(path=f"{ROOT}features", type=Features)
 POLICY = Key(path=f"{ROOT}policy", type=Policy)
+CATALOG_HEAD = Key(path=f"{CATALOG}head", type=CatalogHead)
 ACCESS = Key(path=f"{ROOT}access", type=Rules)
 
 NODES = Table(prefix=f"{ROOT}node/", type=NodeRecord, what="node")
@@ -91,6 +99,11 @@ BROADCAST_KEYS = Table(prefix=f"{ROOT}bkey/", type=BroadcastKey, what="broadcast
 def alive(path: str) -> str:
     """Where the process that holds the record at ``path`` is announced, in etcd."""
     return ALIVE + path.removeprefix(ROOT)
+
+
+def catalog_page(number: int, slot: int) -> Key[CatalogPage]:
+    """Return the key of one of the two slots of a page in the snapshot of channels."""
+    return Key(path=f"{CATALOG}{number}.{slot}", type=CatalogPage)
 
 
 def broadcast(number: int) -> Key[BroadcastRecord]:
@@ -116,6 +129,11 @@ def encode(record: object, *, nonce: str) -> bytes:
     body = _Body(nonce=nonce, record=record)
     number = ARCHIVE_FORMAT if isinstance(record, CheckpointsRecord) and record.has_archive else 1
     return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES, format_number=number)
+
+
+def size_of(record: object) -> int:
+    """Return the number of bytes that a record takes inside another one."""
+    return len(msgspec.json.encode(record))
 
 
 def decode(data: bytes, type_: type[R], *, where: str) -> R:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from weakref import WeakValueDictionary
 
@@ -16,8 +17,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.codec.records import VCHANNELS
-from woodpecker.streaming.coordinator.directory import Directory
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
@@ -42,6 +42,9 @@ _log = logging.getLogger("woodpecker.streaming")
 class Changes:
     """Carries out the changes of each channel one after the other.
 
+    Args:
+        announce: tells all clients that the channel with this vcid has gained partitions.
+
     Attributes:
         to_repair: the names of the channels for which an empty change should be applied.
     """
@@ -52,15 +55,17 @@ class Changes:
         runtime: Runtime,
         owners: Owners,
         partitions: Partitions,
-        directory: Directory,
+        catalog: ChannelCatalog,
+        announce: Callable[[int], None],
     ) -> None:
         self.to_repair: dict[str, None] = {}
         self._records = records
         self._runtime = runtime
         self._owners = owners
         self._partitions = partitions
-        self._directory = directory
-        self._inheriting = Inheriting(records, owners, partitions)
+        self._catalog = catalog
+        self._announce = announce
+        self._inheriting = Inheriting(catalog, owners, partitions)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._unsettled: set[str] = set()  # those whose running change may have marked the record
 
@@ -78,7 +83,6 @@ class Changes:
                 raise
             finally:
                 self._unsettled.discard(request.name)
-                self._directory.forget(request.name)
 
     async def scope(self, request: ScopeSubscription) -> VchannelRecord:
         """Note which partitions a subscription is for, between two changes of its channel [C152].
@@ -108,20 +112,16 @@ class Changes:
             text = f"channel {request.name!r} is being changed"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text)) from None
         try:
-            known = await self._directory.recall(request.name)
+            known = next(iter(await self._catalog.find([request.name])), None)
             wanted = decide(known)
             if request.completes and wanted.partitions > 1:
-                last = await self._directory.recall(
-                    partition_name(wanted.name, wanted.partitions - 1)
-                )
-                if last is not None and await self._inheriting.may_lack_any(wanted, last):
+                name = partition_name(wanted.name, wanted.partitions - 1)
+                last = await self._catalog.find([name])
+                if last and await self._inheriting.may_lack_any(wanted, last[0]):
                     await self._inheriting.cover(wanted)
             if wanted == known:
                 return wanted
-            try:
-                return (await self._records.change(VCHANNELS.key(request.name), decide)).record
-            finally:
-                self._directory.forget(request.name)
+            return (await self._catalog.change(request.name, decide)).record
         finally:
             turn.release()
 
@@ -129,20 +129,18 @@ class Changes:
         """Announce added partitions, and give them any subscription that they still lack [C151]."""
         if not needs_cover(record):
             return record
-        self._directory.forget(record.name)
-        self._directory.announce(record.vcid)
+        self._announce(record.vcid)
         return await self._inheriting.cover(record)
 
     async def repair(self, name: str) -> None:
         """Make the logs agree with the channel's record, and remove an age that breaks C37."""
-        record = (await self._records.load(VCHANNELS.key(name))).record
+        record = (await self._catalog.load(name)).record
         if record is not None and not record.topic and record.state in (Life.CREATING, Life.ACTIVE):
             await self.apply(ChangeChannel(name=name))
         del self.to_repair[name]
 
     async def _apply(self, request: ChangeChannel) -> VchannelRecord:
-        key = VCHANNELS.key(request.name)
-        record = (await self._records.load(key)).record
+        record = (await self._catalog.load(request.name)).record
         if record is None or record.state is not Life.ACTIVE:
             raise no_channel(request.name)
         if record.topic:
@@ -182,7 +180,7 @@ class Changes:
                 is_policy_unsettled=False,
             )
 
-        after = (await self._records.change(key, decide)).record
+        after = (await self._catalog.change(request.name, decide)).record
         if topic_attributes.needs_repair(record.attributes, record.retention_age_s) and not age_s:
             _log.warning(
                 "topic %r has cleanup.policy=compact, so its retention.ms no longer deletes "
@@ -239,8 +237,7 @@ class Changes:
             )
 
         self._unsettled.add(record.name)
-        stored = await self._records.change(VCHANNELS.key(record.name), decide)
-        self._directory.forget(record.name)
+        stored = await self._catalog.change(record.name, decide)
         return stored.record
 
     async def _settle(self, topic: VchannelRecord, retention: Retention) -> None:
@@ -275,7 +272,7 @@ class Changes:
 
         await self._tell_leader(record, retention)
         if record.retention_age_s != retention.age_s:
-            await self._records.change(VCHANNELS.key(record.name), decide)
+            await self._catalog.change(record.name, decide)
 
     async def _tell_leader(self, record: VchannelRecord, retention: Retention) -> None:
         """The leader writes nothing if the partition has this age already."""

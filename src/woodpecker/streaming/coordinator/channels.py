@@ -8,13 +8,15 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from typing import TypeVar
 
-from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.streaming.codec.records import COUNTERS, VCHANNELS
+from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.runtime.waves import together
+from woodpecker.streaming.codec.records import COUNTERS
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
 from woodpecker.streaming.coordinator.context import CoordinatorContext
-from woodpecker.streaming.coordinator.directory import Directory
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
@@ -26,12 +28,14 @@ from woodpecker.streaming.coordinator.policies import (
     send_policy,
 )
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.catalog import placeholder
 from woodpecker.streaming.core.inheritance import needs_cover
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_attributes import needs_repair, repaired
 from woodpecker.streaming.core.topic_policy import policy_of
+from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.requests import (
@@ -68,10 +72,8 @@ class ChannelManager:
     the vcid, appends ``vc-create`` through the pchannel's leader, and writes the record as ACTIVE.
     A deletion writes DELETING, appends ``vc-delete``, deletes the cursors and writes a tombstone.
 
-    A new coordinator scans all records once in the background, keeps none of them, and finishes
-    those that it finds between two steps. Operations whose caller gave up are finished in the same
-    way. Millions of channels therefore cost a coordinator neither memory nor start-up time. Clients
-    cache what they have located. Use it on one event loop.
+    A new coordinator loads the catalog, and finishes the channels that it finds between two steps.
+    Operations whose caller gave up are finished in the same way. Use it on one event loop.
 
     Args:
         pchannels: returns the current pchannels by name.
@@ -95,37 +97,33 @@ class ChannelManager:
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
         self._cover_due_ms: dict[str, float] = {}
-        self._directory = Directory(context, announce)
+        self._announce = announce
+        self.catalog = ChannelCatalog(context, self._adopt)
         self._jobs = Jobs(context.runtime, at_once=FINISH_AT_ONCE)
         self._partitions = Partitions(
-            context.records,
+            self.catalog,
             context.runtime,
             self._made,
             self._delete_partition,
             self._placing.spread,
         )
         self._changes = Changes(
-            context.records, context.runtime, owners, self._partitions, self._directory
+            context.records, context.runtime, owners, self._partitions, self.catalog, announce
         )
 
     @property
     def counts(self) -> Mapping[str, int]:
-        """The number of channels in each pchannel. It is correct once the scan has finished."""
+        """The number of channels in each pchannel. It is correct once the catalog is loaded."""
         return self._placing.counts
 
     # --- finding ---
 
     async def locate(self, request: Locate) -> Channels:
         """Return those of the named channels that exist. Raises: Unavailable."""
-        look = self._directory.recall if request.cached else self._open
-        found = await asyncio.gather(*map(look, request.names))
-        return Channels(channels=[_told(record) for record in found if record is not None])
-
-    async def _open(self, name: str) -> VchannelRecord | None:
-        record = await self._directory.load(name)
-        if record is not None:
-            await self._await_cover(record)
-        return record
+        found = await self.catalog.find(request.names, cached=request.cached)
+        if not request.cached:
+            await together(self._await_cover, [one for one in found if needs_cover(one)])
+        return Channels(channels=[as_channel(record) for record in found])
 
     async def _await_cover(self, record: VchannelRecord) -> None:
         """Complete the subscriptions of an earlier version's channel before a client uses them.
@@ -144,21 +142,16 @@ class ChannelManager:
     async def list(self, request: ListChannels) -> Channels:
         """Return one page of channels, sorted by name. Raises: Unavailable."""
         limit = max(1, min(request.limit, LIST_LIMIT))
-        found: list[VchannelRecord] = []
-        start_after = request.start_after
-        while len(found) <= limit:
-            page = await self._records.page(
-                VCHANNELS, prefix=request.prefix, start_after=start_after
-            )
-            if not page:
-                break
-            found += [
-                item.record
-                for item in page
-                if item.record.state is Life.ACTIVE and (request.parts or not item.record.topic)
-            ]
-            start_after = page[-1].record.name
-        shown = [_told(record) for record in found[:limit]]
+        await self.catalog.wait_loaded()
+        if not request.start_after:
+            await self.catalog.confirm_all(request.prefix)
+        wanted = (
+            record
+            for record in self.catalog.under(request.prefix, request.start_after)
+            if record.state is Life.ACTIVE and (request.parts or not record.topic)
+        )
+        found = list(islice(wanted, limit + 1))
+        shown = [as_channel(record) for record in found[:limit]]
         return Channels(channels=shown, more=len(found) > limit)
 
     # --- creating ---
@@ -182,7 +175,7 @@ class ChannelManager:
         made = await self._made(request)
         if request.exist_ok or (request.request and made.request == request.request):
             await self._await_cover(made)
-            return _told(made)
+            return as_channel(made)
         raise _refused(
             ErrorCode.EXISTS, f"channel {request.name!r} exists; pass exist_ok=True to open it"
         )
@@ -190,10 +183,10 @@ class ChannelManager:
     async def _check_hides_nothing(self, name: str) -> None:
         """Refuse a new channel ``orders:0`` if that name means partition 0 of ``orders``."""
         topic, _, number = name.rpartition(":")
-        if not topic or number != "0" or await self._directory.load(name) is not None:
+        if not topic or number != "0":
             return
-        record = await self._directory.load(topic)
-        if record is not None and not record.topic:
+        found = await self.catalog.find([name, topic], cached=False)
+        if [(one.name, one.topic) for one in found] == [(topic, "")]:
             text = f"{name!r} is partition 0 of channel {topic!r}: open it, or use another name"
             raise _refused(ErrorCode.EXISTS, text)
 
@@ -207,9 +200,8 @@ class ChannelManager:
 
     async def _made(self, request: CreateChannel, topic: str = "") -> VchannelRecord:
         """Return the channel's record, creating the channel if needed. Raises: as ``create``."""
-        key = VCHANNELS.key(request.name)
         while True:
-            seen = await self._records.load(key)
+            seen = await self.catalog.load(request.name)
             if seen.record is not None and seen.record.state is Life.DELETING:
                 await self._finish(request.name, seen)
                 continue
@@ -248,7 +240,7 @@ class ChannelManager:
 
         self._unfinished[request.name] = None
         try:
-            stored = await self._records.change(VCHANNELS.key(request.name), decide, seen=seen)
+            stored = await self.catalog.change(request.name, decide, seen=seen)
         except Unavailable:  # nothing was written
             self._placing.counts[pchannel] -= 1
             raise
@@ -265,12 +257,11 @@ class ChannelManager:
             Refused: NOT_FOUND. UNKNOWN if the deletion has begun and will be finished.
             Unavailable: nothing was done.
         """
-        key = VCHANNELS.key(request.name)
-        seen = await self._records.load(key)
+        seen = await self.catalog.load(request.name)
         if seen.record is not None and seen.record.state is Life.CREATING:
             await self._finish(request.name, seen)
-            seen = await self._records.load(key)
-        if seen.record is None:
+            seen = await self.catalog.load(request.name)
+        if seen.record is None or seen.record == placeholder(request.name):
             raise no_channel(request.name)
         if seen.record.topic and seen.record.state is Life.ACTIVE:
             raise is_partition(seen.record)
@@ -294,12 +285,12 @@ class ChannelManager:
             return replace(before, state=Life.DELETING, deletion=deletion)
 
         self._unfinished[name] = None
-        stored = await self._records.change(VCHANNELS.key(name), decide, seen=seen)
+        stored = await self.catalog.change(name, decide, seen=seen)
         await self._finish(name, Seen(record=stored.record, version=stored.version))
 
     async def _delete_partition(self, record: VchannelRecord) -> None:
         if record.state is Life.CREATING:
-            await self._finish(record.name, await self._records.load(VCHANNELS.key(record.name)))
+            await self._finish(record.name, await self.catalog.load(record.name))
         await self._delete(record, "", None)
 
     # --- changing ---
@@ -310,11 +301,11 @@ class ChannelManager:
         Raises: Refused: NOT_FOUND, INVALID, EXISTS, or UNKNOWN if part of it was done. Unavailable.
         """
         await self._check_level()
-        return _told(await self._changes.apply(await allowed_by_level(self._records, request)))
+        return as_channel(await self._changes.apply(await allowed_by_level(self._records, request)))
 
     async def scope(self, request: ScopeSubscription) -> Channel:
         """Note which partitions a subscription is for. Raises: as ``Changes.scope``."""
-        return _told(await self._changes.scope(request))
+        return as_channel(await self._changes.scope(request))
 
     # --- finishing ---
 
@@ -329,9 +320,6 @@ class ChannelManager:
             raise OutcomeUnknown(
                 f"channel {name!r}: the change has begun and will be finished later: {error}"
             ) from error
-        finally:
-            if seen.record is None or seen.record.state in (Life.DELETING, Life.DELETED):
-                self._directory.forget(name)
 
     async def _finish_once(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
         record = seen.record
@@ -393,7 +381,7 @@ class ChannelManager:
                 return before or replace(waiting, state=Life.DELETED)
             return replace(before, state=state)
 
-        stored = await self._records.change(VCHANNELS.key(name), decide, seen=seen)
+        stored = await self.catalog.change(name, decide, seen=seen)
         return Seen(record=stored.record, version=stored.version)
 
     async def _delete_cursors(self, record: VchannelRecord) -> None:
@@ -412,51 +400,49 @@ class ChannelManager:
     # --- recovery of interrupted operations ---
 
     async def run(self) -> None:
-        """Scan for interrupted operations, then keep finishing them until cancelled."""
+        """Load the catalog, then keep finishing interrupted operations until cancelled."""
         try:
-            while not await self._scan():
-                await self._runtime.sleep_ms(FINISH_AGAIN_MS)
+            await self.catalog.open()
+            self._survey()
             while True:
+                self._jobs.start("maintain the catalog", self.catalog.maintain())
                 for name in list(self._changes.to_repair):
                     self._jobs.start(f"repair channel {name}", self._changes.repair(name))
+                # An operation that has only just begun is still being finished by its caller.
+                waiting = list(self._unfinished)
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
-                for name in list(self._unfinished):
+                for name in [one for one in waiting if one in self._unfinished]:
                     self._jobs.start(f"finish channel {name}", self._finish_again(name))
         finally:
             await self._jobs.stop()
             await self._partitions.stop()
 
-    async def _scan(self) -> bool:
-        """Count the channels and note those that to finish or repair. Return False on an error."""
-        counts: Counter[str] = Counter()
-        ages: dict[str, int | None] = {}  # of topics, which are listed before their partitions
-        start_after = ""
-        try:
-            while page := await self._records.page(VCHANNELS, start_after=start_after):
-                for record in (item.record for item in page):
-                    if record.state is not Life.DELETED:
-                        counts[record.pchannel] += 1
-                    if record.state in (Life.CREATING, Life.DELETING):
-                        self._unfinished[record.name] = None
-                    has_wrong_age = needs_repair(record.attributes, record.retention_age_s)
-                    if has_wrong_age or record.is_policy_unsettled or needs_cover(record):
-                        self._changes.to_repair[record.name] = None
-                    if record.state is Life.ACTIVE and (record.topic or record.partitions > 1):
-                        # Older releases changed an age without marking the record.
-                        topic, age_s = record.topic or record.name, record.retention_age_s
-                        if ages.setdefault(topic, age_s) != age_s:
-                            self._changes.to_repair[topic] = None
-                start_after = page[-1].record.name
-                # Yield, because an in-memory store never lets other tasks run.
-                await self._runtime.sleep_ms(0)
-        except WoodpeckerError as error:
-            _log.warning("channels cannot be counted yet: %s", error)
-            return False
-        self._placing.counts = counts
-        return True
+    def _survey(self) -> None:
+        """Count the channels, and note those to finish or repair."""
+        channels = self.catalog.channels
+        self._placing.counts = Counter(record.pchannel for record in channels.values())
+        for record in channels.values():
+            if record.state is not Life.ACTIVE:
+                self._unfinished[record.name] = None
+            has_wrong_age = needs_repair(record.attributes, record.retention_age_s)
+            if has_wrong_age or record.is_policy_unsettled or needs_cover(record):
+                self._changes.to_repair[record.name] = None
+            # Older releases changed an age without marking the record.
+            topic = channels.get(record.topic, record)
+            if record.state is Life.ACTIVE and topic.retention_age_s != record.retention_age_s:
+                self._changes.to_repair[topic.name] = None
+
+    def _adopt(self, record: VchannelRecord) -> None:
+        """Follow up on a write that has arrived late, or whose reply was lost."""
+        if record.state is not Life.ACTIVE:
+            self._unfinished[record.name] = None
+        elif not record.topic:
+            self._changes.to_repair[record.name] = None
+            if record.partitions > 1:
+                self._announce(record.vcid)
 
     async def _finish_again(self, name: str) -> None:
-        await self._finish(name, await self._records.load(VCHANNELS.key(name)))
+        await self._finish(name, await self.catalog.load(name))
 
 
 class _Vcids:
@@ -504,23 +490,6 @@ def _check_not_made_before(request: CreateChannel, tombstone: VchannelRecord | N
     if tombstone is not None and request.request and tombstone.request == request.request:
         text = f"channel {request.name!r} was made by this request, and deleted since"
         raise _refused(ErrorCode.GONE, text)
-
-
-def _told(record: VchannelRecord) -> Channel:
-    size = policy_of(record.attributes).retention_bytes if record.attributes else None
-    return Channel(
-        name=record.name,
-        vcid=record.vcid,
-        pchannel=record.pchannel,
-        state=record.state,
-        retention_age_s=record.retention_age_s,
-        retention_bytes=record.retention_bytes if size is None else size,
-        attributes=record.attributes,
-        partitions=record.partitions,
-        topic=record.topic,
-        epoch=record.epoch,
-        own_log=record.own_log,
-    )
 
 
 def _refused(kind: ErrorCode, message: str, *, after_ms: int = 0) -> Refused:

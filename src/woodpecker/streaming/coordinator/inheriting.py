@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming import requests
-from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.core import inheritance
@@ -19,7 +19,6 @@ from woodpecker.streaming.core.queue_records import QueueSettings
 from woodpecker.streaming.core.records import VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm, Where
-from woodpecker.streaming.metadata.store import StreamRecords
 
 Reply = TypeVar("Reply")
 # The filter of each ordinary subscription and the settings of each queue, by name.
@@ -31,8 +30,8 @@ _EARLIEST = Start(form=StartForm.EARLIEST)
 class Inheriting:
     """Carries out both passes of C151. Each is safe to repeat, and may raise Refused."""
 
-    def __init__(self, records: StreamRecords, owners: Owners, partitions: Partitions) -> None:
-        self._records = records
+    def __init__(self, catalog: ChannelCatalog, owners: Owners, partitions: Partitions) -> None:
+        self._catalog = catalog
         self._owners = owners
         self._partitions = partitions
 
@@ -59,7 +58,7 @@ class Inheriting:
                 raise _deleted(topic)
             return inheritance.covered(before, topic.partitions)
 
-        return (await self._records.change(VCHANNELS.key(topic.name), decide)).record
+        return (await self._catalog.change(topic.name, decide)).record
 
     async def may_lack_any(self, topic: VchannelRecord, last: VchannelRecord) -> bool:
         """Return whether the last partition was added and lacks a subscription of the first.

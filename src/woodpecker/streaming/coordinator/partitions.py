@@ -15,10 +15,9 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import Stopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.core.records import MOST_PARTITIONS, Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.store import PAGE_COUNT, StreamRecords
 from woodpecker.streaming.requests import CreateChannel
 
 MADE_AT_ONCE = 64
@@ -42,13 +41,13 @@ class Partitions:
 
     def __init__(
         self,
-        records: StreamRecords,
+        catalog: ChannelCatalog,
         runtime: Runtime,
         make: Make,
         delete: Callable[[VchannelRecord], Awaitable[None]],
         spread: Spread,
     ) -> None:
-        self._records = records
+        self._catalog = catalog
         self._runtime = runtime
         self._making: dict[tuple[int, int], asyncio.Task[None]] = {}  # by vcid and count
         self._make = make
@@ -62,7 +61,7 @@ class Partitions:
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         check_name(partition_name(topic, count - 1), "channel")
         wanted = dict.fromkeys(partition_name(topic, index) for index in range(1, count))
-        # A bucket lists the records of all channels to find those with one prefix.
+        # Below feature level 5, a bucket lists all records to find those with one prefix.
         is_few = count <= MADE_AT_ONCE
         for record in _existing(await self._load(wanted)) if is_few else await self._named(topic):
             if record.name in wanted and record.topic != topic:
@@ -135,20 +134,14 @@ class Partitions:
             # The number after a topic's last partition may make a name too long to exist.
             if len(name) > MAX_NAME_CHARS:
                 return None
-            return (await self._records.load(VCHANNELS.key(name))).record
+            return (await self._catalog.load(name)).record
 
         return await in_waves(load, names, MADE_AT_ONCE)
 
     async def _named(self, topic: str) -> list[VchannelRecord]:
         """Channels whose names begin as those of partitions do."""
-        found: list[VchannelRecord] = []
-        prefix, start_after = f"{topic}:", ""
-        while page := await self._records.page(VCHANNELS, prefix=prefix, start_after=start_after):
-            found += [item.record for item in page if item.record.state is not Life.DELETED]
-            if len(page) < PAGE_COUNT:
-                break
-            start_after = page[-1].record.name
-        return found
+        await self._catalog.confirm_all(f"{topic}:")
+        return list(self._catalog.under(f"{topic}:"))
 
 
 def _existing(records: Iterable[VchannelRecord | None]) -> list[VchannelRecord]:

@@ -63,6 +63,7 @@ class CoordinatorTerm:
         self.handlers: Mapping[type[Request[Any]], Handler] = {
             requests.Locate: self.channels.locate,
             requests.ListChannels: self.channels.list,
+            requests.SyncCatalog: self.channels.catalog.sync,
             requests.CreateChannel: self.channels.create,
             requests.ChangeChannel: self.channels.change,
             requests.DeleteChannel: self.channels.delete,

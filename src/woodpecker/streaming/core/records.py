@@ -14,6 +14,8 @@
 ``stream/kafka``          KafkaBrokers
 ``stream/access``         access.Rules
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
+``meta/channels/head``    CatalogHead
+``meta/channels/<n>.<s>`` CatalogPage
 ========================  =====================================================================
 """
 
@@ -132,6 +134,35 @@ class VchannelRecord:
     covered: int = 0
     # The subscriptions that were made for partition 0 alone while there was no other [C150].
     single_subscriptions: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CatalogHead:
+    """The root of the snapshot of all channel records.
+
+    Attributes:
+        epoch: that of the only coordinator that may write channel records.
+        writes: counts the writes of the head, so that each one differs from the last.
+        pages: the slot and token of each page, or None if there is no snapshot yet. An empty page
+            has no token.
+        pending: the channels whose records may differ from the pages.
+        is_checked: whether the records were listed again a while after the head was created.
+    """
+
+    epoch: int
+    writes: int = 0
+    pages: tuple[tuple[int, str], ...] | None = None
+    pending: tuple[str, ...] = ()
+    is_checked: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CatalogPage:
+    """A part of the snapshot. ``large`` names the channels whose records are not copied into it."""
+
+    token: str
+    channels: tuple[VchannelRecord, ...]
+    large: tuple[str, ...] = ()
 
 
 MOST_PARTITIONS = 10_000  # of one topic

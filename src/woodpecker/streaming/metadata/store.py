@@ -6,7 +6,7 @@ Every change is a compare-and-swap (``metadata/cas.py``), decided by its effect 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -101,6 +101,7 @@ class StreamRecords:
         *,
         seen: Seen[R] | None = None,
         timeout_ms: int = CHANGE_TIMEOUT_MS,
+        before_write: Callable[[str | None], Awaitable[None]] | None = None,
     ) -> Stored[R]:
         """Bring the record where ``decide`` wants it; the state that shows it.
 
@@ -109,6 +110,7 @@ class StreamRecords:
                 is to be done. Called again when somebody else has written, so it must know its own effect.
                 What it raises ends the change.
             seen: the record as the caller has just read or written it: saves a read.
+            before_write: is awaited with the expected version before each new write.
         Raises:
             Unavailable: not applied. OutcomeUnknown: sent, and no word about it in time. Corrupt,
             InvalidRequest: as ``load``.
@@ -134,6 +136,7 @@ class StreamRecords:
             what=key.path,
             seen=None if seen is None else (seen.record, seen.version),
             timeout_ms=timeout_ms,
+            before_write=before_write,
         ).run()
         assert record is not None
         assert version is not None
@@ -156,15 +159,15 @@ class StreamRecords:
             for item in found
         ]
 
-    async def all(self, table: Table[R]) -> dict[str, Stored[R]]:
-        """Every record of the table, by name, sorted. For tables of thousands, not of millions.
+    async def all(self, table: Table[R], prefix: str = "") -> dict[str, Stored[R]]:
+        """Return every record of the table whose name has the prefix, sorted by name.
 
         A record that cannot be read (a newer format, damage) is left out, with a line in the log.
         Raises: Unavailable.
         """
         found: dict[str, Stored[R]] = {}
         start_after = ""
-        while page := await self.store.list(table.prefix, start_after=start_after):
+        while page := await self.store.list(table.prefix + prefix, start_after=start_after):
             for item in page:
                 where = self._where(item.key)
                 try:

@@ -14,12 +14,11 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only, own_name
-from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.work_frames import OpenShared
 
@@ -31,13 +30,13 @@ _NOT_LOOKED_UP = Refusal(
 )
 
 
-async def find_topic(authorizer: Authorizer, records: StreamRecords, vcid: int, name: str) -> None:
+async def find_topic(authorizer: Authorizer, catalog: NodeCatalog, vcid: int, name: str) -> None:
     """Enter a channel into ``authorizer.topics``, unless the store is unreachable."""
     with suppress(WoodpeckerError):
-        record = (await records.load(VCHANNELS.key(name))).record
+        topic = await catalog.topic_of(vcid, name)
         if len(authorizer.topics) >= _KNOWN_TOPICS:
             authorizer.topics.clear()
-        authorizer.topics[vcid] = record.topic if record is not None and record.vcid == vcid else ""
+        authorizer.topics[vcid] = topic
 
 
 class ChannelAuthorizer:
@@ -75,11 +74,11 @@ class ChannelAuthorizer:
             self._known[right, vcid] = self._judge(right, channel.name, vcid)
         return self._known[right, vcid]
 
-    async def look_up(self, records: StreamRecords, fold: Fold, vcid: int) -> None:
+    async def look_up(self, catalog: NodeCatalog, fold: Fold, vcid: int) -> None:
         """Find out which topic a channel belongs to. Call this before ``problem`` and ``check``.
 
-        The log does not say whether ``db:1`` is a partition of ``db``. This reads the channel's
-        record once, and only if a grant depends on it. While the store is unreachable, the checks
+        The log does not say whether ``db:1`` is a partition of ``db``. This asks the catalog
+        once, and only if a grant depends on it. While the store is unreachable, the checks
         tell the client to try again later.
         """
         channel = fold.vchannels.get(vcid)
@@ -88,7 +87,7 @@ class ChannelAuthorizer:
             and vcid not in self._authorizer.topics
             and self._authorizer.needs_topic(channel.name, self.principal)
         ):
-            await find_topic(self._authorizer, records, vcid, channel.name)
+            await find_topic(self._authorizer, catalog, vcid, channel.name)
 
     def is_undecided(self, right: Right, fold: Fold, vcid: int) -> bool:
         """Whether ``look_up`` has anything to do. Cheaper than calling it for each batch."""

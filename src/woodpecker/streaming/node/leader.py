@@ -41,6 +41,7 @@ from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings
 from woodpecker.streaming.node.queues.leading import QueueLoad
 from woodpecker.streaming.node.queues.registry import Queues
 from woodpecker.streaming.node.quotas import Quotas
@@ -76,6 +77,7 @@ class NodeContext:
 
     runtime: Runtime
     records: StreamRecords
+    catalog: NodeCatalog
     observer: Observer
     settings: StreamSettings
     budget: TailBudget
@@ -154,7 +156,8 @@ class PchannelLeader:
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
         self.starts = KnownStarts(self.sequencer, lambda: self.earliest, self.write_record)
-        self.ages = Ages(self.sequencer, context.records)
+        self.topic_settings = TopicSettings(context.catalog)
+        self.ages = Ages(self.sequencer, context.catalog, self.topic_settings)
         self.subscriptions = Subscriptions(self)
         self.letter_holds = DeadLetterHolds(log, fold, runtime)
         self.listeners = TailListeners()
@@ -163,7 +166,6 @@ class PchannelLeader:
         self.consumers = 0  # on all streams, including consumers that are still starting
         self.reading = 0  # consumers that read from the log instead of the tail buffer
         self.written_bytes = 0  # acknowledged since this leader started
-        self.reconfigured: dict[int, int] = {}  # by vcid, how often its settings may have changed
         self._first_steps = IdleSteps(step_us=settings.tick_step_us, most_us=settings.tick_ahead_us)
         self._steps = self._first_steps
         self._streams: dict[int, Connected] = {}

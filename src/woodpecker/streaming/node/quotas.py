@@ -28,7 +28,7 @@ from woodpecker.streaming.core.quotas import (
     share,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import find_topic
 
 TELL_MS = 1_000.0
@@ -50,10 +50,10 @@ class Quotas:
     Use it from one event loop.
     """
 
-    def __init__(self, authorizer: Authorizer, runtime: Runtime, records: StreamRecords) -> None:
+    def __init__(self, authorizer: Authorizer, runtime: Runtime, catalog: NodeCatalog) -> None:
         self._authorizer = authorizer
         self._runtime = runtime
-        self._records = records
+        self._catalog = catalog
         self._tasks = TaskSet(runtime)
         self._looking: set[int] = set()  # vcids whose records are being read
         # Unless noted otherwise, the keys below are the channel names that a quota applies to.
@@ -84,7 +84,7 @@ class Quotas:
         topic = self._authorizer.topics.get(vcid)
         if topic is None and vcid not in self._looking and len(self._looking) < LOOKUPS_AT_ONCE:
             self._looking.add(vcid)
-            lookup = find_topic(self._authorizer, self._records, vcid, name)
+            lookup = find_topic(self._authorizer, self._catalog, vcid, name)
             task = self._tasks.spawn(lookup, f"topic of {name}")
             task.add_done_callback(lambda _: self._looking.discard(vcid))
         return topic

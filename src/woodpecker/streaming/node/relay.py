@@ -78,6 +78,10 @@ class Relay:
             coordinator.cut()
             await asyncio.gather(*tasks, return_exceptions=True)
 
+    def forget_coordinator(self) -> None:
+        """Look the coordinator up again before the next request."""
+        self._address = ""
+
     async def _coordinator(self) -> Endpoint:
         if not self._address:
             try:

@@ -25,6 +25,7 @@ from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Billing, Spent
+from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
@@ -130,6 +131,7 @@ class StreamingNode:
         self._host = host
         self._claim = claim
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
+        self.catalog = NodeCatalog(records, runtime, self.relay)
         self.lost = asyncio.Event()  # set when another process has taken this node's id
         self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
@@ -148,6 +150,7 @@ class StreamingNode:
         self._context = NodeContext(
             runtime=runtime,
             records=records,
+            catalog=self.catalog,
             observer=observer,
             settings=settings,
             budget=TailBudget(settings.tail_bytes, ephemeral_bytes, observer),
@@ -155,7 +158,7 @@ class StreamingNode:
             node=node,
             incarnation=self._session.incarnation,
             authorizer=authorizer,
-            quotas=Quotas(authorizer, runtime, records),
+            quotas=Quotas(authorizer, runtime, self.catalog),
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[int, Callable[[], None]] = {}
@@ -350,7 +353,7 @@ class StreamingNode:
         leader = self.leader_of(name)
         channel_authorizer = ChannelAuthorizer(self._context.authorizer)
         await channel_authorizer.look_up(
-            self._context.records, leader.sequencer.fold, getattr(request, "vcid", 0)
+            self.catalog, leader.sequencer.fold, getattr(request, "vcid", 0)
         )
         reply = await _ANSWERS[type(request)](
             leader, channel_authorizer.check(request, leader.sequencer.fold)
@@ -374,7 +377,7 @@ class StreamingNode:
             self.leader_of(request.pchannel, request.term),
             ChannelAuthorizer(self._context.authorizer),
         )
-        await channel_authorizer.look_up(self._context.records, leader.sequencer.fold, request.vcid)
+        await channel_authorizer.look_up(self.catalog, leader.sequencer.fold, request.vcid)
         channel_authorizer.check(request, leader.sequencer.fold)
         written = await append_control(leader, request)
         channel_authorizer.note_done(request, leader.sequencer.fold)

@@ -135,7 +135,7 @@ async def append_control(
             await leader.prove()
         raise Refused(judged.refusal)
     if request.kind == "vc-keep":
-        leader.reconfigured[request.vcid] = leader.reconfigured.get(request.vcid, 0) + 1
+        leader.topic_settings.announce(request.vcid)
     if isinstance(judged, Written):
         place = judged.place
         await leader.settled()

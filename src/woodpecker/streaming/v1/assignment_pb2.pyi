@@ -153,6 +153,38 @@ class Channels(_message.Message):
     more: bool
     def __init__(self, channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., more: bool = ...) -> None: ...
 
+class SyncCatalogRequest(_message.Message):
+    __slots__ = ("epoch", "since", "limit", "confirm", "missing")
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    SINCE_FIELD_NUMBER: _ClassVar[int]
+    LIMIT_FIELD_NUMBER: _ClassVar[int]
+    CONFIRM_FIELD_NUMBER: _ClassVar[int]
+    MISSING_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    since: int
+    limit: int
+    confirm: bool
+    missing: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, epoch: _Optional[int] = ..., since: _Optional[int] = ..., limit: _Optional[int] = ..., confirm: bool = ..., missing: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class CatalogChanges(_message.Message):
+    __slots__ = ("epoch", "until", "latest", "starts_empty", "channels", "removed", "is_loading")
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_FIELD_NUMBER: _ClassVar[int]
+    LATEST_FIELD_NUMBER: _ClassVar[int]
+    STARTS_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    CHANNELS_FIELD_NUMBER: _ClassVar[int]
+    REMOVED_FIELD_NUMBER: _ClassVar[int]
+    IS_LOADING_FIELD_NUMBER: _ClassVar[int]
+    epoch: int
+    until: int
+    latest: int
+    starts_empty: bool
+    channels: _containers.RepeatedCompositeFieldContainer[Channel]
+    removed: _containers.RepeatedScalarFieldContainer[str]
+    is_loading: bool
+    def __init__(self, epoch: _Optional[int] = ..., until: _Optional[int] = ..., latest: _Optional[int] = ..., starts_empty: bool = ..., channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., removed: _Optional[_Iterable[str]] = ..., is_loading: bool = ...) -> None: ...
+
 class CreateChannelRequest(_message.Message):
     __slots__ = ("name", "request", "exist_ok", "pchannel", "retention_age_s", "retention_bytes", "attributes", "partitions", "own_log", "compact", "activate")
     NAME_FIELD_NUMBER: _ClassVar[int]

@@ -435,6 +435,12 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         requests.ListChannels(prefix="o", start_after="oa", limit=5, parts=True),
         requests.Channels(channels=[_CHANNEL]),
     ),
+    (
+        requests.SyncCatalog(epoch=2, since=7, limit=64, confirm=True, missing=["new"]),
+        requests.CatalogChanges(
+            epoch=3, until=2, latest=9, starts_empty=True, channels=[_CHANNEL], removed=["old"]
+        ),
+    ),
     (requests.DescribeCluster(), _CLUSTER),
     (requests.Move(pchannel="p0", node="n2"), _DONE),
     (requests.Freeze(node="n1", frozen=False), _DONE),

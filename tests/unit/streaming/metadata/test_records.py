@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
+from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE
 
 from woodpecker.core.passes import key_text
 from woodpecker.errors import Corrupt, InvalidRequest, OutcomeUnknown
@@ -87,6 +88,8 @@ SAMPLES = [
         cluster="c", brokers=(KafkaBroker(number=1, node="n1", addresses=(("", "h", 9092),)),)
     ),
     users.with_quota(RULES, "a.*", Quota(bytes_s=5)),
+    CATALOG_HEAD,
+    CATALOG_PAGE,
 ]
 
 
@@ -194,7 +197,8 @@ async def test_pages_and_all_and_what_cannot_be_read() -> None:
 def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
-    for line, record in zip(lines, SAMPLES, strict=True):
+    # The samples of the catalog are in tests/golden.
+    for line, record in zip(lines, SAMPLES[:-2], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 

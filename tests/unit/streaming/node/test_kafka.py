@@ -50,7 +50,7 @@ def new_batch(*values: bytes, producer: int = -1, epoch: int = 0, sequence: int 
 async def opened(cluster: Cluster, member: Member) -> LedPartition:
     record = VchannelRecord(name=NAME, vcid=VCID, pchannel=P, state=Life.ACTIVE)
     await cluster.admin.change(VCHANNELS.key(NAME), lambda found: found or record)
-    return await LedPartitions(member.node, cluster.admin).open(NAME, 0)
+    return await LedPartitions(member.node).open(NAME, 0)
 
 
 @asynccontextmanager
@@ -306,5 +306,5 @@ async def test_who_waits_for_a_deleted_partition_hears_of_it():
             lambda _: VchannelRecord(name=NAME, vcid=VCID, pchannel=P, state=Life.DELETED),
         )
         with pytest.raises(KafkaRefusal) as caught:
-            await LedPartitions(member.node, cluster.admin).open(NAME, 0)
+            await LedPartitions(member.node).open(NAME, 0)
         assert caught.value.reason is Error.UNKNOWN_TOPIC_OR_PARTITION

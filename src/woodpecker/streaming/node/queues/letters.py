@@ -76,7 +76,7 @@ async def source_of(leader: PchannelLeader, vcid: int, name: str) -> Source:
         return Source(channel=channel.name, partition=0, subscription=name)
     authorizer = leader.context.authorizer
     if vcid not in authorizer.topics:
-        await find_topic(authorizer, leader.context.records, vcid, channel.name)
+        await find_topic(authorizer, leader.context.catalog, vcid, channel.name)
     if vcid not in authorizer.topics:
         text = f"the record of channel {channel.name!r} cannot be read now"
         raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))

@@ -51,7 +51,7 @@ class QueueRequests:
         if isinstance(request, CreateQueue | ChangeQueue) and not self._caller.is_member:
             raise members_only()
         await channel_of(leader, request.vcid)
-        await self._caller.look_up(leader.context.records, fold, request.vcid)
+        await self._caller.look_up(leader.context.catalog, fold, request.vcid)
         if refusal := self._caller.problem(Right.READ, fold, request.vcid):
             raise Refused(refusal)
         match request:

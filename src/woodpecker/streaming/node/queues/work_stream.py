@@ -199,7 +199,7 @@ class WorkStream:
             return
         try:
             await self._channel_authorizer.look_up(
-                leader.context.records, leader.sequencer.fold, frame.vcid
+                leader.context.catalog, leader.sequencer.fold, frame.vcid
             )
             self._check_permission(frame.vcid)
             queue = await leader.queues.open(frame.vcid, frame.name)

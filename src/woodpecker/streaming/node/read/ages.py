@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.expiry import Expiry, slack_us
 from woodpecker.streaming.core.topic_attributes import is_compact_only
-from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings
 from woodpecker.streaming.node.sequencer import Sequencer
 
 
@@ -30,9 +29,10 @@ class Cutoff:
 class Ages:
     """Knows for one leader which retention ages apply, and how far each of them reaches."""
 
-    def __init__(self, sequencer: Sequencer, records: StreamRecords) -> None:
+    def __init__(self, sequencer: Sequencer, catalog: NodeCatalog, settings: TopicSettings) -> None:
         self._sequencer = sequencer
-        self._records = records
+        self._catalog = catalog
+        self._settings = settings
         self._valid: set[int] = set()
         self._cutoffs: dict[int, Cutoff] = {}
 
@@ -50,14 +50,17 @@ class Ages:
 
         Raises: Unavailable.
         """
-        records, channels = self._records, self._sequencer.fold.vchannels
+        channels = self._sequencer.fold.vchannels
         channel = channels.get(vcid)
         if channel is None or channel.retention_age_s is None or vcid in self._valid:
             return True
-        record = (await records.load(VCHANNELS.key(channel.name))).record
-        if record is not None and record.topic:
-            record = (await records.load(VCHANNELS.key(record.topic))).record
-        if record is not None and is_compact_only(record.attributes):
+        name = await self._catalog.topic_of(vcid, channel.name) or channel.name
+        # The versions that stored such topics did not announce changes of their settings.
+        if await self._catalog.sync():
+            topic = await self._settings.of(vcid, channel.name, name)
+        else:
+            topic = await self._catalog.read(name)
+        if topic is not None and is_compact_only(topic.attributes):
             return False
         if len(self._valid) > 2 * len(channels):
             self._valid.intersection_update(channels)

@@ -123,7 +123,7 @@ class Consumption:
                     await self._outbox.wait_below(most_bytes)
                     leader = self._leader
                     await self._channel_authorizer.look_up(
-                        leader.context.records, leader.sequencer.fold, frame.vcid
+                        leader.context.catalog, leader.sequencer.fold, frame.vcid
                     )
                     self._subscribe(frame)
                 case frames.Credit():

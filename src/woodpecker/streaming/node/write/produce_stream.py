@@ -131,7 +131,7 @@ class Production:
                 fold = self._leader.sequencer.fold
                 if self._channel_authorizer.is_undecided(Right.WRITE, fold, frame.vcid):
                     await self._channel_authorizer.look_up(
-                        self._leader.context.records, fold, frame.vcid
+                        self._leader.context.catalog, fold, frame.vcid
                     )
                 cost, now = cost_of(frame.messages), self._leader.sequencer.read_clock()
                 if not self._leader.has_room(cost, now):

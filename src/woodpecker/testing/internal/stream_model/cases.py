@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.testing.internal.stream_model.archive.cases import ARCHIVE
+from woodpecker.testing.internal.stream_model.catalog.cases import CATALOG
 from woodpecker.testing.internal.stream_model.compact import COMPACTED
 from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
@@ -31,6 +32,7 @@ PARTS = (
     RECORDS,
     COMPACTED,
     GROWTH,
+    CATALOG,
     RESTORES,
     TRANSACTIONS,
     ARCHIVE,

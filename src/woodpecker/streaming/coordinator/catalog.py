@@ -1,0 +1,305 @@
+"""The coordinator's catalog, which holds the record of every channel in memory."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from weakref import WeakValueDictionary
+
+from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.shared import SharedCall
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.codec.records import COORDINATOR, VCHANNELS
+from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.core.catalog import CatalogVersion, ChangeList
+from woodpecker.streaming.core.features import CATALOG_SNAPSHOT
+from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.metadata.catalog import RECORDS_AT_ONCE, Snapshot, fence, listed_channels
+from woodpecker.streaming.metadata.catalog_copy import as_channel
+from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.store import Seen, Stored
+from woodpecker.streaming.requests import CatalogChanges, SyncCatalog
+
+LOAD_WAIT_MS = 5_000.0
+LIST_AGAIN_MS = 60_000.0
+# The snapshot's head names every record that is being written, and must fit into one value.
+WRITES_AT_ONCE = 1_024
+
+Decide = Callable[[VchannelRecord | None], VchannelRecord]
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class ChannelCatalog:
+    """Answers questions about channels from memory. Every write of their records goes through it.
+
+    From feature level 5 on, no earlier coordinator can change a record once the catalog is loaded
+    [C170] [C171]. Below that level one can, so missing names are looked up in the store, and the
+    records are listed once a minute while the catalog is in use. Use it on one event loop.
+
+    Args:
+        on_surprise: is called with a record that was found changed in the store.
+    """
+
+    def __init__(
+        self, context: CoordinatorContext, on_surprise: Callable[[VchannelRecord], None]
+    ) -> None:
+        self._context = context
+        self._records = context.records
+        self._runtime = context.runtime
+        self._on_surprise = on_surprise
+        self._channels: dict[str, VchannelRecord] = {}
+        self._sorted: list[str] = []
+        self._changes = ChangeList(context.epoch)
+        self._snapshot = Snapshot(
+            context.records, context.runtime, context.epoch, self._channels, self._replaced
+        )
+        self._loaded = asyncio.Event()
+        self._begun_ms = self._listed_ms = self._used_ms = context.runtime.monotonic_ms()
+        self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._writes = asyncio.Semaphore(WRITES_AT_ONCE)
+        self._in_doubt: set[str] = set()
+        self._prove = SharedCall(self._check_leadership)
+
+    @property
+    def channels(self) -> Mapping[str, VchannelRecord]:
+        """The records of all channels that are not deleted, by name."""
+        return self._channels
+
+    # --- loading and upkeep ---
+
+    async def open(self) -> None:
+        """Load all records, and keep trying until that succeeds."""
+        backoff = Backoff(self._runtime, limit_ms=2_000.0)
+        found = None
+        while found is None:
+            try:
+                found = await self._claim()
+                found = await listed_channels(self._records) if found is None else found
+            except WoodpeckerError as error:
+                _log.warning("the channels cannot be loaded yet: %s", error)
+                await backoff.pause()
+        self._sorted = sorted(found)
+        self._channels.update((name, found[name]) for name in self._sorted)
+        self._changes = ChangeList(self._context.epoch, self._sorted)
+        self._loaded.set()
+
+    async def _claim(self) -> dict[str, VchannelRecord] | None:
+        if await find_level(self._records) < CATALOG_SNAPSHOT:
+            return None
+        # A successor that had seen a lower level would write records without using the head.
+        await self._prove()
+        return await self._snapshot.claim()
+
+    async def maintain(self) -> None:
+        """Do what is due in the background. An idle catalog makes no request.
+
+        Raises: Unavailable, OutcomeUnknown.
+        """
+        snapshot, now_ms = self._snapshot, self._runtime.monotonic_ms()
+        await in_waves(self._resolve, sorted(self._in_doubt), RECORDS_AT_ONCE)
+        await snapshot.save_if_due()
+        if snapshot.is_checked or now_ms < self._listed_ms + LIST_AGAIN_MS:
+            return
+        if snapshot.is_claimed:
+            await self._list_again("")
+            await snapshot.note_checked()
+        elif self._used_ms > self._listed_ms:
+            await self._list_again("")
+            await self._claim()
+            self._listed_ms = self._runtime.monotonic_ms()
+
+    async def _resolve(self, name: str) -> None:
+        """Find out what became of a write whose outcome is unknown, and keep it from landing later."""
+        async with self._turn(name):
+            if name in self._in_doubt:
+                self._note_found(name, await fence(self._records, name))
+                self._in_doubt.remove(name)
+                self._snapshot.end_write(name)
+
+    async def _list_again(self, prefix: str) -> None:
+        found = await listed_channels(self._records, prefix)
+        names = {*found, *(one.name for one in self.under(prefix))}
+        changed = sorted(name for name in names if found.get(name) != self._channels.get(name))
+        await in_waves(self.load, changed, RECORDS_AT_ONCE)
+
+    # --- answers from memory ---
+
+    async def find(self, names: Sequence[str], *, cached: bool = True) -> list[VchannelRecord]:
+        """Return the records of those named channels that are active.
+
+        Args:
+            cached: whether memory will do even if earlier coordinators are not fenced.
+
+        Raises: Unavailable, InvalidRequest.
+        """
+        keys = [VCHANNELS.key(name) for name in names]
+        if not await self._is_ready():
+            seen = await in_waves(self._records.load, keys, RECORDS_AT_ONCE)
+            return _active(one.record for one in seen)
+        is_trusted = cached or self._snapshot.is_claimed
+        if unsure := [name for name in names if not (is_trusted and self._is_active(name))]:
+            await self._confirm(unsure)
+        return _active(map(self._channels.get, names))
+
+    async def confirm_all(self, prefix: str) -> None:
+        """Make sure that ``under`` misses no channel with this prefix. Raises: Unavailable."""
+        await self.wait_loaded()
+        if not self._snapshot.is_claimed:
+            await self._list_again(prefix)
+            return
+        await self._prove()
+        unsure = sorted(name for name in self._in_doubt if name.startswith(prefix))
+        await in_waves(self.load, unsure, RECORDS_AT_ONCE)
+
+    def under(self, prefix: str, start_after: str = "") -> Iterator[VchannelRecord]:
+        """Yield the records with a prefix, sorted by name. Do not wait while iterating."""
+        names = self._sorted
+        first = max(bisect_left(names, prefix), bisect_right(names, start_after))
+        for at in range(first, len(names)):
+            if not names[at].startswith(prefix):
+                return
+            yield self._channels[names[at]]
+
+    async def sync(self, request: SyncCatalog) -> CatalogChanges:
+        """Return the changes that a member's copy lacks. Raises: Unavailable."""
+        if not await self._is_ready():
+            return CatalogChanges(is_loading=True)
+        if request.confirm or request.epoch > self._context.epoch:
+            await self._prove()
+        if request.missing:
+            await self._confirm(request.missing)
+        since = CatalogVersion(request.epoch, request.since)
+        changed, until = self._changes.after(since, max(request.limit, 1))
+        names = dict.fromkeys(changed)
+        return CatalogChanges(
+            epoch=until.epoch,
+            until=until.changes,
+            latest=self._changes.version.changes,
+            starts_empty=not self._changes.reaches(since),
+            channels=[as_channel(one) for one in _active(map(self._channels.get, names))],
+            removed=[name for name in names if not self._is_active(name)],
+        )
+
+    async def wait_loaded(self) -> None:
+        """Wait a few seconds for the catalog to be loaded. Raises: Unavailable."""
+        if not await self._is_loaded_within(LOAD_WAIT_MS):
+            raise Unavailable("the coordinator is still loading the channels: try again")
+
+    async def _is_loaded_within(self, wait_ms: float) -> bool:
+        if not self._loaded.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_ms / 1000):
+                    await self._loaded.wait()
+        self._used_ms = self._runtime.monotonic_ms()
+        return self._loaded.is_set()
+
+    async def _is_ready(self) -> bool:
+        """Return whether to answer from memory. Only the first callers of a term wait for that."""
+        if not self._context.may_decide():
+            await self._prove()
+        age_ms = self._runtime.monotonic_ms() - self._begun_ms
+        return await self._is_loaded_within(LOAD_WAIT_MS - age_ms)
+
+    def _is_active(self, name: str) -> bool:
+        return name in self._channels and self._channels[name].state is Life.ACTIVE
+
+    async def _confirm(self, names: Sequence[str]) -> None:
+        """Make sure that no other coordinator has changed these channels [C173]."""
+        if self._snapshot.is_claimed:
+            await self._prove()
+        else:
+            await in_waves(self.load, names, RECORDS_AT_ONCE)
+
+    async def _check_leadership(self) -> None:
+        record = (await self._records.load(COORDINATOR)).record
+        if record is None or record.epoch != self._context.epoch:
+            raise self._replaced()
+
+    def _replaced(self) -> Exception:
+        self._context.on_deposed("a later coordinator has taken over the channels")
+        return Unavailable("another coordinator has taken over: try again")
+
+    # --- the records in the store ---
+
+    async def load(self, name: str) -> Seen[VchannelRecord]:
+        """Read a record or tombstone from the store. Raises: as ``StreamRecords.load``."""
+        key = VCHANNELS.key(name)
+        await self.wait_loaded()
+        seen = await self._records.load(key)
+        if _unless_deleted(seen.record) != self._channels.get(name):
+            # Versions have no order, so only a read between two writes is known to be the newest.
+            async with self._turn(name):
+                seen = await self._records.load(key)
+                self._note_found(name, seen.record)
+        return seen
+
+    async def change(
+        self, name: str, decide: Decide, *, seen: Seen[VchannelRecord] | None = None
+    ) -> Stored[VchannelRecord]:
+        """Change a record in the store and in memory. See ``StreamRecords.change``."""
+        is_own_write = False
+
+        def watched(before: VchannelRecord | None) -> VchannelRecord:
+            nonlocal is_own_write
+            after = decide(before)
+            is_own_write = after != before
+            return after
+
+        await self.wait_loaded()
+        async with self._turn(name), self._writes:
+            stored = await self._records.change(
+                VCHANNELS.key(name), watched, seen=seen, before_write=partial(self._begin, name)
+            )
+            if seen is None or stored.version != seen.version:
+                self._note(name, stored.record)
+            if is_own_write:
+                self._in_doubt.remove(name)
+                self._snapshot.end_write(name, stored.version)
+            return stored
+
+    async def _begin(self, name: str, version: str | None) -> None:
+        try:
+            await self._snapshot.begin_write(name, version)
+        except BaseException:
+            if name not in self._in_doubt:
+                self._snapshot.end_write(name)
+            raise
+        self._in_doubt.add(name)
+
+    def _turn(self, name: str) -> asyncio.Lock:
+        return self._turns.setdefault(name, asyncio.Lock())
+
+    def _note_found(self, name: str, record: VchannelRecord | None) -> None:
+        if self._note(name, record) and record is not None:
+            self._on_surprise(record)
+
+    def _note(self, name: str, stored: VchannelRecord | None) -> bool:
+        """Put a record into memory, and return whether that has changed anything."""
+        before, after = self._channels.get(name), _unless_deleted(stored)
+        if after == before:
+            return False
+        if after is None:
+            del self._channels[name]
+            del self._sorted[bisect_left(self._sorted, name)]
+        else:
+            self._channels[name] = after
+            if before is None:
+                insort(self._sorted, name)
+        self._snapshot.note_change(name)
+        if _active((before, after)):
+            self._changes.add(name, self._sorted)
+        return True
+
+
+def _unless_deleted(record: VchannelRecord | None) -> VchannelRecord | None:
+    return None if record is None or record.state is Life.DELETED else record
+
+
+def _active(records: Iterable[VchannelRecord | None]) -> list[VchannelRecord]:
+    return [one for one in records if one is not None and one.state is Life.ACTIVE]

@@ -1,0 +1,299 @@
+"""Reads and writes the snapshot of all channel records. ``core/catalog.py`` has the rules.
+
+The snapshot consists of pages, and of a head that says which version of each page is valid. It is
+only a shortcut: if any part is missing or damaged, the records are listed instead.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import count
+from typing import TypeVar
+
+from woodpecker.errors import Conflict, Corrupt, OutcomeUnknown, Unavailable
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.shared import SharedCall
+from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.codec.records import (
+    CATALOG_HEAD,
+    MAX_RECORD_BYTES,
+    VCHANNELS,
+    Key,
+    catalog_page,
+    size_of,
+)
+from woodpecker.streaming.core import catalog
+from woodpecker.streaming.core.records import CatalogHead, CatalogPage, Life, VchannelRecord
+from woodpecker.streaming.metadata.store import Seen, StreamRecords
+
+PAGE_CHANNELS = 512
+# A larger record is only named in its page, so that a full page always fits into one value.
+INLINE_BYTES = MAX_RECORD_BYTES // PAGE_CHANNELS - 8
+SAVE_AFTER_CHANGES = 64
+PAGES_AT_ONCE = 32
+RECORDS_AT_ONCE = 128
+
+Records = dict[str, VchannelRecord]
+R = TypeVar("R")
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+async def stored_channels(records: StreamRecords) -> Records:
+    """Return the records of all channels that are not deleted, sorted by name.
+
+    This is for tools that work without a coordinator, and writes nothing. Raises: Unavailable.
+    """
+    head = (await _load_or_skip(records, CATALOG_HEAD)).record
+    if head is None or (pages := await _read_pages(records, head)) is None:
+        return await listed_channels(records)
+    changed = set(head.pending)
+    found = {name: one for page in pages for name, one in page.items() if name not in changed}
+    return dict(sorted((found | await _read_each(records, head.pending)).items()))
+
+
+async def listed_channels(records: StreamRecords, prefix: str = "") -> Records:
+    """Do the same without the snapshot, which costs a bucket one read for each record."""
+    return existing(one.record for one in (await records.all(VCHANNELS, prefix)).values())
+
+
+async def fence(records: StreamRecords, name: str) -> VchannelRecord | None:
+    """Give a record a new version, so that no write that is under way can change it [C171].
+
+    Returns: the record, or None if it is damaged.
+    Raises: Unavailable, OutcomeUnknown.
+    """
+    key = VCHANNELS.key(name)
+    while True:
+        seen = await _load_or_skip(records, key)
+        if seen.record is None and seen.version is not None:
+            return None
+        record = seen.record or catalog.placeholder(name)
+        with suppress(Conflict):
+            await records.put(key, record, expect=seen.version)
+            return record
+
+
+def existing(found: Iterable[VchannelRecord | None]) -> Records:
+    """Return the records that are not tombstones, by name."""
+    return {one.name: one for one in found if one is not None and one.state is not Life.DELETED}
+
+
+class Snapshot:
+    """Keeps the snapshot valid while one coordinator changes records. Use it on one event loop.
+
+    It writes nothing before ``claim``.
+
+    Args:
+        channels: the coordinator's catalog, which the caller keeps current.
+        replaced: returns the error to raise when a later coordinator has claimed the head.
+    """
+
+    def __init__(
+        self,
+        records: StreamRecords,
+        runtime: Runtime,
+        epoch: int,
+        channels: Mapping[str, VchannelRecord],
+        replaced: Callable[[], Exception],
+    ) -> None:
+        self._records = records
+        self._runtime = runtime
+        self._channels = channels
+        self._replaced = replaced
+        self._head = CatalogHead(epoch=epoch)
+        self._stored: Seen[CatalogHead] | None = None
+        self._pages: list[set[str]] = []
+        self._page_of: dict[str, int] = {}
+        self._changed_pages: set[int] = set()
+        self._unsaved: set[str] = set()
+        self._writing: set[str] = set()
+        # The version of the last own write to each record that the head has named ever since.
+        self._own_versions: dict[str, str] = {}
+        self._commit = SharedCall(self._write)
+
+    @property
+    def is_claimed(self) -> bool:
+        """Whether earlier coordinators are kept from writing records."""
+        return self._stored is not None
+
+    @property
+    def is_checked(self) -> bool:
+        """Whether the snapshot includes every write of coordinators that did not use the head."""
+        return self._head.is_checked
+
+    async def claim(self) -> Records | None:
+        """Fence earlier coordinators, and return all records, or None if they must be listed.
+
+        Raises: Unavailable, OutcomeUnknown.
+        """
+        records, epoch = self._records, self._head.epoch
+        seen = await _load_or_skip(records, CATALOG_HEAD)
+        stored = await records.change(CATALOG_HEAD, self._claimed, seen=seen)
+        head = stored.record
+        fenced = await in_waves(lambda name: fence(records, name), head.pending, RECORDS_AT_ONCE)
+        pages = await _read_pages(records, head)
+        self._stored = Seen(record=head, version=stored.version)
+        if pages is None:
+            self._head = replace(head, pages=None, is_checked=head.is_checked or epoch == 1)
+            return None
+        self._head, self._unsaved = head, set(head.pending)
+        self._pages = [set(page) for page in pages]
+        self._page_of = {name: number for number, page in enumerate(pages) for name in page}
+        saved = (one for page in pages for one in page.values() if one.name not in self._unsaved)
+        return existing((*saved, *fenced))
+
+    async def begin_write(self, name: str, version: str | None) -> None:
+        """Return once the record may be overwritten at a version that was read before [C170].
+
+        Raises: Unavailable.
+        """
+        self._writing.add(name)
+        if self.is_claimed and (version is None or self._own_versions.get(name) != version):
+            await self._commit()
+
+    def end_write(self, name: str, own_version: str | None = None) -> None:
+        """Note that the catalog has the record, and that no write to it is under way."""
+        self._writing.discard(name)
+        if self.is_claimed and own_version is not None:
+            self._own_versions[name] = own_version
+
+    def note_change(self, name: str) -> None:
+        """Note that a record has changed in the catalog."""
+        if self.is_claimed:
+            self._unsaved.add(name)
+
+    async def save_if_due(self) -> None:
+        """Write the changed pages if a successor would have much to read. Raises: Unavailable."""
+        if self.is_claimed and self._is_due():
+            await self._commit()
+
+    async def note_checked(self) -> None:
+        """Record that the catalog agrees with a listing of the records. Raises: Unavailable."""
+        self._head = replace(self._head, is_checked=True)
+        await self._commit()
+
+    def _is_due(self) -> bool:
+        return self._head.pages is None or len(self._unsaved) >= SAVE_AFTER_CHANGES
+
+    def _claimed(self, found: CatalogHead | None) -> CatalogHead:
+        head = catalog.claimed(found, self._head.epoch)
+        if head is None:
+            raise self._replaced()
+        return head
+
+    async def _write(self) -> None:
+        try:
+            if self._is_due():
+                await self._write_pages()
+            await self._write_head()
+        except (OutcomeUnknown, Conflict) as error:
+            # Whatever became of these writes, no channel was changed by them.
+            raise Unavailable(f"the catalog of channels cannot be written: {error}") from error
+
+    async def _write_head(self) -> None:
+        pending = catalog.pending(self._unsaved, self._writing)
+        own = self._own_versions
+        self._own_versions = {name: own[name] for name in pending if name in own}
+        head = self._head = replace(self._head, pending=pending, writes=self._head.writes + 1)
+
+        def decide(found: CatalogHead | None) -> CatalogHead:
+            self._claimed(found)
+            return head
+
+        stored = await self._records.change(CATALOG_HEAD, decide, seen=self._stored)
+        self._stored = Seen(record=head, version=stored.version)
+
+    async def _write_pages(self) -> None:
+        names, self._unsaved = self._unsaved, set()
+        self._place(names.union(self._channels) if self._head.pages is None else names)
+        refs = list(self._head.pages or ())
+        refs += [(0, "")] * (len(self._pages) - len(refs))
+
+        async def write(number: int) -> None:
+            # The other slot stays valid until the head is written.
+            slot = 1 - refs[number][0]
+            refs[number] = slot, await self._write_page(number, slot)
+
+        try:
+            await in_waves(write, sorted(self._changed_pages), PAGES_AT_ONCE)
+        except BaseException:
+            self._unsaved |= names
+            raise
+        self._changed_pages.clear()
+        self._head = replace(self._head, pages=tuple(refs))
+
+    def _place(self, names: set[str]) -> None:
+        """Take deleted channels out of their pages, and put new ones into the first with room."""
+        pages, number = self._pages, 0
+        for name in names & self._page_of.keys():
+            self._changed_pages.add(self._page_of[name])
+            if name not in self._channels:
+                pages[self._page_of.pop(name)].remove(name)
+        for name in sorted(names):
+            if name in self._channels and name not in self._page_of:
+                number = next(
+                    at for at in count(number) if at == len(pages) or len(pages[at]) < PAGE_CHANNELS
+                )
+                if number == len(pages):
+                    pages.append(set())
+                pages[number].add(name)
+                self._page_of[name] = number
+                self._changed_pages.add(number)
+
+    async def _write_page(self, number: int, slot: int) -> str:
+        """Write a page and return its token, or "" for an empty page, which is not stored."""
+        found = existing(map(self._channels.get, sorted(self._pages[number])))
+        if not found:
+            return ""
+        large = tuple(name for name, one in found.items() if size_of(one) > INLINE_BYTES)
+        small = tuple(one for name, one in found.items() if name not in large)
+        page = CatalogPage(token=self._runtime.token()[:12], channels=small, large=large)
+        key = catalog_page(number, slot)
+        await self._records.change(key, lambda _: page, seen=await _version_of(self._records, key))
+        return page.token
+
+
+async def _read_pages(records: StreamRecords, head: CatalogHead) -> list[Records] | None:
+    """Return the records in each page, or None if the snapshot is missing or incomplete."""
+    if (refs := head.pages) is None:
+        return None
+
+    async def read(number: int) -> Records:
+        slot, token = refs[number]
+        if not token:
+            return {}
+        key = catalog_page(number, slot)
+        page = (await records.load(key)).record
+        if page is None or page.token != token:
+            raise Corrupt(f"{key.path} is missing or was overwritten", where=key.path)
+        return existing(page.channels) | await _read_each(records, page.large)
+
+    try:
+        return await in_waves(read, range(len(refs)), PAGES_AT_ONCE)
+    except Corrupt as error:
+        _log.warning("the channels are listed, because their snapshot is unusable: %s", error)
+        return None
+
+
+async def _read_each(records: StreamRecords, names: Sequence[str]) -> Records:
+    keys = map(VCHANNELS.key, names)
+    found = await in_waves(lambda key: _load_or_skip(records, key), keys, RECORDS_AT_ONCE)
+    return existing(seen.record for seen in found)
+
+
+async def _load_or_skip(records: StreamRecords, key: Key[R]) -> Seen[R]:
+    """Read a record. A damaged one has only its version, so that it holds up nothing else."""
+    try:
+        return await records.load(key)
+    except Corrupt as error:
+        _log.error("a damaged record is left out: %s", error)
+        return await _version_of(records, key)
+
+
+async def _version_of(records: StreamRecords, key: Key[R]) -> Seen[R]:
+    found = await records.store.get(key.path)
+    return Seen(record=None, version=None if found is None else found.version)

@@ -1,0 +1,134 @@
+"""Finds channels for the leaders of a node, in the node's copy of the catalog.
+
+Leaders must keep serving without a coordinator, so they read the store if none answers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.codec.records import VCHANNELS
+from woodpecker.streaming.core.records import Life
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.metadata.catalog_copy import CatalogCopy, as_channel
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.relay import Relay
+from woodpecker.streaming.requests import Channel
+
+SYNC_TIMEOUT_S = 1.0
+RETRY_MS = 2_000.0
+
+
+class NodeCatalog:
+    """Looks for a channel in memory, then at the coordinator, and last in the store.
+
+    Attributes:
+        copy: the copy of the catalog, which the member's Kafka server shares.
+    """
+
+    def __init__(self, records: StreamRecords, runtime: Runtime, relay: Relay | None) -> None:
+        self.copy = CatalogCopy()
+        self._records = records
+        self._runtime = runtime
+        self._relay = relay
+        self._synced_ms = self._failed_ms = -math.inf
+
+    @property
+    def age_ms(self) -> float:
+        """How far the copy may be behind the coordinator."""
+        return self._runtime.monotonic_ms() - self._synced_ms
+
+    async def find(self, name: str, is_current: Callable[[Channel], bool]) -> Channel | None:
+        """Return the active channel with this name, or None if the store has none.
+
+        Args:
+            is_current: says whether the channel in the copy will do without asking for changes.
+
+        Raises: Unavailable, InvalidRequest.
+        """
+        known = self.copy.channels.get(name)
+        if known is None or not is_current(known):
+            known = self.copy.channels.get(name) if await self.sync() else None
+        if known is None:
+            known = await self.read(name)
+        return known if known is not None and known.state == Life.ACTIVE else None
+
+    async def topic_of(self, vcid: int, name: str) -> str:
+        """Return the topic of a partition above 0, or "" for any other channel.
+
+        Raises: Unavailable.
+        """
+        if not self.has(vcid, name):
+            await self.sync()
+        found = self.copy.channels[name] if self.has(vcid, name) else await self.read(name)
+        return found.topic if found is not None and found.vcid == vcid else ""
+
+    def has(self, vcid: int, name: str) -> bool:
+        """Whether the copy has this very channel, and not only one with its name."""
+        known = self.copy.channels.get(name)
+        return known is not None and known.vcid == vcid
+
+    async def read(self, name: str) -> Channel | None:
+        """Read a channel from the store, whatever its state. Raises: Unavailable, InvalidRequest."""
+        record = (await self._records.load(VCHANNELS.key(name))).record
+        return None if record is None else as_channel(record)
+
+    async def sync(self, *, confirm: bool = False) -> bool:
+        """Bring the copy up to date, and return False if no coordinator helps at once."""
+        begun_ms = self._runtime.monotonic_ms()
+        if self._relay is None or begun_ms < self._failed_ms + RETRY_MS:
+            return False
+        if confirm:
+            # A leader often starts because a member has failed, which may be the last coordinator.
+            self._relay.forget_coordinator()
+        with suppress(Refused, TimeoutError):
+            async with asyncio.timeout(SYNC_TIMEOUT_S):
+                if await self.copy.sync(self._relay.assign, confirm=confirm):
+                    self._synced_ms = begun_ms
+                    return True
+        self._relay.forget_coordinator()
+        self._failed_ms = self._runtime.monotonic_ms()
+        return False
+
+
+class TopicSettings:
+    """Gives one leader settings that include every change that was announced to its log [C173].
+
+    Attributes:
+        announced: by vcid, how often the settings may have changed during this term.
+    """
+
+    def __init__(self, catalog: NodeCatalog) -> None:
+        self.announced: dict[int, int] = {}
+        self._catalog = catalog
+        self._included: Mapping[int, int] | None = None
+        self._syncing = asyncio.Lock()
+
+    def announce(self, vcid: int) -> None:
+        """Note that the settings of a partition may have changed."""
+        self.announced[vcid] = self.announced.get(vcid, 0) + 1
+
+    async def of(self, vcid: int, name: str, topic: str) -> Channel | None:
+        """Return the channel ``topic``, which has the settings of the partition ``name``.
+
+        Raises: Unavailable.
+        """
+        catalog = self._catalog
+        if await self._is_current(vcid) and catalog.has(vcid, name):
+            return catalog.copy.channels.get(topic) or await catalog.read(topic)
+        return await catalog.read(topic)
+
+    async def _is_current(self, vcid: int) -> bool:
+        wanted = self.announced.get(vcid, 0)
+        async with self._syncing:
+            # The first call also catches up with what was announced to earlier leaders.
+            if self._included is None or self._included.get(vcid, 0) < wanted:
+                announced = dict(self.announced)
+                if not await self._catalog.sync(confirm=True):
+                    return False
+                self._included = announced
+        return True

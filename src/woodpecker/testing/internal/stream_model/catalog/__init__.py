@@ -1,0 +1,1 @@
+"""Models of the catalog of channels. Part "stream-catalog"."""
