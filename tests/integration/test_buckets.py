@@ -27,6 +27,8 @@ def bucket(endpoint: str, prefix: str, **options: str) -> str:
     known = {
         "access_key_id": SeaweedServer.ACCESS_KEY,
         "secret_access_key": SeaweedServer.SECRET_KEY,
+        # A new server takes seconds for its first writes, and retries would change the counts.
+        "first_timeout_ms": "60000",
     }
     query = "&".join(f"{name}={value}" for name, value in (known | options).items())
     return f"s3://bucket/{prefix}?endpoint={endpoint}&{query}"
