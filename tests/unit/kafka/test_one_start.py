@@ -12,8 +12,9 @@ from tests.unit.kafka.service_kit import a_store, batch, service_on
 from tests.unit.kafka.test_back_pressure import fill_the_disks, stall_the_bucket
 
 from woodpecker.codec.kafka_records import CONTROL, Record, pack, read_head, unpack
-from woodpecker.errors import OutOfRange
+from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.streaming.client.subscription_admin import SubscriptionAdmin
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.batch_meta import Limit, Records, Trim
 from woodpecker.streaming.core.features import LEVEL
@@ -375,3 +376,41 @@ async def test_trimming_the_log_of_an_empty_channel_strands_no_subscription():
         await topic.restart()
         assert await topic.kept() == [(10, b"next")]
         assert await topic.drained("mailer", shared=False) == [(10, b"next")]
+
+
+@pytest.mark.parametrize("level", [4, LEVEL])
+@pytest.mark.parametrize("is_earliest", [True, False])
+@on_virtual_time
+async def test_a_reset_never_leaves_a_subscription_before_the_start(level, is_earliest):
+    async with a_topic(level=level, retention_age_s=20) as topic:
+        await topic.send("Kafka", TEN[:5])
+        await asyncio.sleep(15)
+        await topic.send("Kafka", TEN[5:])
+        await topic.drained("s", shared=False)
+        first = (await topic.messages())[0].position
+        commit = SubscriptionAdmin.commit
+
+        async def commit_after_expiry(*args, **options):
+            while not await topic.partition.start_offset():
+                await asyncio.sleep(1)
+            return await commit(*args, **options)
+
+        with patch.object(SubscriptionAdmin, "commit", commit_after_expiry):
+            if is_earliest:
+                await topic.channel.reset_subscription("s", "earliest")
+            else:
+                with pytest.raises(OutOfRange):
+                    await topic.channel.reset_subscription("s", first)
+        assert await topic.drained("s", shared=False) == (numbered(5) if is_earliest else [])
+
+
+@on_virtual_time
+async def test_errors_name_the_channel_and_explain_a_start_inside_a_batch():
+    async with a_topic() as topic:
+        await topic.send("Kafka", TEN)
+        second = (await topic.messages())[1].position
+        await topic.partition.delete_records(5)
+        with pytest.raises(OutOfRange, match=r"first messages of seq \d+ .* reset"):
+            await topic.messages(second)
+        with pytest.raises(NotFound, match="channel 't' has no subscription 's'"):
+            await topic.channel.lag("s")

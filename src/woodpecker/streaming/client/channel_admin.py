@@ -105,7 +105,7 @@ class ChannelAdmin(QueueAdmin):
                 than the position of the subscription that is furthest behind.
             count_for_s: Stop counting the removed messages after this time.
         Raises:
-            InvalidRequest: ``before`` is invalid, or you lack the permission to manage the channel.
+            InvalidRequest: ``before`` is invalid, or you may not both manage and read the channel.
             OutOfRange: ``before`` is beyond the end of the channel.
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.

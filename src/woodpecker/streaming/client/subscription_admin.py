@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, OutOfRange
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.consumer import Asked
@@ -40,6 +40,8 @@ from woodpecker.streaming.requests import (
     ResetQueue,
 )
 from woodpecker.streaming.requests import Channel as ChannelInfo
+
+RESET_TRIES = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -198,6 +200,11 @@ class SubscriptionAdmin:
         """Move a subscription to ``start``, fence its holder, and return the new position."""
         if await self._queue(name) is None:
             state = await self._state(name)
+            for _ in range(RESET_TRIES - 1):
+                place = await self.first_from(start)
+                # The message there can expire before the commit arrives.
+                with suppress(OutOfRange):
+                    return await self.commit(state, place, reset=True)
             return await self.commit(state, await self.first_from(start), reset=True)
         info, what = self._info, f"reset of subscription {name!r}"
         request = ResetQueue(pchannel=info.pchannel, vcid=info.vcid, name=name, start=start)

@@ -114,5 +114,9 @@ def at_level(record: _Record, level: int) -> _Record | Cut:
 
 def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
     """Build the refusal for a reader at ``seq``, whose next message was removed."""
-    text = f"channel {channel.name!r}: what begins at seq {seq} was trimmed; the earliest is {earliest}"
+    what = f"the first messages of seq {seq}" if seq == earliest else f"messages from seq {seq} on"
+    text = (
+        f"channel {channel.name!r}: {what} have expired or were trimmed; "
+        f"continue at seq {earliest}, or reset the subscription to 'earliest'"
+    )
     return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=earliest)

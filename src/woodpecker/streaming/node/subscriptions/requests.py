@@ -13,6 +13,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.streaming import requests
 from woodpecker.streaming.core.cursors import CursorRecord, attached, committed, is_idle_move
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.start import channel_in, out_of_range
 from woodpecker.streaming.core.subscription_records import Key
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.starts import begin_of, channel_of
@@ -25,7 +26,7 @@ async def open_cursor(serving: Serving, request: requests.OpenCursor) -> request
     key, subscriptions = _key_of(request), serving.subscriptions
     store = await subscriptions.store()
     if not (request.attach or request.create):
-        return _answer(key, await store.find(key) or _not_found(key))
+        return _answer(key, await store.find(key) or _not_found(serving, key))
     if await store.has(key):
         return _answer(key, await store.change(key, partial(_opened, serving, request, None)))
     async with subscriptions.name_lock(key):
@@ -81,10 +82,22 @@ async def commit_cursor(serving: Serving, request: requests.CommitCursor) -> req
     key, subscriptions = _key_of(request), serving.subscriptions
     hold = subscriptions.positions.placing(request.vcid, request.done)
     with hold if request.reset else nullcontext():
+        if request.reset:
+            await _check_kept(serving, request.vcid, request.done)
         store = await subscriptions.store()
         if request.can_wait:
             await subscriptions.wait_for_block()
         return _answer(key, await store.change(key, partial(_committed, serving, request)))
+
+
+async def _check_kept(serving: Serving, vcid: int, position: Position) -> None:
+    """Raise Refused if the channel's start has passed a position since the client chose it."""
+    channel = await channel_of(serving, vcid)
+    start = serving.starts.sequenced(vcid)
+    if start.is_missed_from(position):
+        # A client learns of a new start only once it is durable [C121].
+        await serving.settled()
+        raise Refused(out_of_range(channel, position.seq, start.position.seq))
 
 
 async def _check_positions(serving: Serving, request: requests.CommitCursor) -> None:
@@ -107,7 +120,7 @@ def _committed(
     serving: Serving, request: requests.CommitCursor, found: CursorRecord | None
 ) -> CursorRecord | Refusal:
     if found is None:
-        return _not_found((request.vcid, request.cursor))
+        return _not_found(serving, (request.vcid, request.cursor))
     table = serving.sequencer.fold.subscriptions
     wanted = committed(
         found,
@@ -144,8 +157,9 @@ def _key_of(request: requests.OpenCursor | requests.CommitCursor | requests.Dele
     return request.vcid, request.cursor
 
 
-def _not_found(key: Key) -> Refusal:
-    text = f"channel {key[0]} has no subscription {key[1]!r}"
+def _not_found(serving: Serving, key: Key) -> Refusal:
+    channel = channel_in(serving.sequencer.fold, key[0])
+    text = f"channel {channel.name!r} has no subscription {key[1]!r}"
     return Refusal(kind=ErrorCode.NOT_FOUND, message=text)
 
 
