@@ -24,10 +24,21 @@ class BatchQueue:
         self._committer = writer._committer  # noqa: SLF001  this class is a part of the writer
         self._queue = self._committer.queue
         self._newest: asyncio.Future[Any] | None = None
+        # Whether the space of the newest block was reserved without using the disk's headroom.
+        self._leaves_headroom = False
 
-    def reserve(self, size_bytes: int) -> None:
-        """Check that a batch would be accepted now. Raises: as ``LogWriter.reserve``."""
-        if not self._can_join(size_bytes + ENTRY_OVERHEAD_BYTES):
+    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
+        """Check that a batch would be accepted now. Raises: as ``LogWriter.reserve``.
+
+        With ``leave_headroom``, it is also refused if a local disk is nearly full.
+        """
+        joins = self._can_join(size_bytes + ENTRY_OVERHEAD_BYTES)
+        if not joins:
+            self._leaves_headroom = False
+        if leave_headroom and not self._leaves_headroom and self._committer.shut is None:
+            self._committer.reserve(size_bytes, leave_headroom=True)
+            self._leaves_headroom = True
+        if not joins:
             self._writer.reserve(size_bytes)
 
     @property

@@ -427,7 +427,7 @@ class GroupCommitter:
             queue.policy = options.timestamps
             queue.last_timestamp_us = max(queue.last_timestamp_us, self._last_timestamp_us)
 
-    def reserve(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
         """Reserve disk space for the queued entries, this one, and the rest of its draft.
 
         Raises: NotWritten: there is no space. Nothing was changed.
@@ -435,7 +435,9 @@ class GroupCommitter:
         slack = self.queue.cut_bytes + BLOCK_OVERHEAD_BYTES * (1 + len(self.queue.drafts))
         segment = self.chain.current
         if segment is not None:
-            segment.reserve(self.queue.taken_bytes + size_bytes + slack)
+            segment.reserve(
+                self.queue.taken_bytes + size_bytes + slack, leave_headroom=leave_headroom
+            )
 
     @property
     def epoch(self) -> int:

@@ -16,7 +16,8 @@ from functools import partial
 from woodpecker.client.environment import Environment
 from woodpecker.codec import keys
 from woodpecker.core.manifest import Manifest
-from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, OutcomeUnknown
+from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, NotWritten, OutcomeUnknown
+from woodpecker.host.headroom import free_and_headroom
 from woodpecker.runtime.retry import with_retries
 from woodpecker.storage.base import Buffer, ObjectStore
 
@@ -170,3 +171,22 @@ class LogObjects:
     def _check_writable(self) -> None:
         if self._env.read_only:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
+
+
+def check_headroom(objects: LogObjects, storage: int, size_bytes: int) -> None:
+    """Raise NotWritten if a copy of a log's data would take too much of a local disk's headroom.
+
+    Copies may use half of it, because the log is freed behind them. A small one may go further, so
+    that a few live messages never keep a large segment from being freed.
+
+    Args:
+        storage: a result of ``objects.current_storage``.
+    """
+    store = objects._env.places.objects(objects._storages[storage])  # noqa: SLF001  its own module
+    if (path := store.local_path("copy")) is None:
+        return
+    # If the disk cannot be measured, the write itself reports what is wrong.
+    with suppress(OSError):
+        free, headroom = free_and_headroom(path)
+        if headroom and free - size_bytes < min(headroom // 2, 8 * size_bytes):
+            raise NotWritten(f"no room for {size_bytes} bytes in {path.parent}: free space there")

@@ -83,8 +83,10 @@ class SegmentWriter(Protocol):
     def allocate(self, size_bytes: int) -> memoryview | None:
         """Return a buffer for the next block, or None to let the packer allocate one."""
 
-    def reserve(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
         """Reserve space for ``size_bytes`` more before seqs are assigned. This must be cheap.
+
+        With ``leave_headroom``, a local disk counts as full while other writes still fit on it.
 
         Raises:
             NotWritten: the disk is full. The writer can continue once there is space.

@@ -340,10 +340,10 @@ class FaultySegmentWriter:
     def allocate(self, size_bytes: int) -> memoryview | None:
         return self._inner.allocate(size_bytes)
 
-    def reserve(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
         if self._faults.is_full:
             raise NotWritten("the disk is full: make room")
-        self._inner.reserve(size_bytes)
+        self._inner.reserve(size_bytes, leave_headroom=leave_headroom)
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:
         faults = self._faults

@@ -35,7 +35,7 @@ def fill_the_disks(monkeypatch, seconds):
     loop = asyncio.get_running_loop()
     until = loop.time() + seconds
 
-    def reserve(*_):
+    def reserve(*_, **__):
         if loop.time() < until:
             raise Overloaded("the disks are full")
 

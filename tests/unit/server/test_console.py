@@ -94,6 +94,16 @@ def test_a_healthy_service_needs_nobody() -> None:
     assert needs_of(_state(_node("a"), pchannels=(served,)), []) == []
 
 
+def test_a_served_log_that_refuses_messages_is_a_problem() -> None:
+    status = PchannelStatus(pchannel="p0", term=1, state="serving", reason="no room in /data")
+    full = PchannelInfo(
+        pchannel="p0", log="stream.p0", term=1, state="assigned", node="a", status=status
+    )
+    (need,) = needs_of(_state(_node("a"), pchannels=(full,)), [])
+    assert need.level == "problem"
+    assert "no room in /data" in need.text
+
+
 def test_problems_come_first_with_the_command_that_helps() -> None:
     waiting = PchannelInfo(
         pchannel="p1", log="stream.p1", term=2, state="waiting", node="", waits_for="node b"

@@ -7,6 +7,7 @@ each write costs a commit of the file system's journal.
 
 from __future__ import annotations
 
+import errno
 import os
 import threading
 from contextlib import suppress
@@ -24,6 +25,7 @@ from woodpecker.core.file_rules import (
     padded,
 )
 from woodpecker.host.direct_file import DataFile
+from woodpecker.host.headroom import free_and_headroom
 from woodpecker.host.locks import try_lock, unlock
 from woodpecker.runtime.threads import Threads
 from woodpecker.segments.file.aligned import Buffers
@@ -51,7 +53,7 @@ class Preallocation:
         self._is_asked = False
         self.end = file.size // UNIT_BYTES * UNIT_BYTES  # a reused spare file already has space
 
-    def ensure(self, end: int) -> None:
+    def ensure(self, end: int, *, leave_headroom: bool = False) -> None:
         """Allocate space up to at least ``end``. Raises: OSError: the disk is full."""
         if end <= self.end:
             return
@@ -60,9 +62,10 @@ class Preallocation:
                 return
             step = min(MOST_ROOM_BYTES, max(FIRST_ROOM_BYTES, self.end))
             try:
-                self._allocate(max(end, self.end + step))
+                self._allocate(max(end, self.end + step), leave_headroom=True)
             except OSError:
-                self._allocate(end)  # the disk is nearly full, so take only what is needed
+                # The disk is nearly full, so take only what is needed.
+                self._allocate(end, leave_headroom=leave_headroom)
 
     def ensure_soon(self, end: int) -> None:
         """Allocate more space in the background if ``end`` is close to the allocated end."""
@@ -89,14 +92,19 @@ class Preallocation:
 
     def _more(self) -> None:
         try:
-            self.ensure(self.end + 1)
+            self.ensure(self.end + 1, leave_headroom=True)
         except OSError:
             return  # the write that needs the space will report the error
         finally:
             self._is_asked = False
 
-    def _allocate(self, end: int) -> None:
+    def _allocate(self, end: int, *, leave_headroom: bool) -> None:
         end = padded(end)
+        if leave_headroom:
+            free, headroom = free_and_headroom(self._file.path)
+            if headroom and free - (end - self.end) < headroom:
+                text = f"No space left on device, of which {headroom >> 20} MiB must stay free"
+                raise OSError(errno.ENOSPC, text)
         try:
             self._file.allocate(self.end, end)
         except OSError:

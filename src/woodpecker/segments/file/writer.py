@@ -31,6 +31,8 @@ from woodpecker.segments.file.append import Appender
 from woodpecker.segments.file.recovery import first_position
 
 _MARGIN_BYTES = 1 << 16  # allowance for headers and padding in a reservation
+# This much headroom lies inside the file, where other programs cannot take it.
+_OWN_HEADROOM_BYTES = 2 << 20
 MOST_OPEN_WRITERS = 1000
 _TRIES = 4  # writers considered for parking when another one opens its files
 _DESCRIPTOR_POLL_MS = 5.0  # polling interval of a writer that waits for descriptors
@@ -203,15 +205,17 @@ class FileWriter:
             return None  # copying a small block is cheaper than giving each a large buffer
         return memoryview(self._buffers.take(size_bytes))[:size_bytes]
 
-    def reserve(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
         end = self._submitted_bytes + size_bytes + _MARGIN_BYTES
+        if leave_headroom:
+            end += _OWN_HEADROOM_BYTES
         if end <= self._appender.room.end and self._disk.newest is self:
             return
         try:
             if self._disk.newest is not self:
                 self._make_usable()
             if self._failure is None:
-                self._appender.room.ensure(end)
+                self._appender.room.ensure(end, leave_headroom=leave_headroom)
         except OSError as error:
             raise NotWritten(
                 f"no room for {size_bytes} bytes in {self._appender.file.path}: {error.strerror}; "

@@ -95,7 +95,7 @@ class ObjectSegmentWriter:
         """Return None, because the packer's own buffer can be sent to the store as it is."""
         return None
 
-    def reserve(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
         """Do nothing, because a bucket is never full."""
 
     def submit(self, block: PackedBlock) -> asyncio.Future[None]:

@@ -166,7 +166,7 @@ class QuorumSegmentWriter:
         """Return None, because the packer's own buffer can be sent to all replicas as it is."""
         return None
 
-    def reserve(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
         """Raise Overloaded if too few replicas have disk space."""
         full = [pipe for pipe in self._pipes if pipe.peer.pressure and pipe.peer.is_full()]
         if not full or self._ended is not None:

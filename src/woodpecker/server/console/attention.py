@@ -22,6 +22,7 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
     found = [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
     found += _of_clocks(state.pchannels)
+    found += _of_full_disks(state.pchannels)
     found += _of_archives(state.pchannels)
     found += cost_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]
@@ -93,6 +94,19 @@ def _of_pchannels(waiting: Sequence[PchannelInfo]) -> Iterator[Need]:
             text=f"Channels on {names} are unavailable{f': {why}' if why else ''}.",
             command="woodpecker assignment list",
         )
+
+
+def _of_full_disks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
+    """Report the first log that is served, but has had no room for a write."""
+    for one in pchannels:
+        if is_served(one) and one.status and one.status.reason:
+            yield Need(
+                level=PROBLEM,
+                text=f"No message has been written to {one.pchannel} since it refused a write: "
+                f"{one.status.reason}.",
+                command="woodpecker channel list --sizes",
+            )
+            return
 
 
 def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:

@@ -14,7 +14,7 @@ from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.core.admission import Admit, data_meta, meta_of
-from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Limit
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Data, Limit, Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.ticks import OwnerClock, TickClock, Ticks, next_limit
@@ -88,7 +88,7 @@ class Sequencer:
         self.proven_us = self.monotonic_us  # when this leader was last known to own the log
         self.settled_us = self.proven_us  # when the writer last reported the outcome of a block
         self.ended: WoodpeckerError | None = None
-        # Why the log had no room for the newest batch; empty if it accepted the batch.
+        # Why the log had no room for a batch; empty once it has accepted messages again.
         self.refused = ""
         self._writer = writer
         self._clock = OwnerClock(
@@ -286,12 +286,16 @@ class Sequencer:
         column = encode_column(meta.column)
         if len(column) > COLUMN_MAX_BYTES:
             raise InvalidRequest(f"names in this batch take {len(column)} bytes: shorten them")
+        # Messages are refused first, so that consumers can go on and space can still be freed.
+        body = meta.column.body
+        has_messages = isinstance(body, Records) or (isinstance(body, Data) and not body.hollow)
         try:
-            self._writer.reserve(size_bytes)
+            self._writer.reserve(size_bytes, leave_headroom=has_messages)
         except NotWritten as error:
             self.refused = str(error)
             raise
-        self.refused = ""
+        if has_messages:
+            self.refused = ""
         size_bytes += ENTRY_OVERHEAD_BYTES * meta.count
         # Apply first: a batch that the fold rejects must never reach the log.
         self.fold.apply(meta)

@@ -21,6 +21,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from woodpecker import Log
+from woodpecker.client.objects import check_headroom
 from woodpecker.codec.compression import NONE, Buffer
 from woodpecker.codec.records import digest_of
 from woodpecker.errors import Corrupt, NotFound
@@ -228,12 +229,13 @@ class ArchiveStore:
     async def write(self, new: NewObject) -> None:
         """Write an object to the log's current storage and read it back [C52], unless it is empty.
 
-        Raises: Unavailable, OutcomeUnknown; Corrupt if other bytes come back.
+        Raises: NotWritten, Unavailable, OutcomeUnknown; Corrupt if other bytes come back.
         """
         if not new.parts:
             return
         data = await self._joined(new)
         storage = await self._objects.current_storage()
+        check_headroom(self._objects, storage, len(data))
         stored = ArchiveObject(new.token, self.leader_tick, storage, len(data))
         name = archive.name_of(stored)
         self.written.append(stored)
