@@ -124,7 +124,8 @@ async def _trim(trial, handle, before, offsets, hold):
     for number, offset in offsets.items():
         partition = reference.partitions[number]
         # A subscription's position, at which the trim stops, is known only within these bounds.
-        least = min([offset, *(one.lowest_position(partition) for one in holders)])
+        # It may share a seq with the last acknowledged message, which then stays too.
+        least = min([offset, *(max(0, one.lowest_position(partition) - 1) for one in holders)])
         most = min([offset, *(one.first_needed(partition) for one in holders)])
         if any(one.may_be_overtaken for one in holders):
             least = 0
