@@ -165,7 +165,7 @@ async def test_a_broken_stream_resumes_without_a_gap_or_a_repeat():
         async for _ in channel.to_arrow():
             break
         await asyncio.sleep(1)
-        assert not lane._consumers
+        assert not lane._readers
 
 
 @settings(max_examples=150, deadline=None)

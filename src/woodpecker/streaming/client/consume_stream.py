@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-from itertools import count
-
-from woodpecker import errors
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.consumer import Asked, Consumer, share_of
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.failures import HANDLED, ROUTING, as_error
+from woodpecker.streaming.client.failures import HANDLED, as_error
 from woodpecker.streaming.client.following import follow_owner, greet, moved
-from woodpecker.streaming.client.routing import Route, pause_ms
-from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.client.receiving_lane import ReceivingLane
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.frames import (
@@ -36,7 +30,7 @@ from woodpecker.streaming.frames import (
 from woodpecker.streaming.ports import Stream
 
 
-class ConsumeLane:
+class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
     """Receives for any number of this client's consumers of one pchannel, on one stream.
 
     Each consumer knows its next position. After a broken stream, a ``Moved`` frame or a newer
@@ -45,17 +39,8 @@ class ConsumeLane:
     """
 
     def __init__(self, env: Environment, pchannel: str) -> None:
-        self._env = env
-        self._pchannel = pchannel
-        self._route = Route(env.routing, env.runtime, pchannel)
-        self._consumers: dict[int, Consumer] = {}
-        self._numbers = count(1)
-        self._dirty: dict[int, None] = {}  # consumers that may have a frame to send
-        self._paused: dict[int, float] = {}  # when refused consumers may subscribe again
-        self._gone: dict[int, None] = {}  # consumers to unsubscribe
+        super().__init__(env, pchannel)
         self._asks_progress = False
-        self._wakeup = Wakeup()
-        self._task: asyncio.Task[None] | None = None
 
     @property
     def reason(self) -> str:
@@ -63,12 +48,10 @@ class ConsumeLane:
         met = self._route.refusal
         return "it has no known leader" if met is None else met.message
 
-    # --- opening and closing consumers ---
-
     def open(self, asked: Asked, credit_bytes: int | None) -> Consumer:
         """Add a consumer. The first one starts the stream."""
         settings = self._env.settings
-        others = self._consumers.values()
+        others = self._readers.values()
         window = share_of(
             credit_bytes or settings.credit_bytes,
             sum(other.window_bytes for other in others),
@@ -76,38 +59,8 @@ class ConsumeLane:
             settings.stream_credit_bytes,
         )
         consumer = Consumer(next(self._numbers), asked, window)
-        self._consumers[consumer.number] = consumer
-        if self._task is None:
-            work = self._follow()
-            self._task = self._env.runtime.spawn(work, f"consume from {self._pchannel}")
-        self.wake(consumer)
+        self._add(consumer)
         return consumer
-
-    def leave(self, consumer: Consumer) -> None:
-        """Remove a consumer if it is still there. Removing the last one ends the stream."""
-        if self._consumers.pop(consumer.number, None) is None:
-            return
-        self._dirty.pop(consumer.number, None)
-        self._paused.pop(consumer.number, None)
-        if consumer.is_on:
-            self._gone[consumer.number] = None
-            self._wakeup.wake()
-        if not self._consumers and self._task is not None:
-            self._task.cancel()
-            self._task = None
-
-    async def close(self) -> None:
-        """End all consumers and the stream, because the client is closing."""
-        for consumer in self._consumers.values():
-            consumer.end(errors.Closed("this client was closed: connect again"))
-        task, self._task = self._task, None
-        await cancel_and_wait(task)
-
-    def wake(self, consumer: Consumer) -> None:
-        """Notify the sender that this consumer may have to grant credit or to subscribe."""
-        if consumer.number in self._consumers:
-            self._dirty[consumer.number] = None
-            self._wakeup.wake()
 
     def ask_progress(self) -> None:
         """Ask the leader to report its progress at once."""
@@ -120,26 +73,8 @@ class ConsumeLane:
         await follow_owner(self._env, self._route, lambda at: at.consume(), self._talk)
 
     async def _talk(self, stream: Stream[ConsumeUp, ConsumeDown], entry: MapEntry) -> None:
-        hello = ConsumeHello(
-            pchannel=self._pchannel,
-            term=entry.term,
-            incarnation=entry.incarnation,
-            client=self._env.name,
-        )
-        ready = await greet(stream, hello, entry)
-        if not isinstance(ready, ConsumeReady):
-            raise Refused(moved(entry))
-        self._dirty = dict.fromkeys(self._consumers)
-        sender = self._env.runtime.spawn(self._send(stream), f"ask {self._pchannel}")
-        try:
-            while (frame := await stream.receive()) is not None:
-                self._take(frame, entry)
-        finally:
-            sender.cancel()
-            self._gone.clear()
-            for consumer in self._consumers.values():
-                consumer.is_on = False
-            await asyncio.gather(sender, return_exceptions=True)
+        await greet(self._env, stream, entry, ConsumeHello, ConsumeReady)
+        await self._exchange(stream, entry)
 
     async def _send(self, stream: Stream[ConsumeUp, ConsumeDown]) -> None:
         while True:
@@ -155,17 +90,14 @@ class ConsumeLane:
 
     def _next_frame(self) -> tuple[ConsumeUp | None, float | None]:
         """Return the next frame to send, or None and the delay after which to check again."""
-        for number in self._gone:
-            del self._gone[number]
-            return Unsubscribe(consumer=number), None
+        if self._gone:
+            return Unsubscribe(consumer=self._gone.pop(0)), None
         now_ms = self._env.runtime.monotonic_ms()
-        for number in [number for number, at_ms in self._paused.items() if at_ms <= now_ms]:
-            del self._paused[number]
-            self._dirty[number] = None
+        self._resume_paused(now_ms)
         while self._dirty:
             number = next(iter(self._dirty))
             del self._dirty[number]
-            consumer = self._consumers[number]
+            consumer = self._readers[number]
             if consumer.is_over:
                 continue
             if consumer.is_on:
@@ -185,7 +117,7 @@ class ConsumeLane:
                 raise Refused(moved(entry))
             case Progress():
                 self._route.worked()
-                for number in frame.consumers or list(self._consumers):
+                for number in frame.consumers or list(self._readers):
                     consumer = self._on(number)
                     if consumer is not None and consumer.has_started:
                         consumer.on_progress(frame)
@@ -212,7 +144,7 @@ class ConsumeLane:
                 self._on_refused(consumer, frame.refusal, entry)
 
     def _on(self, number: int) -> Consumer | None:
-        consumer = self._consumers.get(number)
+        consumer = self._readers.get(number)
         return consumer if consumer is not None and consumer.is_on else None
 
     def _on_refused(self, consumer: Consumer, refusal: Refusal, entry: MapEntry) -> None:
@@ -220,16 +152,10 @@ class ConsumeLane:
 
         If the leader is gone, the other consumers learn that from the map or the end of the stream.
         """
-        consumer.is_on = False
+        consumer.on_detached()
         # After a reconnect, the quota may still count this consumer's previous subscription.
         is_back = refusal.reason == QUOTA and consumer.next is not None
         if refusal.kind not in HANDLED and not is_back:
             consumer.end(as_error(refusal, "consuming"))
             return
-        consumer.attempt += 1
-        pause = pause_ms(consumer.attempt, self._env.runtime.random())
-        now_ms = self._env.runtime.monotonic_ms()
-        self._paused[consumer.number] = now_ms + max(pause, refusal.after_ms)
-        if refusal.kind in ROUTING:
-            self._env.routing.report(entry, refusal.kind)
-        self.wake(consumer)
+        self._pause(consumer, refusal, entry)

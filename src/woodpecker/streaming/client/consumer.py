@@ -167,6 +167,10 @@ class Consumer:
         self._queue.append(Delivery([], self.next, signal))
         self.on_change()
 
+    def on_detached(self) -> None:
+        """Note that the leader no longer knows it."""
+        self.is_on = False
+
     def end(self, error: WoodpeckerError | None) -> None:
         """Nothing more will come."""
         self.is_over, self.error = True, error

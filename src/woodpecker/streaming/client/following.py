@@ -9,13 +9,14 @@ from typing import TypeVar
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.routing import Route
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.frames import MapEntry, Moved
+from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.ports import Endpoint, Stream
 
 HELLO_MS = 10_000
 
 Out = TypeVar("Out")
 In = TypeVar("In")
+Ready = TypeVar("Ready")
 
 
 async def follow_owner(
@@ -56,8 +57,17 @@ async def _visit(
     route.failed(entry, refusal)
 
 
-async def greet(stream: Stream[Out, In], hello: Out, entry: MapEntry) -> In:
-    """Say hello, and get the first answer. Raises: Refused: the owner does not serve it."""
+async def greet(
+    env: Environment,
+    stream: Stream[Out, In],
+    entry: MapEntry,
+    hello_type: Callable[..., Out],
+    ready_type: type[Ready],
+) -> Ready:
+    """Send the first frame, and return the response. Raises: Refused: the node is not the leader."""
+    hello = hello_type(
+        pchannel=entry.pchannel, term=entry.term, incarnation=entry.incarnation, client=env.name
+    )
     try:
         async with asyncio.timeout(HELLO_MS / 1000):
             await stream.send(hello)
@@ -65,7 +75,7 @@ async def greet(stream: Stream[Out, In], hello: Out, entry: MapEntry) -> In:
     except TimeoutError:
         text = f"{entry.address} does not answer for {entry.pchannel}"
         raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
-    if answer is None or isinstance(answer, Moved):
+    if not isinstance(answer, ready_type):
         raise Refused(moved(entry))
     return answer
 

@@ -151,15 +151,7 @@ class ProduceLane:
         await follow_owner(self._env, self._route, lambda at: at.produce(), self._talk)
 
     async def _talk(self, stream: Stream[ProduceUp, ProduceDown], entry: MapEntry) -> None:
-        hello = ProduceHello(
-            pchannel=self._pchannel,
-            term=entry.term,
-            incarnation=entry.incarnation,
-            client=self._env.name,
-        )
-        ready = await greet(stream, hello, entry)
-        if not isinstance(ready, ProduceReady):
-            raise Refused(moved(entry))
+        ready = await greet(self._env, stream, entry, ProduceHello, ProduceReady)
         link = self._link = _Link(stream, entry, ready)
         self._dirty = dict.fromkeys(self._sessions)
         sender = self._env.runtime.spawn(self._send(link), f"send to {self._pchannel}")

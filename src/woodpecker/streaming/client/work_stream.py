@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from itertools import count
 
 from woodpecker import errors
-from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.failures import HANDLED, ROUTING, as_error
+from woodpecker.streaming.client.failures import HANDLED, as_error
 from woodpecker.streaming.client.following import follow_owner, greet, moved
-from woodpecker.streaming.client.routing import Route, pause_ms
-from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.client.receiving_lane import ReceivingLane
 from woodpecker.streaming.client.worker import Worker
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import Refusal, Refused
@@ -34,58 +31,26 @@ from woodpecker.streaming.work_frames import (
 LINGER_S = 0.002  # how long an acknowledgement waits for others while the program has work
 
 
-class WorkLane:
+class WorkLane(ReceivingLane[Worker, WorkUp, WorkDown]):
     """Carries all of this client's workers of one pchannel on one stream, and follows its leader."""
 
     def __init__(self, env: Environment, pchannel: str) -> None:
-        self._env = env
-        self._pchannel = pchannel
-        self._route = Route(env.routing, env.runtime, pchannel)
-        self._workers: dict[int, Worker] = {}
-        self._numbers = count(1)
-        self._dirty: dict[int, None] = {}  # workers that may have frames to send
-        self._paused: dict[int, float] = {}  # when refused workers may join again
-        self._gone: list[int] = []  # removed workers that the leader still knows
-        self._wakeup = Wakeup()
+        super().__init__(env, pchannel)
         self._linger: asyncio.TimerHandle | None = None
-        self._task: asyncio.Task[None] | None = None
 
     def add(self, worker: Worker) -> None:
         """Add a worker. The first one starts the stream."""
         worker.number = next(self._numbers)
-        self._workers[worker.number] = worker
-        if self._task is None:
-            work = follow_owner(self._env, self._route, lambda at: at.work(), self._talk)
-            self._task = self._env.runtime.spawn(work, f"work on {self._pchannel}")
-        self.wake(worker)
+        self._add(worker)
 
     def remove(self, worker: Worker) -> None:
-        """Remove a worker if it is still there. Removing the last one ends the stream."""
-        if self._workers.pop(worker.number, None) is None:
-            return
-        self._paused.pop(worker.number, None)
-        if worker.is_on:
-            self._gone.append(worker.number)
-            self._wakeup.wake()
-        worker.end(errors.Closed(f"subscription {worker.name!r} is closed: open a new one"))
-        if not self._workers and self._task is not None:
-            self._task.cancel()
-            self._task = None
-
-    async def close(self) -> None:
-        """End all workers and the stream, because the client is closing."""
-        for worker in self._workers.values():
-            worker.end(errors.Closed("this client was closed: connect again"))
-        task, self._task = self._task, None
-        await cancel_and_wait(task)
-
-    def wake(self, worker: Worker) -> None:
-        """Send the worker's frames at once."""
-        self._dirty[worker.number] = None
-        self._wakeup.wake()
+        """Remove and end a worker if it is still there."""
+        if worker.number in self._readers:
+            self.leave(worker)
+            worker.end(errors.Closed(f"subscription {worker.name!r} is closed: open a new one"))
 
     def wake_soon(self, worker: Worker) -> None:
-        """Send them within moments, so that more acknowledgements can share a frame."""
+        """Send its frames within moments, so that more acknowledgements can share a frame."""
         self._dirty[worker.number] = None
         if self._linger is None and not self._wakeup.is_woken:
             self._linger = asyncio.get_running_loop().call_later(LINGER_S, self._lingered)
@@ -97,28 +62,13 @@ class WorkLane:
 
     # --- the stream to the current leader ---
 
+    async def _follow(self) -> None:
+        await follow_owner(self._env, self._route, lambda at: at.work(), self._talk)
+
     async def _talk(self, stream: Stream[WorkUp, WorkDown], entry: MapEntry) -> None:
-        hello = WorkHello(
-            pchannel=self._pchannel,
-            term=entry.term,
-            incarnation=entry.incarnation,
-            client=self._env.name,
-        )
-        if not isinstance(await greet(stream, hello, entry), WorkReady):
-            raise Refused(moved(entry))
-        self._dirty = dict.fromkeys(self._workers)
+        await greet(self._env, stream, entry, WorkHello, WorkReady)
         self._paused.clear()
-        sender = self._env.runtime.spawn(self._send(stream), f"settle on {self._pchannel}")
-        try:
-            while (frame := await stream.receive()) is not None:
-                self._take(frame, entry)
-        finally:
-            sender.cancel()
-            self._gone.clear()
-            for worker in self._workers.values():
-                if worker.is_on:
-                    worker.on_detached()
-            await asyncio.gather(sender, return_exceptions=True)
+        await self._exchange(stream, entry)
 
     async def _send(self, stream: Stream[WorkUp, WorkDown]) -> None:
         # The receiving task notices a failure too.
@@ -131,12 +81,10 @@ class WorkLane:
                 await self._wakeup.wait(min(paused) - now_ms if paused else None)
 
     def _due_frames(self, now_ms: float) -> list[WorkUp]:
-        for number in [number for number, at_ms in self._paused.items() if at_ms <= now_ms]:
-            del self._paused[number]
-            self._dirty[number] = None
+        self._resume_paused(now_ms)
         due: list[WorkUp] = [Leave(worker=number) for number in self._gone]
         for number in self._dirty:
-            worker = self._workers.get(number)
+            worker = self._readers.get(number)
             if worker is not None and not worker.is_over and number not in self._paused:
                 due.extend(worker.frames(now_ms))
         self._gone.clear()
@@ -150,7 +98,7 @@ class WorkLane:
     def _take(self, frame: WorkDown, entry: MapEntry) -> None:
         if not isinstance(frame, Jobs | Settled | Joined | RunningNoted | WorkerEnded):
             raise Refused(moved(entry))
-        worker = self._workers.get(frame.worker)
+        worker = self._readers.get(frame.worker)
         if worker is None or not worker.is_on:
             return
         match frame:
@@ -176,9 +124,4 @@ class WorkLane:
             worker.end(as_error(refusal, f"subscription {worker.name!r}"))
             return
         worker.on_detached()
-        worker.attempt += 1
-        pause = max(pause_ms(worker.attempt, self._env.runtime.random()), refusal.after_ms)
-        self._paused[worker.number] = self._env.runtime.monotonic_ms() + pause
-        if refusal.kind in ROUTING:
-            self._env.routing.report(entry, refusal.kind)
-        self._wakeup.wake()
+        self._pause(worker, refusal, entry)
