@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 from tests.docs.pages import ROOT
+
+from woodpecker.host.ports import free_port
 
 
 class Shell:
@@ -39,13 +41,17 @@ class Shell:
 
     def move_ports(self, first: int, count: int) -> None:
         """Have free ports in place of ``first``, ``first + 1`` and so on."""
-        free = free_ports(count)
+        free = free_port(count=count)
         self.moves |= {str(first + number): str(free + number) for number in range(count)}
 
     def text(self, block: str) -> str:
         """As it is run."""
         for old, new in self.moves.items():
-            block = block.replace(old, new)
+            if old.isdigit():
+                # A port that has moved to 17301 must not be mistaken for 7301.
+                block = re.sub(rf"(?<!\d){old}(?!\d)", new, block)
+            else:
+                block = block.replace(old, new)
         return block
 
     def run(self, block: str, argv: tuple[str, ...] = ("sh", "-e"), *, code: int = 0) -> str:
@@ -87,24 +93,6 @@ class Shell:
             assert server.stdout is not None
             server.stdout.close()
         assert codes == [0] * len(codes)
-
-
-def free_ports(count: int) -> int:
-    """The first of ``count`` free ports in a row, below those from which the system picks by itself."""
-    # Each worker searches elsewhere, because a port stays free until its server has started.
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    for port in range(10_000 + worker % 20 * 100, 12_000, 7):
-        probes = [socket.socket() for _ in range(count)]
-        try:
-            for number, probe in enumerate(probes):
-                probe.bind(("127.0.0.1", port + number))
-        except OSError:
-            continue
-        finally:
-            for probe in probes:
-                probe.close()
-        return port
-    raise AssertionError("no free ports in a row")
 
 
 @pytest.fixture

@@ -24,6 +24,7 @@ from typer.testing import CliRunner
 import woodpecker as wp
 from woodpecker.cli.main import app
 from woodpecker.client.writer import LogWriter
+from woodpecker.host.ports import reserve
 
 SRC = Path(__file__).resolve().parents[2] / "src"
 COMMAND = [sys.executable, "-m", "woodpecker"]
@@ -240,7 +241,11 @@ async def dev_cluster(
     finally:
         await cluster.stop()
         for node in cluster.nodes:  # journals are large, and pytest keeps directories for a while
-            if not keep:
+            if keep:
+                # The cluster's own reservations have ended with it.
+                for flag in ("listen", "http"):
+                    reserve(int(node.flag(flag).rpartition(":")[2]))
+            else:
                 shutil.rmtree(node.flag("dir"), ignore_errors=True)
 
 

@@ -24,7 +24,8 @@ class Serving:
 
     def __init__(self, directory: Path, name: str, *argv: str) -> None:
         self.name = name
-        self.address = f"127.0.0.1:{free_port()}"
+        # A second worker listens on the next port.
+        self.address = f"127.0.0.1:{free_port(count=2)}"
         self.http = f"127.0.0.1:{free_port()}"
         self.argv = [*COMMAND, *argv, "--http", self.http, "--json"]
         self._out, self._err = directory / f"{name}.out", directory / f"{name}.err"

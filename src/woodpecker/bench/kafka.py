@@ -7,7 +7,6 @@ more with a sync for every batch.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -28,6 +27,7 @@ from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.children import WOODPECKER
 from woodpecker.host.machine import cpu_seconds, cpu_seconds_of, now
 
 OURS, CACHED, FORCED = "Woodpecker", "Kafka, page cache", "Kafka, synced"
@@ -87,7 +87,7 @@ async def woodpecker_server(
     """
     port = free_port()
     flags = [*(store or ["--store", str(directory / "store")]), "up", "--port", str(native_port)]
-    argv = [sys.executable, "-m", "woodpecker", *flags, "--kafka", f"{HOST}:{port}"]
+    argv = [*WOODPECKER, *flags, "--kafka", f"{HOST}:{port}"]
     async with serving(argv, port, directory / "woodpecker.log") as process:
         yield f"{HOST}:{port}", process.pid
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -12,6 +11,7 @@ from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.target import Target
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import WOODPECKER
 from woodpecker.host.machine import cpu_seconds_of, now
 from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
@@ -29,16 +29,7 @@ async def lone_requests(target: Target) -> AsyncIterator[tuple[Measure, int]]:
     """
     assert target.directory is not None
     port = free_port()
-    argv = [
-        sys.executable,
-        "-m",
-        "woodpecker",
-        "--store",
-        str(target.directory / "store"),
-        "up",
-        "--port",
-        "0",
-    ]
+    argv = [*WOODPECKER, "--store", str(target.directory / "store"), "up", "--port", "0"]
     argv += ["--kafka", f"{HOST}:{port}"]
     log = target.directory / "up.log"
     async with serving(argv, port, log) as process, KafkaClient(HOST, port) as broker:

@@ -4,21 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import json
-import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from woodpecker.bench.processes import (
-    HOST,
-    TAIL_BYTES,
-    child_environment,
-    end,
-    end_with_parent,
-    free_port,
-)
+from woodpecker.bench.processes import HOST, end, free_port, serving
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import WOODPECKER, as_arguments
 from woodpecker.host.direct_http import open_directly
 from woodpecker.host.machine import (
     cpu_seconds_of,
@@ -28,7 +21,7 @@ from woodpecker.host.machine import (
     rss_mb,
 )
 
-START_TIMEOUT_S, ASK_TIMEOUT_S = 60.0, 5.0
+ASK_TIMEOUT_S = 5.0
 
 
 class NodeProcess:
@@ -112,16 +105,14 @@ class NodesMeter:
 @asynccontextmanager
 async def started_nodes(directory: Path, count: int = 3) -> AsyncIterator[Nodes]:
     """``count`` nodes on one store in ``directory``. Raises: Unavailable: one does not start."""
-    processes: list[NodeProcess] = []
-    try:
-        while len(processes) < count:
-            processes.append(await _start(directory, f"node-{len(processes) + 1}"))
+    async with AsyncExitStack() as stack:
+        processes = [await _start(stack, directory, f"node-{n + 1}") for n in range(count)]
         yield Nodes(processes)
-    finally:
-        await asyncio.gather(*(end(process.process) for process in processes))
+        # The stack would stop them one after another, which takes longer.
+        await asyncio.gather(*(end(node.process) for node in processes))
 
 
-async def _start(directory: Path, name: str) -> NodeProcess:
+async def _start(stack: AsyncExitStack, directory: Path, name: str) -> NodeProcess:
     address, http = (f"{HOST}:{free_port()}" for _ in range(2))
     flags = {
         "node": name,
@@ -131,25 +122,8 @@ async def _start(directory: Path, name: str) -> NodeProcess:
         "http": http,
         "store": (directory / "store").as_uri(),
     }
-    argv = [word for flag, value in flags.items() for word in (f"--{flag}", value)]
-    log = directory / f"{name}.log"
-    with log.open("ab") as output:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "woodpecker", "logstore", "serve", *argv,
-            stdout=asyncio.subprocess.PIPE, stderr=output, stdin=asyncio.subprocess.DEVNULL,
-            env=child_environment(), preexec_fn=end_with_parent, start_new_session=True,
-        )  # fmt: skip
-    assert process.stdout is not None
-    ready = b""
-    try:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(START_TIMEOUT_S):
-                ready = await process.stdout.readline()
-    finally:
-        if not ready:
-            await end(process)
-    if not ready:
-        raise Unavailable(f"{name} does not start: {log.read_text()[-TAIL_BYTES:]}")
+    argv = [*WOODPECKER, "logstore", "serve", *as_arguments(flags)]
+    process = await stack.enter_async_context(serving(argv, None, directory / f"{name}.log"))
     return NodeProcess(process, address, http)
 
 

@@ -1,24 +1,26 @@
-"""Starting and ending the second process of a bench run."""
+"""Starting and ending the processes of a benchmark."""
 
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
 import signal
-import socket
 import sys
-from collections.abc import AsyncIterator, Sequence
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
+from typing import IO
 
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import signal_when_orphaned
+from woodpecker.host.ports import HOST, free_port
+
+__all__ = ["HOST", "child", "child_environment", "end", "free_port", "running", "serving"]
 
 _SOURCE = str(Path(__file__).resolve().parents[2])
 LINE_LIMIT_BYTES = 64 << 20
-_PR_SET_PDEATHSIG = 1  # linux/prctl.h
-HOST = "127.0.0.1"
-START_TRIES, TRY_S = 1200, 0.05
+START_TIMEOUT_S, TRY_S = 60.0, 0.05
 STOP_TIMEOUT_S = 10.0
 TAIL_BYTES = 1500
 METADATA = "BENCH_METADATA"  # a variable, because the URL may contain a password
@@ -32,70 +34,90 @@ def child_environment() -> dict[str, str]:
 
 def end_with_parent() -> None:
     """For ``preexec_fn``: a process that does not outlive a bench that was killed."""
-    with suppress(OSError, AttributeError):
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    signal_when_orphaned(signal.SIGKILL)
 
 
 @asynccontextmanager
-async def child(
-    *args: str, metadata: str | None = None
-) -> AsyncIterator[asyncio.subprocess.Process]:
-    """``bench.child`` with ``args``, once it is ready; killed at the end."""
+async def running(
+    argv: Sequence[str],
+    *,
+    stdin: int | None = None,
+    stdout: int | IO[str] | None = PIPE,
+    env: Mapping[str, str] | None = None,
+) -> AsyncIterator[Process]:
+    """Start a helper program, and kill it at the end. ``env`` is added to its environment."""
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "woodpecker.bench.child", *args,
-        stdout=asyncio.subprocess.PIPE, env={**child_environment(), METADATA: metadata or ""},
-        limit=LINE_LIMIT_BYTES, preexec_fn=end_with_parent,
-    )  # fmt: skip
+        *argv,
+        stdin=stdin,
+        stdout=stdout,
+        env={**child_environment(), **(env or {})},
+        limit=LINE_LIMIT_BYTES,
+        preexec_fn=end_with_parent,
+    )
     try:
+        yield process
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+@asynccontextmanager
+async def child(*args: str, metadata: str | None = None) -> AsyncIterator[Process]:
+    """Run ``bench.child`` with ``args``, and yield it once it is ready."""
+    argv = [sys.executable, "-m", "woodpecker.bench.child", *args]
+    async with running(argv, env={METADATA: metadata or ""}) as process:
         assert process.stdout is not None
         if await process.stdout.readline() != b"ready\n":
             raise Unavailable(f"the second process of the bench ended early: {args}")
         yield process
-    finally:
-        with suppress(ProcessLookupError):
-            process.send_signal(signal.SIGKILL)
-        await process.wait()
-
-
-def free_port() -> int:
-    """A port of this machine that nobody listens on now."""
-    with socket.socket() as probe:
-        probe.bind((HOST, 0))
-        return int(probe.getsockname()[1])
 
 
 @asynccontextmanager
-async def serving(
-    argv: Sequence[str], port: int, log: Path
-) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A server once it listens on ``port``; ended at the end. Raises: Unavailable: it does not start."""
+async def serving(argv: Sequence[str], port: int | None, log: Path) -> AsyncIterator[Process]:
+    """Run a server, and yield it once it listens on ``port`` or, without one, has printed a line.
+
+    Raises: Unavailable: it does not start.
+    """
     with log.open("wb") as output:
         process = await asyncio.create_subprocess_exec(
-            *argv, stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output,
-            env=child_environment(), preexec_fn=end_with_parent,
+            *argv,
+            stdin=DEVNULL,
+            stdout=PIPE if port is None else output,
+            stderr=output,
+            env=child_environment(),
+            preexec_fn=end_with_parent,
             start_new_session=True,
-        )  # fmt: skip
+        )
     try:
-        for _ in range(START_TRIES):
-            with suppress(OSError):
-                _, writer = await asyncio.open_connection(HOST, port)
-                writer.close()
-                break
-            if process.returncode is not None:
-                raise Unavailable(f"{argv[0]} has ended: {_end_of(log)}")
-            await asyncio.sleep(TRY_S)
-        else:
-            raise Unavailable(f"{argv[0]} does not listen: {_end_of(log)}")
+        try:
+            has_started = await asyncio.wait_for(_started(process, port), START_TIMEOUT_S)
+        except TimeoutError:
+            raise Unavailable(f"{argv[0]} does not listen: {_end_of(log)}") from None
+        if not has_started:
+            raise Unavailable(f"{argv[0]} has ended: {_end_of(log)}")
         yield process
     finally:
         await end(process)
+
+
+async def _started(process: Process, port: int | None) -> bool:
+    if process.stdout is not None:
+        return bool(await process.stdout.readline())
+    while process.returncode is None:
+        with suppress(OSError):
+            _, writer = await asyncio.open_connection(HOST, port)
+            writer.close()
+            return True
+        await asyncio.sleep(TRY_S)
+    return False
 
 
 def _end_of(log: Path) -> str:
     return log.read_text(errors="replace")[-TAIL_BYTES:]
 
 
-async def end(process: asyncio.subprocess.Process) -> None:
+async def end(process: Process) -> None:
     """End a process: kindly, then at once."""
     for number in (signal.SIGTERM, signal.SIGKILL):
         with suppress(ProcessLookupError):

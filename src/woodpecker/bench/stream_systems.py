@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.client.log import Log
 from woodpecker.client.writer import LogWriter
 from woodpecker.errors import Overloaded
+from woodpecker.host.children import WOODPECKER
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.producer import Producer
@@ -53,7 +53,7 @@ async def service(store: str, directory: Path, *flags: str) -> AsyncIterator[Ser
     """``woodpecker up`` on a scratch store, in a process of its own; its output goes to ``directory``."""
     port = free_port()
     address = f"{HOST}:{port}"
-    argv = [sys.executable, "-m", "woodpecker", "--store", store, "up", "--port", str(port), *flags]
+    argv = [*WOODPECKER, "--store", store, "up", "--port", str(port), *flags]
     async with (
         serving(argv, port, directory / "up.log") as process,
         connect(address, timeout_s=120) as client,

@@ -23,7 +23,11 @@ from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, total
 from woodpecker.bench.filled_log import filled
 from woodpecker.bench.pairs import Plan, measure
-from woodpecker.bench.processes import HOST, child_environment, end, end_with_parent, free_port
+from woodpecker.bench.processes import (
+    HOST,
+    free_port,
+    running,
+)
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.client.log import Log
@@ -160,14 +164,8 @@ async def _memory(name: str, where: tuple[str, ...], ends: tuple[int, int], size
     """Stream a tenth of the data and then all of it, each in a new process."""
     peaks = []
     for stop in ends:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", __name__, *where, str(stop),
-            stdout=asyncio.subprocess.PIPE, env=child_environment(), preexec_fn=end_with_parent,
-        )  # fmt: skip
-        try:
+        async with running([sys.executable, "-m", __name__, *where, str(stop)]) as process:
             printed, _ = await process.communicate()
-        finally:
-            await end(process)
         if process.returncode:
             raise Unavailable("the process that reads has failed, for the reason above")
         peaks.append(float(printed))

@@ -10,7 +10,7 @@ import pytest
 from woodpecker.cli.dev import layout as dev_layout
 from woodpecker.cli.dev.layout import Wanted, lay_out
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.testing.servers import process
+from woodpecker.host.ports import reserve
 
 
 @pytest.fixture
@@ -65,7 +65,7 @@ def test_a_directory_with_something_else_is_refused(place: Path) -> None:
 
 
 def test_ports_of_ones_own_choice(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(dev_layout, "_is_free", lambda _port: True)
+    monkeypatch.setattr(dev_layout, "is_free", lambda _port, **_: True)
     layout = lay_out(place, Wanted(port=7101))
     assert layout.url == "wp://127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
     assert [node.http_port for node in layout.nodes] == [7201, 7202, 7203]
@@ -124,6 +124,5 @@ def test_a_directory_that_cannot_be_made_is_named(tmp_path: Path) -> None:
         pass
 
 
-def test_its_ports_are_not_those_that_the_test_servers_get(place: Path) -> None:
-    layout = lay_out(place, Wanted(nodes=9))
-    assert set(layout.ports).isdisjoint(process._PORTS)
+def test_its_ports_are_reserved_until_its_servers_start(place: Path) -> None:
+    assert not any(map(reserve, lay_out(place, Wanted(nodes=9)).ports))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field, replace
@@ -24,6 +23,7 @@ from woodpecker.bench.keyed.clients import KeyedLoad, keyed_load
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.bench.servers import started
+from woodpecker.host.children import WOODPECKER
 from woodpecker.host.machine import now
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -133,7 +133,7 @@ async def _cluster(base: str, flags: Sequence[str]) -> AsyncIterator[_Cluster]:
         store = await stack.enter_async_context(
             connect(bucket.url, metadata=metadata, background=False)
         )
-        up = [sys.executable, "-m", "woodpecker", "up", "--store", bucket.url, *flags]
+        up = [*WOODPECKER, "up", "--store", bucket.url, *flags]
         kafka_ports = [free_port() for _ in range(MEMBERS)]
         for kafka in kafka_ports:
             ports = ("--advertise", HOST, "--port", str(free_port()), "--kafka", f"{HOST}:{kafka}")

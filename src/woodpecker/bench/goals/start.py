@@ -15,12 +15,12 @@ from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.processes import HOST, child_environment, free_port, serving
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import WOODPECKER
 
 HELP = Goal("`woodpecker --help`, CPU time", 300, " ms")
 BY_STORE = Goal("`woodpecker channel list` with `--store`, CPU time", 800, " ms")
 BY_ADDRESS = Goal("`woodpecker channel list` with the service's address, CPU time", 800, " ms")
 
-WOODPECKER = (sys.executable, "-m", "woodpecker")
 RUNS_PER_PAIR = 3
 
 

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
-import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -20,6 +18,7 @@ from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import WOODPECKER
 from woodpecker.host.direct_http import open_directly
 from woodpecker.host.machine import cpu_seconds_of, now
 
@@ -61,21 +60,12 @@ def _text(floods: list[_Flood]) -> str:
     return f"{median(each.rate for each in floods):,.0f}/s on {cores} cores"
 
 
-def _two_free_ports() -> int:
-    """Return a free port whose successor is free too. Raises: Unavailable."""
-    for _ in range(100):
-        port = free_port()
-        with suppress(OSError, OverflowError), socket.create_server((HOST, port + 1)):
-            return port
-    raise Unavailable("no two neighbouring ports are free: end other servers and try again")
-
-
 @asynccontextmanager
 async def _server(base: str, workers: int) -> AsyncIterator[_Server]:
-    port, http = _two_free_ports(), f"{HOST}:{free_port()}"
+    port, http = free_port(count=workers), f"{HOST}:{free_port()}"
     address = f"{HOST}:{port}"
     with TemporaryDirectory(dir=base) as directory:
-        argv = [sys.executable, "-m", "woodpecker", "up", "--store", f"{directory}/store"]
+        argv = [*WOODPECKER, "up", "--store", f"{directory}/store"]
         argv += ["--workers", str(workers), "--port", "0", "--kafka", address, "--http", http]
         async with serving(argv, port + workers - 1, Path(directory, "log")) as process:
             topic = await asyncio.to_thread(make_topic, address, {}, PARTITIONS)

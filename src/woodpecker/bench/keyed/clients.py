@@ -13,7 +13,7 @@ import asyncio
 import json
 import sys
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
@@ -23,7 +23,9 @@ from woodpecker.bench.peers.base import find_program
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.peers.kafka_server import kafka_jars
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.bench.processes import LINE_LIMIT_BYTES, child_environment, end_with_parent
+from woodpecker.bench.processes import (
+    running,
+)
 from woodpecker.errors import Unavailable
 from woodpecker.host.machine import cpu_seconds_of, now
 
@@ -114,18 +116,10 @@ async def keyed_load(
     """
     program = await _program(client)
     topic = await asyncio.to_thread(make_topic, address, {}, partitions)
-    process = await asyncio.create_subprocess_exec(
-        *program, address, topic, str(size_bytes), str(DRAIN_S),
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-        env=child_environment(), limit=LINE_LIMIT_BYTES, preexec_fn=end_with_parent,
-    )  # fmt: skip
-    try:
+    argv = [*program, address, topic, str(size_bytes), str(DRAIN_S)]
+    async with running(argv, stdin=asyncio.subprocess.PIPE) as process:
         await _line(process, START_S)
         yield KeyedLoad(process, size_bytes, pids)
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
 
 
 async def _program(client: str) -> list[str]:

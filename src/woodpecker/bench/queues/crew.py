@@ -15,17 +15,11 @@ from typing import Any
 from woodpecker.bench.figures import Slice
 from woodpecker.bench.peers import nats, redis
 from woodpecker.bench.peers.base import NotHere, PeerPlace, client_library
-from woodpecker.bench.processes import (
-    HOST,
-    LINE_LIMIT_BYTES,
-    child_environment,
-    end_with_parent,
-    free_port,
-    serving,
-)
+from woodpecker.bench.processes import HOST, free_port, running, serving
 from woodpecker.bench.queues.board import Board
 from woodpecker.bench.queues.nats import BATCHES_FROM
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import WOODPECKER
 
 PATIENCE_S = 300.0
 HOW_TO_GET_NATS = "install nats-server 2.12 or newer, see nats.io/download"
@@ -45,7 +39,7 @@ class System:
 async def woodpecker_system(directory: Path, *settings: str) -> AsyncIterator[System]:
     """Run ``woodpecker up`` on a new store in ``directory``. Settings are ``VARIABLE=value``."""
     port = free_port()
-    argv = ["env", *settings, sys.executable, "-m", "woodpecker", "up"]
+    argv = ["env", *settings, *WOODPECKER, "up"]
     argv += ["--store", str(directory / "store")]
     argv += ["--port", str(port), "--kafka", "off", "--http", f"{HOST}:{free_port()}"]
     async with serving(argv, port, directory / "woodpecker.log") as process:
@@ -123,11 +117,8 @@ class Crew:
         return await self._answer(self._producer)
 
     async def _start(self, *role: str) -> asyncio.subprocess.Process:
-        process = await asyncio.create_subprocess_exec(
-            *self._argv, *role, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-            env=child_environment(), limit=LINE_LIMIT_BYTES, preexec_fn=end_with_parent,
-        )  # fmt: skip
-        self._stack.push_async_callback(_kill, process)
+        started = running([*self._argv, *role], stdin=asyncio.subprocess.PIPE)
+        process = await self._stack.enter_async_context(started)
         await self._answer(process)
         return process
 
@@ -137,9 +128,3 @@ class Crew:
             if line := await asyncio.wait_for(process.stdout.readline(), PATIENCE_S):
                 return json.loads(line)
         raise Unavailable(f"a client of {self._system.name} has failed: see its output above")
-
-
-async def _kill(process: asyncio.subprocess.Process) -> None:
-    with suppress(ProcessLookupError):
-        process.kill()
-    await process.wait()

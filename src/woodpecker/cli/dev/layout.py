@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import socket
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ import msgspec
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.locks import try_lock
+from woodpecker.host.ports import HOST, PORTS, free_port, is_free, reserve
 from woodpecker.host.programs import (
     HOW_TO_GET_ETCD,
     HOW_TO_GET_S3,
@@ -22,12 +22,9 @@ from woodpecker.host.programs import (
     find_weed,
     weed_alone,
 )
-from woodpecker.runtime.runtime import SystemRuntime
 
 FILE = "cluster.json"
-HOST = "127.0.0.1"
 BUCKET, STORE_DIR, LOGS_DIR = "woodpecker", "store", "logs"
-PORTS = range(12_000, 22_000)  # below those from which the system picks by itself
 STREAMING_FROM, COORDINATORS_FROM = 20, 40  # with ports of one's own choice: so far from the first
 HTTP_BESIDE = 100  # with ports of one's own choice: a node's HTTP is so far from its port
 GRPC_BESIDE = 10_000  # each port P of SeaweedFS takes P + 10,000 as well
@@ -134,15 +131,19 @@ def lay_out(directory: Path, wanted: Wanted) -> Layout:
         _require_grpc(streaming=bool(wanted.streaming))
         if wanted.etcd:
             for name in ("client", "peer", "health"):
-                layout.etcd[name] = _free_port(layout)
+                layout.etcd[name] = free_port(avoid=layout.ports)
         for name in _WEED_PORTS if wanted.s3 else ():
-            layout.s3[name] = _free_port(layout, beside=GRPC_BESIDE)
+            layout.s3[name] = free_port(avoid=layout.ports, beside=GRPC_BESIDE)
     has_zones = wanted.zones or any(node.zone for node in layout.nodes)
 
     def extend(members: list[Node], name: str, count: int, first: int | None) -> None:
         """Members up to that number; ``first``: port of the first one, None: any that are free."""
         for index in range(len(members), count):
-            port = _free_port(layout, beside=HTTP_BESIDE) if first is None else first + index
+            port = (
+                free_port(avoid=layout.ports, beside=HTTP_BESIDE)
+                if first is None
+                else first + index
+            )
             zone = f"zone-{index % ZONES + 1}" if has_zones else ""
             members.append(
                 Node(name=f"{name}-{index + 1}", port=port, http_port=port + HTTP_BESIDE, zone=zone)
@@ -154,7 +155,7 @@ def lay_out(directory: Path, wanted: Wanted) -> Layout:
     extend(layout.streaming, "stream", count, _plus(first, STREAMING_FROM))
     coordinators = COORDINATORS if layout.streaming else 0
     extend(layout.coordinators, "coordinator", coordinators, _plus(first, COORDINATORS_FROM))
-    _check_ports(directory, layout)
+    _claim_ports(directory, layout)
     _write(path, layout)
     return layout
 
@@ -225,30 +226,10 @@ def _require_programs(*, etcd: bool, s3: bool) -> None:
 # --- ports ---
 
 
-def _free_port(layout: Layout, *, beside: int = 0) -> int:
-    taken, runtime = set(layout.ports), SystemRuntime()
-    # A port stays unbound until its server starts, and woodpecker.testing hands out the even ones.
-    odd = PORTS[1::2]
-    for _ in range(1000):
-        port = odd[int(runtime.random() * len(odd))]
-        if taken.isdisjoint({port, port + beside}) and all(map(_is_free, {port, port + beside})):
-            return port
-    raise Unavailable("no free port on the loopback interface: end other servers and try again")
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((HOST, port))
-        except OSError:
-            return False
-    return True
-
-
-def _check_ports(directory: Path, layout: Layout) -> None:
+def _claim_ports(directory: Path, layout: Layout) -> None:
     for port, name in layout.ports.items():
-        if not _is_free(port):
+        reserve(port)
+        if not is_free(port, reuse_address=True):
             raise Unavailable(
                 f"port {port} of {name} is taken: stop the process that listens there, which "
                 f"may be left over from the cluster in {directory}"

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
 import os
 import signal
 import subprocess
-import sys
 import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from woodpecker.cli.dev.layout import Program
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import signal_when_orphaned
 from woodpecker.host.direct_http import open_directly
 from woodpecker.runtime.runtime import SystemRuntime
 
@@ -25,7 +25,6 @@ ASK_TIMEOUT_S = 2.0
 TAIL_BYTES = 1500
 FOREIGN = ("etcd", "s3")
 OURS = "WOODPECKER_"
-PR_SET_PDEATHSIG = 1  # linux/prctl.h
 
 
 class Child:
@@ -46,9 +45,15 @@ class Child:
         try:
             with program.log.open("ab") as log:
                 process = await asyncio.create_subprocess_exec(
-                    *program.argv, cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                    start_new_session=True, preexec_fn=_end_with_parent, env=_environment(program),
-                )  # fmt: skip
+                    *program.argv,
+                    cwd=directory,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
+                    preexec_fn=partial(signal_when_orphaned, signal.SIGTERM),
+                    env=_environment(program),
+                )
         except OSError as error:
             raise Unavailable(f"{program.name} cannot be started: {error}") from error
         return cls(program, process)
@@ -136,9 +141,3 @@ def _answers(method: str, url: str) -> bool:
             return bool(reply.status in (200, 201))
     except (OSError, ValueError):
         return False
-
-
-def _end_with_parent() -> None:
-    """In the child: if the command is killed outright, its processes still end."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)

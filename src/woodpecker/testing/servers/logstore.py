@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import json
 import shutil
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 
+from woodpecker.host.children import WOODPECKER, as_arguments
 from woodpecker.testing.servers.process import LOOPBACK, Host, ServerProcess, free_port
 
 ASK_TIMEOUT_S = 2.0
-WOODPECKER = (sys.executable, "-m", "woodpecker")
 
 
 class LogStoreNode(ServerProcess):
@@ -56,9 +55,8 @@ class LogStoreNode(ServerProcess):
             "metadata": metadata,
             "zone": zone,
         }
-        given = [word for flag, value in flags.items() if value for word in (f"--{flag}", value)]
         super().__init__(
-            [*program, "logstore", "serve", *given],
+            [*program, "logstore", "serve", *as_arguments(flags)],
             ready_url=f"http://{self.http}/readyz",
             data_dir=directory / name,
             env=env,

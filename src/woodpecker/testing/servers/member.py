@@ -4,17 +4,16 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from woodpecker.host.children import WOODPECKER, as_arguments
 from woodpecker.testing.servers.logstore import LogStoreNode
 from woodpecker.testing.servers.process import LOOPBACK, Host, ServerProcess, free_port
 
 START_S = 180.0
-WOODPECKER = (sys.executable, "-m", "woodpecker")
 
 
 class ClusterMember(ServerProcess):
@@ -54,7 +53,7 @@ class ClusterMember(ServerProcess):
             "journal-port": str(free_port()),
             "http": self.http,
         }
-        words = [word for flag, value in given.items() if value for word in (f"--{flag}", value)]
+        words = as_arguments(given)
         super().__init__(
             [*WOODPECKER, "up", *words, *flags],
             ready_url=f"http://{self.http}/readyz",
@@ -107,7 +106,7 @@ class MemberNode(LogStoreNode):
             "http": self.http,
             "kafka": self.kafka or "off",
         }
-        words = [word for flag, value in given.items() if value for word in (f"--{flag}", value)]
+        words = as_arguments(given)
         self.argv = [*WOODPECKER, "up", *words]
 
     async def status(self) -> dict[str, Any]:

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import random
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -18,6 +16,9 @@ from pathlib import Path
 import aiohttp
 
 from woodpecker.errors import Unavailable
+from woodpecker.host.ports import free_port
+
+__all__ = ["LOOPBACK", "Host", "ServerProcess", "free_port", "wait_until_stopped"]
 
 STOP_TIMEOUT_S = 10.0
 START_TIMEOUT_S = 60.0
@@ -25,11 +26,6 @@ POLL_S = 0.02
 STOPPED_S = 1.0
 
 LAUNCH = Path(__file__).with_name("launch.py")
-
-# Every second port stays unused, for the second worker of ``up --workers``.
-_PORTS = range(12_000, 22_000, 2)
-_RANGES = 5
-_given_ports: set[int] = set()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,31 +70,6 @@ def wait_until_stopped(pid: int) -> None:
             if set(states) <= {"T", "t", "Z"}:
                 return
         time.sleep(0.001)
-
-
-def free_port(*, beside: int = 0) -> int:
-    """Return a free loopback port that was not returned before. Port + ``beside`` is free too.
-
-    The port lies below the range of outgoing connections, which could take it before its server
-    starts or restarts. Each worker of pytest-xdist prefers a range of its own, for the same reason.
-    """
-    worker = os.environ.get("PYTEST_XDIST_WORKER", "").removeprefix("gw")
-    own = _PORTS[int(worker) % _RANGES :: _RANGES] if worker.isdigit() else _PORTS
-    for attempt in range(1000):
-        port = random.choice(own if attempt < 100 else _PORTS)
-        if port not in _given_ports and all(_is_free(p) for p in {port, port + beside}):
-            _given_ports.add(port)
-            return port
-    raise Unavailable("no free loopback port found; end other servers and try again")
-
-
-def _is_free(port: int) -> bool:
-    with socket.socket() as probe:
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    return True
 
 
 class ServerProcess:

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
+from woodpecker.host.children import WOODPECKER, as_arguments
 from woodpecker.testing.servers.process import LOOPBACK, Host, ServerProcess, free_port
-
-WOODPECKER = (sys.executable, "-m", "woodpecker")
 
 
 class StreamingMember(ServerProcess):
@@ -52,9 +50,8 @@ class StreamingMember(ServerProcess):
             "mode": None if node else mode,
             "kafka": self.kafka,
         }
-        given = [word for flag, value in flags.items() if value for word in (f"--{flag}", value)]
         super().__init__(
-            [*WOODPECKER, "node" if node else "coordinator", "serve", *given],
+            [*WOODPECKER, "node" if node else "coordinator", "serve", *as_arguments(flags)],
             ready_url=f"http://{self.http}/readyz",
             data_dir=directory / name,
             host=host,

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 
-from woodpecker.bench.processes import free_port
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.ports import free_port
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import frames, work_frames

@@ -19,11 +19,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from woodpecker.app.streaming import connect
+from woodpecker.host.children import WOODPECKER
 from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.pauses import Watch
 from woodpecker.testing.internal.faults.stream_load import ChannelLoad
 from woodpecker.testing.servers.etcd import EtcdCluster
-from woodpecker.testing.servers.member import WOODPECKER, ClusterMember
+from woodpecker.testing.servers.member import ClusterMember
 from woodpecker.testing.servers.network import Network
 from woodpecker.testing.servers.process import Host, free_port
 from woodpecker.testing.servers.seaweed import SeaweedServer

@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import Self
 
 from woodpecker.app.store.directory import SQLITE_FILE
+from woodpecker.host.children import WOODPECKER
 from woodpecker.testing.servers.etcd import EtcdCluster, EtcdMember
 from woodpecker.testing.servers.fault_proxy import FaultProxy
-from woodpecker.testing.servers.logstore import WOODPECKER, LogStoreNode
+from woodpecker.testing.servers.logstore import LogStoreNode
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import Host
 from woodpecker.testing.servers.seaweed import SeaweedServer

@@ -5,8 +5,8 @@ from __future__ import annotations
 import runpy
 import sys
 
+from woodpecker.host.children import WOODPECKER
 from woodpecker.testing.internal.faults.mutants import NODE_MUTANTS
-from woodpecker.testing.servers.logstore import WOODPECKER
 
 
 def program(mutant: str) -> tuple[str, ...]:
