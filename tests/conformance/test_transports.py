@@ -7,12 +7,12 @@ import socket
 import pytest
 
 from woodpecker.rpc.credentials import Access
-from woodpecker.rpc.memory import Conditions, MemoryNetwork
 from woodpecker.rpc.settings import WireSettings
 from woodpecker.rpc.tcp import TcpTransport, serve
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.testing.conformance.transport import MIB, TransportSuite
 from woodpecker.testing.servers.certificates import make_certificates
+from woodpecker.testing.sim.network import Conditions, MemoryNetwork
 
 
 @pytest.fixture(scope="module")

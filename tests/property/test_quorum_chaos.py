@@ -20,9 +20,9 @@ from tests.unit.client.writing_kit import Site, World
 from tests.unit.segments.quorum_kit import FakeCluster, FakeNode
 
 from woodpecker.core.ids import Kind
-from woodpecker.rpc.memory import Conditions
 from woodpecker.segments.quorum.store import QuorumSegments
 from woodpecker.testing.faulty import FaultySegments
+from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 SEEDS = range(60)

@@ -15,8 +15,8 @@ from woodpecker.core.proofs import KEPT_TOKENS, Proof, Tokens
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.metadata.proofs import ProofDesk, is_same_store
-from woodpecker.rpc.memory import MemoryNetwork
 from woodpecker.testing.conformance.transport import Node
+from woodpecker.testing.sim.network import MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 ADDRESS = "n1:7100"

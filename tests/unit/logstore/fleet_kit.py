@@ -27,12 +27,12 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.node_session import NodeSession
 from woodpecker.metadata.nodes import NodeDirectory
 from woodpecker.observability.base import SILENT
-from woodpecker.rpc.memory import MemoryNetwork
 from woodpecker.segments.base import SegmentStore
 from woodpecker.segments.quorum.store import QuorumSegments
 from woodpecker.storage.base import ObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.faulty import Faults, FaultyMetadata, FaultyObjectStore
+from woodpecker.testing.sim.network import MemoryNetwork
 from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime
 

@@ -50,9 +50,9 @@ from woodpecker.core.replica import (
 )
 from woodpecker.errors import Unavailable
 from woodpecker.rpc.base import Responder
-from woodpecker.rpc.memory import Conditions, MemoryNetwork, MemoryServer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.quorum.store import QuorumSegments
+from woodpecker.testing.sim.network import Conditions, MemoryNetwork, MemoryServer
 from woodpecker.testing.virtual import VirtualRuntime
 
 Key = tuple[str, int]

@@ -7,8 +7,8 @@ from collections.abc import Callable, Sequence
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.rpc.memory import Conditions
 from woodpecker.testing.sim.fleet import Fleet, SimNode
+from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.sim.weather import DESTROYING, Fault
 from woodpecker.testing.sim.world import World
 

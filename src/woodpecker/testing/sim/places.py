@@ -11,12 +11,12 @@ from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.nodes import NodeDirectory
 from woodpecker.observability.base import Observer
 from woodpecker.rpc.base import Transport
-from woodpecker.rpc.memory import MemoryNetwork
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.base import SegmentStore
 from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.segments.quorum.store import QuorumSegments
 from woodpecker.storage.base import ObjectStore
+from woodpecker.testing.sim.network import MemoryNetwork
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.wire import TracedTransport
 

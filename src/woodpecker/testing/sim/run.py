@@ -11,12 +11,12 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from woodpecker.core.ids import Kind
-from woodpecker.rpc.memory import Conditions
 from woodpecker.testing.sim import limits
 from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.judge import Judge
 from woodpecker.testing.sim.loop import SimLoop, run_after, simulated_loop
 from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
+from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.sim.node_nemesis import NodeNemesis
 from woodpecker.testing.sim.plan import KAFKA, QUEUE, STREAM, Plan, draw
 from woodpecker.testing.sim.readers import CarerRole, FollowerRole

@@ -16,13 +16,13 @@ from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter as Count
 from woodpecker.observability.names import Event as Happening
 from woodpecker.observability.names import Span
-from woodpecker.rpc.memory import MemoryNetwork
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.checkers import Violation
 from woodpecker.testing.history import Event
 from woodpecker.testing.recorder import Recorder
 from woodpecker.testing.sim.line import Line, Server
 from woodpecker.testing.sim.loop import Process, SimLoop
+from woodpecker.testing.sim.network import MemoryNetwork
 from woodpecker.testing.sim.objects import SimObjectStore
 from woodpecker.testing.sim.places import Places
 from woodpecker.testing.sim.records import SimMetadata

@@ -9,8 +9,8 @@ import pytest
 
 from woodpecker.codec.messages import Append, Appended, Done, Ping, Tell
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.rpc.memory import Conditions, MemoryNetwork
 from woodpecker.testing.conformance.transport import TARGET, Node, agree, append
+from woodpecker.testing.sim.network import Conditions, MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 LONG_MS = 3_600_000
