@@ -9,7 +9,7 @@ from typing import Any
 from woodpecker.kafka.api.group_access import GroupAccess, all_topics, check_newcomer, may_subscribe
 from woodpecker.kafka.api.group_admin import proven_group
 from woodpecker.kafka.api.login import check_group
-from woodpecker.kafka.api.refusals import Rejected, group_error_of
+from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import IS_SHARE_GROUP
 from woodpecker.kafka.groups.assignors import ASSIGNORS, assignor_of
@@ -63,7 +63,7 @@ async def heartbeat(
     """Let a member join, leave or continue, and tell it its partitions."""
     try:
         return await _heartbeat(context, request)
-    except Rejected as rejected:
+    except LoggedRefusal as rejected:
         context.warn_of(f"group {request.group_id!r}", rejected.reason, rejected.message)
         return ConsumerHeartbeatResponse(error_code=rejected.reason, error_message=rejected.message)
     except KafkaRefusal as refused:
@@ -77,14 +77,14 @@ async def _heartbeat(
     """Raises: KafkaRefusal."""
     name, cluster = request.group_id, context.brokers.cluster_id
     if await context.feature_level() < CONSUMER_PROTOCOL:
-        raise Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
+        raise LoggedRefusal(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
     _validate(context, request)
     check_group(context, name)
     # From version 1 on, clients choose their ids.
     member = request.member_id or context.runtime.token()
     await check_newcomer(context, name, member)
     if context.coordinator.find(name).is_share_group:
-        raise Rejected(Error.GROUP_ID_NOT_FOUND, IS_SHARE_GROUP)
+        raise LoggedRefusal(Error.GROUP_ID_NOT_FOUND, IS_SHARE_GROUP)
     settings = _settings(context, request)
     topics = await _topics(context, request, settings) if request.member_epoch >= JOIN else None
     owned = None
@@ -109,7 +109,7 @@ async def _heartbeat(
     answer = await context.coordinator.find(name).ask(make)
     assert isinstance(answer, Answer)
     if answer.error in _EXPLANATIONS:
-        raise Rejected(answer.error, _EXPLANATIONS[answer.error])
+        raise LoggedRefusal(answer.error, _EXPLANATIONS[answer.error])
     assignment = [
         TopicPartitions(topic_id=topic_id(cluster, vcid), partitions=indexes)
         for vcid, indexes in by_topic(answer.assigned or ()).items()
@@ -124,17 +124,17 @@ async def _heartbeat(
 
 
 def _validate(context: RequestContext, request: ConsumerHeartbeatRequest) -> None:
-    """Raise Rejected if the request can never succeed."""
+    """Raise LoggedRefusal if the request can never succeed."""
     if problem := _problem(context, request):
-        raise Rejected(Error.INVALID_REQUEST, problem)
+        raise LoggedRefusal(Error.INVALID_REQUEST, problem)
     if request.server_assignor is not None and request.server_assignor not in ASSIGNORS:
         text = f"there is no assignor {request.server_assignor[:100]!r}: use uniform or range"
-        raise Rejected(Error.UNSUPPORTED_ASSIGNOR, text)
+        raise LoggedRefusal(Error.UNSUPPORTED_ASSIGNOR, text)
     if request.subscribed_topic_regex:
         try:
             matcher(request.subscribed_topic_regex)
         except KafkaRefusal as refused:
-            raise Rejected(refused.reason, refused.message) from None
+            raise LoggedRefusal(refused.reason, refused.message) from None
 
 
 def _problem(context: RequestContext, request: ConsumerHeartbeatRequest) -> str:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
-from woodpecker.kafka.api.refusals import Rejected
+from woodpecker.kafka.api.refusals import LoggedRefusal
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember
@@ -53,7 +53,7 @@ def may_subscribe(context: RequestContext, topic: str, names: Sequence[str]) -> 
         raise refused
     if refused.reason is Error.TOPIC_AUTHORIZATION_FAILED and topic in names:
         note(context, Right.READ, topic, refused=refused.message)
-        raise Rejected(refused.reason, refused.message)
+        raise LoggedRefusal(refused.reason, refused.message)
     return False
 
 

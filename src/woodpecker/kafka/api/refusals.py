@@ -26,7 +26,7 @@ _DEFECTS = {
 }
 
 
-class Rejected(KafkaRefusal):
+class LoggedRefusal(KafkaRefusal):
     """Reports an error that goes to a group member as it is, and into the server's log."""
 
 

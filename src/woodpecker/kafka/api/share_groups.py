@@ -8,7 +8,7 @@ from msgspec import structs
 
 from woodpecker.kafka.api.group_access import GroupAccess, all_topics, may_subscribe
 from woodpecker.kafka.api.login import check_group, note
-from woodpecker.kafka.api.refusals import Rejected, group_error_of
+from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
 from woodpecker.kafka.groups.share import ASSIGNOR, assignment_of, next_epoch
@@ -54,10 +54,10 @@ _PASSING = (
 async def queues_for(context: RequestContext, name: str) -> Queues:
     """Return the port for share groups if the client may use this one. Raises: KafkaRefusal."""
     if context.queues is None or await context.feature_level() < QUEUES:
-        raise Rejected(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
+        raise LoggedRefusal(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
     if not 0 < len(name.encode()) <= NAME_MAX_BYTES:
         text = f"the id of a share group takes 1 to {NAME_MAX_BYTES} bytes"
-        raise Rejected(Error.INVALID_REQUEST, text)
+        raise LoggedRefusal(Error.INVALID_REQUEST, text)
     check_group(context, name)
     return context.queues
 
@@ -91,9 +91,9 @@ async def create(context: RequestContext, group: RunningShareGroup, *, has_topic
             f"{group.name!r} is a consumer group, so it cannot be a share group: choose another "
             "group.id, or run `woodpecker group delete`"
         )
-        raise Rejected(Error.GROUP_ID_NOT_FOUND, text)
+        raise LoggedRefusal(Error.GROUP_ID_NOT_FOUND, text)
     if problem := room_problem(group.log.share_groups, group.name, has_topics=has_topics):
-        raise Rejected(Error.INVALID_REQUEST, problem)
+        raise LoggedRefusal(Error.INVALID_REQUEST, problem)
     await group.log.record_shares([CreateShareGroup(group=group.name)])
 
 
@@ -111,7 +111,7 @@ async def heartbeat(
     """Let a member join, leave or continue, and tell it its partitions."""
     try:
         return await _heartbeat(context, request)
-    except Rejected as rejected:
+    except LoggedRefusal as rejected:
         context.warn_of(
             f"share group {request.group_id[:300]!r}", rejected.reason, rejected.message
         )
@@ -127,7 +127,7 @@ async def _heartbeat(
     """Raises: KafkaRefusal."""
     group = await find(context, request.group_id)
     if problem := _problem(request):
-        raise Rejected(Error.INVALID_REQUEST, problem)
+        raise LoggedRefusal(Error.INVALID_REQUEST, problem)
     group.log.check_ownership()
     state, key = group.state, request.member_id
     if key not in state.members:
@@ -212,7 +212,7 @@ async def _updated(
 def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMember) -> None:
     state = group.state
     if member.id not in state.members and len(state.members) >= MEMBERS_MAX:
-        raise Rejected(
+        raise LoggedRefusal(
             Error.GROUP_MAX_SIZE_REACHED, f"a group may have at most {MEMBERS_MAX} members"
         )
     if not state.members:
@@ -233,7 +233,7 @@ async def _open_queues(group: RunningShareGroup, member: GroupMember) -> bool:
         if refused.reason is Error.NOT_LEADER_OR_FOLLOWER:
             raise
         group.state.remove(member.id)
-        raise Rejected(Error.INVALID_REQUEST, refused.message) from None
+        raise LoggedRefusal(Error.INVALID_REQUEST, refused.message) from None
 
 
 # ------------------------------------------------------------------------------------ describing

@@ -50,7 +50,7 @@ PROOF_PATIENCE_MS = 5_000.0
 _log = logging.getLogger("woodpecker.streaming")
 
 
-class Broken(Exception):
+class CannotOpen(Exception):
     """The pchannel cannot be opened. The message gives the reason."""
 
 
@@ -230,7 +230,7 @@ class PchannelOwner:
                     return machine.Stopped()
                 case _Examine():
                     return await self._check_ownership()
-        except Broken as error:
+        except CannotOpen as error:
             _log.error("%s cannot be opened: %s", self.name, error)
             if isinstance(cause := error.__cause__, Corrupt):
                 self._context.observer.event(names.Event.CORRUPT, log=self.name, where=cause.where)
@@ -238,7 +238,7 @@ class PchannelOwner:
         return None
 
     async def _retry_while_unavailable(self, work: Callable[[], Awaitable[Event]]) -> Event:
-        """Run ``work``, retrying for up to 30 s while a store is unreachable. Raises: Broken."""
+        """Run ``work``, retrying for up to 30 s while a store is unreachable. Raises: CannotOpen."""
         runtime = self._context.runtime
         until_ms = runtime.monotonic_ms() + PATIENCE_MS
         while True:
@@ -246,9 +246,9 @@ class PchannelOwner:
                 return await work()
             except Unavailable as error:
                 if runtime.monotonic_ms() >= until_ms:
-                    raise Broken(str(error)) from error
+                    raise CannotOpen(str(error)) from error
             except WoodpeckerError as error:
-                raise Broken(str(error)) from error
+                raise CannotOpen(str(error)) from error
             await runtime.sleep_ms(RETRY_MS)
 
     # --- opening ---
@@ -275,16 +275,18 @@ class PchannelOwner:
             return machine.RecordRead(is_mine=False, term=0 if record is None else record.term)
         self.log_name = record.log
         if self._level > LEVEL:
-            raise Broken(f"the service is at feature level {self._level}, this node knows {LEVEL}")
+            raise CannotOpen(
+                f"the service is at feature level {self._level}, this node knows {LEVEL}"
+            )
         self._log = await self._client.open_log(self.log_name)
         self._checkpoint = await load_checkpoint(context.records, self._log, context.runtime)
         self._check_clock()
         return machine.RecordRead(is_mine=True, term=term)
 
     def _check_clock(self) -> None:
-        """Raise Broken if this node's clock has just jumped, because no term may start from it."""
+        """Raise CannotOpen if this node's clock has just jumped, because no term may start from it."""
         if jumped_us := self._context.clock.jumped_us:
-            raise Broken(
+            raise CannotOpen(
                 f"this node's clock has just jumped by {jumped_us / 1e6:.0f} s: it cannot become a leader until the "
                 "coordinators have checked its clock"
             )
@@ -323,7 +325,7 @@ class PchannelOwner:
                 fork = await save_fork(self._log, fold, term, is_loss=True)
                 history = History((*history.forks, fork))
         except WoodpeckerError as error:
-            raise Broken(str(error)) from error
+            raise CannotOpen(str(error)) from error
         # Check again, because folding takes time.
         self._check_clock()
         ahead_us = fold.last_tick - self._context.runtime.now_us()

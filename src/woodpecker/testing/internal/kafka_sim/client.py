@@ -11,7 +11,7 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 from woodpecker.testing.internal.kafka_sim.ledger import Ledger, Partition
-from woodpecker.testing.internal.kafka_sim.link import Broken, Link
+from woodpecker.testing.internal.kafka_sim.link import ConnectionLost, Link
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, Town
 from woodpecker.testing.sim.world import Machine
 
@@ -90,7 +90,7 @@ class SimClient:
             try:
                 node = self._routes.pop(route, None) or await find()
                 result = pick(await self._ask(node, request))
-            except Broken as error:
+            except ConnectionLost as error:
                 town.say(self._machine.name, f"gives up: {error}")
             else:
                 code = Error(result.error_code)
@@ -129,7 +129,7 @@ class SimClient:
             if name.partition(".")[0] == node and name in town.sides and not machine.has_ended
         ]
         if not there:
-            raise Broken(f"{node} refuses the connection")
+            raise ConnectionLost(f"{node} refuses the connection")
         return self._machine.rng.choice(there)
 
     async def _anybody(self) -> str:
@@ -142,11 +142,11 @@ class SimClient:
         for one in response.topics[0].partitions:
             if one.partition_index == partition.index and one.leader_id >= 0:
                 return f"n{one.leader_id}"
-        raise Broken(f"{partition} has no leader")
+        raise ConnectionLost(f"{partition} has no leader")
 
     async def _coordinator(self, kind: int, key: str) -> str:
         request = FindCoordinatorRequest(key=key, key_type=kind)
         response = await self._ask(await self._anybody(), request)
         if response.error_code:
-            raise Broken(f"{key} has no coordinator: {Error(response.error_code).name}")
+            raise ConnectionLost(f"{key} has no coordinator: {Error(response.error_code).name}")
         return f"n{response.node_id}"

@@ -16,7 +16,7 @@ REQUEST_TIMEOUT_S = 4.0
 _API_OF = {api.request: api for api in APIS.values()}
 
 
-class Broken(Exception):
+class ConnectionLost(Exception):
     """The connection is gone. Its last request may have been carried out, or may still be."""
 
 
@@ -38,7 +38,7 @@ class Link(asyncio.Transport):
     # --- the client's end ---
 
     async def ask(self, request: object, *, late_s: float | None = None) -> Any:
-        """Send a request in its newest version and return the response. Raises: Broken.
+        """Send a request in its newest version and return the response. Raises: ConnectionLost.
 
         Args:
             late_s: the client gives up at once, and the request arrives this much later.
@@ -58,7 +58,7 @@ class Link(asyncio.Transport):
                 response = await self._responses.readexactly(size)
         except (TimeoutError, EOFError) as error:
             self._requests.put_nowait(None)
-            raise Broken(f"{api.name} at {self._broker}: {type(error).__name__}") from None
+            raise ConnectionLost(f"{api.name} at {self._broker}: {type(error).__name__}") from None
         return read_response(api, api.last, memoryview(response))
 
     @property

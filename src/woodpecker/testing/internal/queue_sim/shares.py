@@ -19,7 +19,7 @@ from woodpecker.testing.internal.kafka_sim.client import (
     SimClient,
 )
 from woodpecker.testing.internal.kafka_sim.ledger import Partition
-from woodpecker.testing.internal.kafka_sim.link import Broken
+from woodpecker.testing.internal.kafka_sim.link import ConnectionLost
 from woodpecker.testing.internal.kafka_sim.readers import batches_in
 from woodpecker.testing.internal.queue_sim.jobs import Job
 from woodpecker.testing.internal.queue_sim.workers import Worker
@@ -46,7 +46,7 @@ class SessionClient(SimClient):
     async def once(
         self, partition: Partition, node: str | None, request: object
     ) -> tuple[str, Any]:
-        """Ask a node, or else the partition's leader. Raises: Broken."""
+        """Ask a node, or else the partition's leader. Raises: ConnectionLost."""
         node = node or await self._leader(partition)
         return node, await self._ask(node, request)
 
@@ -65,7 +65,7 @@ class ShareConsumer(Worker):
                 for partition in self.jobs.partitions if self._topic_id else ():
                     try:
                         await self._poll(partition)
-                    except Broken as error:
+                    except ConnectionLost as error:
                         self.town.say(self.machine.name, f"loses its session: {error}")
                         await asyncio.sleep(AGAIN_S)
 
@@ -128,7 +128,7 @@ class ShareConsumer(Worker):
         await self.take_time(deed)
         if deed == "leave":
             await self._call(partition, api.ShareAcknowledgeRequest, {}, is_last=True)
-            raise Broken("it has closed it")
+            raise ConnectionLost("it has closed it")
         if deed == "extend":
             renewal: Answers = {offset: (api.RENEW, job)}
             await self._call(partition, api.ShareAcknowledgeRequest, renewal, is_renew_ack=True)
@@ -146,7 +146,7 @@ class ShareConsumer(Worker):
     ) -> Any:  # fmt: skip
         """Send a session's next request, and return the partition's part of the response.
 
-        Raises: Broken: the session is gone, and the answers that were waiting with it.
+        Raises: ConnectionLost: the session is gone, and the answers that were waiting with it.
         """
         new = SessionClient(self.town, self.ledger, self.machine), None, api.OPEN
         client, known, epoch = self._sessions.pop(partition, new)
@@ -189,4 +189,4 @@ class ShareConsumer(Worker):
         if error not in BORNE:
             self.expect(f"its share session gets {error.name}")
         if is_fatal and error is not Error.INVALID_RECORD_STATE:
-            raise Broken(error.name)
+            raise ConnectionLost(error.name)
