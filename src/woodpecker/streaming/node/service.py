@@ -36,7 +36,7 @@ from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests
 from woodpecker.streaming.node.queues.work_stream import WorkStream
 from woodpecker.streaming.node.quotas import Quotas
-from woodpecker.streaming.node.read.consume_stream import Consumption
+from woodpecker.streaming.node.read.consume_stream import ConsumeStream
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.relay import Relay
@@ -58,7 +58,7 @@ from woodpecker.streaming.node.unary_requests import (
     read_point,
     roll,
 )
-from woodpecker.streaming.node.write.produce_stream import Production
+from woodpecker.streaming.node.write.produce_stream import ProduceStream
 from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.requests import (
     ConfigureShareGroup,
@@ -289,7 +289,7 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ProduceHello):
             raise _no_hello(hello)
-        await Production(self._leader_for(hello), stream).run()
+        await ProduceStream(self._leader_for(hello), stream).run()
 
     async def consume(self, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]) -> None:
         """Serve one Consume stream until it ends. Raises: Refused: MOVED."""
@@ -298,7 +298,7 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ConsumeHello):
             raise _no_hello(hello)
-        await Consumption(self._leader_for(hello), stream).run()
+        await ConsumeStream(self._leader_for(hello), stream).run()
 
     async def serve_workers(self, stream: Stream[work_frames.WorkDown, work_frames.WorkUp]) -> None:
         """Serve one Work stream until it ends. Raises: Refused: MOVED."""

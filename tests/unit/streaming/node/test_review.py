@@ -24,8 +24,8 @@ from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.core.records import CoordinatorRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
-from woodpecker.streaming.node.read.consume_stream import Consumption
-from woodpecker.streaming.node.write.produce_stream import Production
+from woodpecker.streaming.node.read.consume_stream import ConsumeStream
+from woodpecker.streaming.node.write.produce_stream import ProduceStream
 from woodpecker.streaming.transport.services import Services
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -139,7 +139,7 @@ async def test_answers_that_a_client_does_not_read_do_not_pile_up(
     async with one_node() as (cluster, member):
         producing = await produce(cluster, member)
         (production,) = member.leader._streams.values()
-        assert isinstance(production, Production)
+        assert isinstance(production, ProduceStream)
 
         async def flood() -> None:
             while True:
@@ -170,7 +170,7 @@ async def test_refusals_that_a_consumer_does_not_read_do_not_pile_up() -> None:
         consuming = await Consuming(cluster, member).open()
         consuming.task.cancel()
         (consumption,) = member.leader._streams.values()
-        assert isinstance(consumption, Consumption)
+        assert isinstance(consumption, ConsumeStream)
 
         async def flood() -> None:
             while True:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -17,14 +16,13 @@ from woodpecker.streaming.core.queue_records import Disposition, QueueSettings
 from woodpecker.streaming.core.queue_rules import Blame, Loss
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.spans import Range
-from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.queues.chunks import Handout
 from woodpecker.streaming.node.queues.queue import AttachedWorker
 from woodpecker.streaming.node.read.consume_stream import room_problem
 from woodpecker.streaming.node.read.outgoing_batches import joined_columns
 from woodpecker.streaming.node.refusals import refusal_from
+from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.work_frames import Jobs, WorkDown, WorkerEnded, WorkUp
 
@@ -33,8 +31,6 @@ BURST_BYTES = 2 << 20
 RETRY_MS = 1_000.0
 
 _OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running | work_frames.Leave
-
-_log = logging.getLogger("woodpecker.streaming")
 
 
 class _CloseDetector:
@@ -92,17 +88,14 @@ class _Seat:
         return loss if frame.disposition is Disposition.NACK else None
 
 
-class WorkStream:
+class WorkStream(ServedStream[WorkDown, WorkUp]):
     """Serves one Work stream, which carries any number of one client's workers of a pchannel.
 
     The queues decide who gets what. This class checks permissions and quotas, and translates frames.
     """
 
     def __init__(self, leader: PchannelLeader, stream: Stream[WorkDown, WorkUp]) -> None:
-        self._leader = leader
-        self._stream = stream
-        self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
-        self._outbox: Outbox[WorkDown] = Outbox(stream)
+        super().__init__(leader, stream, "Work")
         self._seats: dict[int, _Seat] = {}
         self._starved: dict[int, None] = {}  # workers that wait for room in the outbox
         self._has_starved = asyncio.Event()
@@ -111,39 +104,16 @@ class WorkStream:
     async def run(self) -> None:
         """Serve until the stream ends. Whatever its workers then hold is delivered again."""
         leader = self._leader
-        self._outbox.put(work_frames.WorkReady(term=leader.term))
-        number = leader.join(self)
-        self._tasks.spawn(self._receive(), "receive a Work stream")
         self._tasks.spawn(self._feed_starved(), "feed a Work stream")
         stop_watching = leader.context.authorizer.watch(self._recheck_permissions)
         try:
-            await self._outbox.run()
+            await self._run(work_frames.WorkReady(term=leader.term))
         finally:
             stop_watching()
-            leader.part(number)
             self._remove_all()
-            await cancel_and_wait(*self._tasks)
-
-    # --- notifications from the leader ---
-
-    def leave(self, last: frames.Moved) -> None:
-        """End the stream because the leader has stopped."""
-        self._outbox.end(last, frames.Closed())
-
-    def tell_rate(self, rate_bytes_s: int) -> None:
-        """Do nothing, because the produce rate does not concern workers."""
+            await cancel_and_wait(self._receiving, *self._tasks)
 
     # --- receiving ---
-
-    async def _receive(self) -> None:
-        try:
-            await self._receive_all()
-        except Refused:  # the client has disconnected
-            self._outbox.end()
-        except Exception:  # noqa: BLE001  the log says why, the client sees a cut
-            _log.exception("a Work stream of %s failed", self._leader.name)
-            self._stream.cut()
-            self._outbox.end()
 
     async def _receive_all(self) -> None:
         most_bytes = self._leader.settings.stream_credit_bytes

@@ -12,12 +12,11 @@ from woodpecker.streaming import frames
 from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position
-from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.consumer import ServedConsumer
 from woodpecker.streaming.node.read.starts import begin_of
 from woodpecker.streaming.node.refusals import refusal_from
+from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.ports import Stream
 
 LEAST_CREDIT_BYTES = 16 << 10  # the credit available to a consumer even if the stream has none left
@@ -55,7 +54,7 @@ def room_problem(leader: PchannelLeader, on_stream: int) -> Refusal | None:
     return None
 
 
-class Consumption:
+class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
     """Serves one Consume stream, which carries any number of one client's consumers of a pchannel.
 
     Each ``ServedConsumer`` sends its own data. This class receives the client's frames and reports
@@ -65,10 +64,7 @@ class Consumption:
     def __init__(
         self, leader: PchannelLeader, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]
     ) -> None:
-        self._leader = leader
-        self._stream = stream
-        self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
-        self._outbox: Outbox[frames.ConsumeDown] = Outbox(stream)
+        super().__init__(leader, stream, "Consume")
         self._places: dict[int, _Place] = {}
         self._credit_bytes = 0  # the sum over all consumers
         self._told_ms = leader.runtime.monotonic_ms()
@@ -77,42 +73,18 @@ class Consumption:
 
     async def run(self) -> None:
         """Serve until the stream ends."""
-        self._outbox.put(frames.ConsumeReady(term=self._leader.term))
-        number = self._leader.join(self)
-        spawn = self._leader.runtime.spawn
-        receiving = spawn(self._receive(), "receive a Consume stream")
         self._tell_from_now_on()
         stop_watching = self._leader.context.authorizer.watch(self._recheck_permissions)
         try:
-            await self._outbox.run()
+            await self._run(frames.ConsumeReady(term=self._leader.term))
         finally:
             stop_watching()
-            self._leader.part(number)
-            await cancel_and_wait(receiving, self._telling)
+            await cancel_and_wait(self._receiving, self._telling)
             await self._end_all()
             # A consumer that began in the meantime has restarted the task.
             await cancel_and_wait(self._telling)
 
-    # --- notifications from the leader ---
-
-    def leave(self, last: frames.Moved) -> None:
-        """End the stream because the leader has stopped."""
-        self._outbox.end(last, frames.Closed())
-
-    def tell_rate(self, rate_bytes_s: int) -> None:
-        """Do nothing, because the produce rate does not concern consumers."""
-
     # --- receiving ---
-
-    async def _receive(self) -> None:
-        try:
-            await self._receive_all()
-        except Refused:  # the client has disconnected
-            self._outbox.end()
-        except Exception:  # noqa: BLE001  the log says why, the client sees a cut
-            _log.exception("a Consume stream of %s failed", self._leader.name)
-            self._stream.cut()
-            self._outbox.end()
 
     async def _receive_all(self) -> None:
         most_bytes = self._leader.settings.stream_credit_bytes

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
@@ -28,12 +27,12 @@ from woodpecker.streaming.core.orders import AttachedAs, attach, grant, granted
 from woodpecker.streaming.core.producer_names import aborts_before_grant, in_channel, name_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
-from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.outbox import FRAME_BYTES, Outbox
+from woodpecker.streaming.node.outbox import FRAME_BYTES
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
 from woodpecker.streaming.node.read.outgoing_batches import cost_of
 from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
+from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.node.write.columns import batch_type, headers_of, missing_key, problem_of
 from woodpecker.streaming.ports import Stream
 
@@ -41,8 +40,6 @@ from woodpecker.streaming.ports import Stream
 CREDIT_BYTES = 16 << 20
 LATER_MS = 100
 PRODUCER_MAX_CHARS = 200
-
-_log = logging.getLogger("woodpecker.streaming")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,7 +50,7 @@ class _Session:
     epoch: int
 
 
-class Production:
+class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     """Serves one Produce stream, which carries any number of one client's producers to a pchannel.
 
     Frames are handled one at a time. Each batch is validated, sequenced and queued for the writer
@@ -64,10 +61,7 @@ class Production:
     def __init__(
         self, leader: PchannelLeader, stream: Stream[frames.ProduceDown, frames.ProduceUp]
     ) -> None:
-        self._leader = leader
-        self._stream = stream
-        self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
-        self._outbox: Outbox[frames.ProduceDown] = Outbox(stream)
+        super().__init__(leader, stream, "Produce")
         self._sessions: dict[int, _Session] = {}
         self._unanswered = 0
         self._unanswered_bytes = 0
@@ -79,21 +73,16 @@ class Production:
     async def run(self) -> None:
         """Serve until the stream ends."""
         settings = self._leader.settings
-        self._outbox.put(
-            frames.ProduceReady(
-                credit_bytes=CREDIT_BYTES,
-                rate_bytes_s=self._leader.rate.frame_value,
-                batch_max_bytes=settings.batch_max_bytes,
-                message_max_bytes=settings.message_max_bytes,
-            )
+        ready = frames.ProduceReady(
+            credit_bytes=CREDIT_BYTES,
+            rate_bytes_s=self._leader.rate.frame_value,
+            batch_max_bytes=settings.batch_max_bytes,
+            message_max_bytes=settings.message_max_bytes,
         )
-        number = self._leader.join(self)
-        receiving = self._leader.runtime.spawn(self._receive(), "receive a Produce stream")
         try:
-            await self._outbox.run()
+            await self._run(ready)
         finally:
-            self._leader.part(number)
-            await cancel_and_wait(receiving, self._proving)
+            await cancel_and_wait(self._receiving, self._proving)
 
     # --- notifications from the leader ---
 
@@ -102,23 +91,13 @@ class Production:
         if self._unanswered:
             # The outcome of the remaining requests is unknown, and a cut tells the client so.
             self._stream.cut()
-        self._outbox.end(last, frames.Closed())
+        super().leave(last)
 
     def tell_rate(self, rate_bytes_s: int) -> None:
         """Notify the client of the rate at which its producers may send from now on."""
         self._outbox.put(frames.Rate(rate_bytes_s=rate_bytes_s))
 
     # --- receiving ---
-
-    async def _receive(self) -> None:
-        try:
-            await self._receive_all()
-        except Refused:  # the client has disconnected
-            self._outbox.end()
-        except Exception:  # noqa: BLE001  the log says why, the client sees a cut
-            _log.exception("a Produce stream of %s failed", self._leader.name)
-            self._stream.cut()
-            self._outbox.end()
 
     async def _receive_all(self) -> None:
         while (frame := await self._stream.receive()) is not None:

@@ -1,0 +1,66 @@
+"""The lifecycle that the server sides of Produce, Consume and Work streams share."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from abc import ABC, abstractmethod
+from typing import Generic, TypeVar
+
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.frames import Closed, Moved
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.outbox import Outbox
+from woodpecker.streaming.ports import Stream
+
+Down = TypeVar("Down")
+Up = TypeVar("Up")
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class ServedStream(ABC, Generic[Down, Up]):
+    """A client's stream to a leader. One task receives its frames while another sends the outbox."""
+
+    def __init__(
+        self, leader: PchannelLeader, stream: Stream[Down | Moved | Closed, Up], kind: str
+    ) -> None:
+        self._leader = leader
+        self._stream = stream
+        self._kind = kind
+        self._channel_authorizer = ChannelAuthorizer(leader.context.authorizer)
+        self._outbox = Outbox(stream)
+        self._receiving: asyncio.Task[None] | None = None
+
+    def leave(self, last: Moved) -> None:
+        """End the stream because the leader has stopped."""
+        self._outbox.end(last, Closed())
+
+    def tell_rate(self, rate_bytes_s: int) -> None:
+        """Ignore the produce rate, which concerns only Produce streams."""
+
+    async def _run(self, ready: Down) -> None:
+        """Send ``ready`` and serve until the outbox ends. The caller then cancels ``_receiving``."""
+        self._outbox.put(ready)
+        number = self._leader.join(self)
+        name = f"receive a {self._kind} stream"
+        self._receiving = self._leader.runtime.spawn(self._receive(), name)
+        try:
+            await self._outbox.run()
+        finally:
+            self._leader.part(number)
+
+    async def _receive(self) -> None:
+        try:
+            await self._receive_all()
+        except Refused:  # the client has disconnected
+            self._outbox.end()
+        except Exception:  # noqa: BLE001  the log says why, the client sees a cut
+            _log.exception("a %s stream of %s failed", self._kind, self._leader.name)
+            self._stream.cut()
+            self._outbox.end()
+
+    @abstractmethod
+    async def _receive_all(self) -> None:
+        """Handle the client's frames until it closes the stream, and see that the outbox ends."""
