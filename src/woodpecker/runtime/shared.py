@@ -9,18 +9,18 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
-class Stopped(Exception):
+class TaskStopped(Exception):
     """The task's owner cancelled it. Its waiters were not cancelled, so they get this error."""
 
 
 async def result_of(task: asyncio.Task[T]) -> T:
     """Wait for the task's result. Cancelling the caller does not cancel the task.
 
-    Raises: Stopped, or the task's own error.
+    Raises: TaskStopped, or the task's own error.
     """
     await asyncio.wait([task])
     if task.cancelled():
-        raise Stopped
+        raise TaskStopped
     return task.result()
 
 

@@ -17,7 +17,7 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.proofs import is_same_store, is_written
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
@@ -122,7 +122,7 @@ class ProvenDialer:
             task.add_done_callback(lambda _: self._asking.pop(address))
         try:
             refused = await result_of(task)
-        except Stopped:
+        except TaskStopped:
             raise _ended(address) from None
         if refused is not None:
             raise refused

@@ -10,7 +10,7 @@ from typing import Any
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.refusals import Refused
 
@@ -48,7 +48,7 @@ class Jobs:
     async def wait(self, name: str, timeout_ms: float) -> None:
         """Wait until the job of this name has ended, but no longer than ``timeout_ms``."""
         if name in self._tasks:
-            with suppress(TimeoutError, Stopped):
+            with suppress(TimeoutError, TaskStopped):
                 async with asyncio.timeout(timeout_ms / 1000):
                     await result_of(self._tasks[name])
 

@@ -12,7 +12,7 @@ from functools import partial
 
 from woodpecker.core.ids import MAX_NAME_CHARS, check_name
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -80,7 +80,7 @@ class Partitions:
             self._making[key] = task
         try:
             await result_of(self._making[key])
-        except Stopped:
+        except TaskStopped:
             text = f"another coordinator is creating the partitions of {topic.name!r}: try again"
             raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
 

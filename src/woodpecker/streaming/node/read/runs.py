@@ -14,7 +14,7 @@ from woodpecker import Log
 from woodpecker.client.reader import BatchReader
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.batch_meta import Grant
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
@@ -126,7 +126,7 @@ class Runs:
         task = self._fetching.get(seq) or self._start(seq, self._fetch(seq, visible))
         try:
             return await result_of(task)
-        except Stopped:
+        except TaskStopped:
             raise self._closed() from None
 
     def _closed(self) -> Unavailable:

@@ -23,7 +23,7 @@ from msgspec import Struct, structs
 from woodpecker.codec.compression import Buffer
 from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, decode_index
 from woodpecker.streaming.core.archive_records import Slice
@@ -318,7 +318,7 @@ class Slices:
                 stream.window = min(2 * stream.window, AHEAD_CHUNKS)
             if not waits:
                 raise _NotYet
-            with suppress(Stopped, WoodpeckerError):
+            with suppress(TaskStopped, WoodpeckerError):
                 await result_of(task)
         self._check_open()
         load.is_reported = load.task is task and task.exception() is not None

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import islice
 
 from woodpecker.observability.names import Counter
-from woodpecker.runtime.shared import Stopped, result_of
+from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import txn_coordinator as rules
 from woodpecker.streaming.core.refusals import Refusal, Refused
@@ -207,7 +207,7 @@ class TxnCoordinator:
         """Wait a limited time for the id's markers, and return whether none is missing."""
         task = self._unfinished.get(name)
         if task is not None and not task.done():
-            with suppress(TimeoutError, Stopped):
+            with suppress(TimeoutError, TaskStopped):
                 async with asyncio.timeout(MARKERS_WAIT_MS / 1000):
                     await result_of(task)
         return task is None or _has_succeeded(task)
