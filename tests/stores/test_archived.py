@@ -104,14 +104,14 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
     async with ports_of(f"file://{tmp_path}/{STORES[name]}") as ports:
         node, topics = ports.partitions._node, await ports.topics.list()
         # Kafka's offsets exist from level 2 on, so the oldest store is first taken there.
-        await ports.partitions._records.change(FEATURES, lambda _: Features(level=2))
+        await ports.groups._records.change(FEATURES, lambda _: Features(level=2))
         before = await everything(ports, topics)
         assert sum(len(messages) for messages, _, _ in before.values()) > 20
         assert not any(o.leader.sequencer.fold.archives for o in node.owners.values() if o.leader)
 
         # A log with only one channel would not be archived.
         await ports.topics.create("neighbour", 2 * len(node.owners), {})
-        await raise_level(ports.partitions._records)
+        await raise_level(ports.groups._records)
         async with asyncio.timeout(60):
             copied = [await archive_and_trim(owner.leader) for owner in node.owners.values()]
         assert sum(copied) >= 20

@@ -18,7 +18,7 @@ class LogState:
         if leader.refusal is not None:
             return None
         leader.check_ownership_if_stale()
-        return leader.earliest, sum(leader.topic_settings.announced.values()), self._changes
+        return leader.earliest, leader.topic_settings.revision, self._changes
 
     def note_change(self) -> None:
         """Change the revision, because the log start of any partition may have moved."""

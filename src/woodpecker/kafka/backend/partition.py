@@ -76,7 +76,7 @@ class LedPartition:
         return self._configured == self._leader.topic_settings.announced.get(self.vcid, 0)
 
     def configure(self, topic: Channel, announced: int) -> None:
-        """Apply topic settings that were read after ``announced`` changes had been announced."""
+        """Apply topic settings that were read after the announcement with this revision."""
         if announced >= self._configured:
             self._configured = announced
             self.rules = batch_rules(active_settings(topic.attributes))

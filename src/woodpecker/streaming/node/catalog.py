@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection
 from contextlib import suppress
 
 from woodpecker.runtime.runtime import Runtime
@@ -98,19 +98,29 @@ class NodeCatalog:
 class TopicSettings:
     """Gives one leader settings that include every change that was announced to its log [C173].
 
+    Args:
+        vcids: the channels that are in the log at any time.
+
     Attributes:
-        announced: by vcid, how often the settings may have changed during this term.
+        revision: counts the announcements of this term.
+        announced: by vcid, the revision of its last announcement.
     """
 
-    def __init__(self, catalog: NodeCatalog) -> None:
+    def __init__(self, catalog: NodeCatalog, vcids: Collection[int]) -> None:
+        self.revision = 0
         self.announced: dict[int, int] = {}
         self._catalog = catalog
-        self._included: Mapping[int, int] | None = None
+        self._vcids = vcids
+        # The first lookup must catch up with what was announced to earlier leaders.
+        self._included = -1
         self._syncing = asyncio.Lock()
 
     def announce(self, vcid: int) -> None:
         """Note that the settings of a partition may have changed."""
-        self.announced[vcid] = self.announced.get(vcid, 0) + 1
+        if len(self.announced) > 2 * len(self._vcids):
+            self.announced = {one: at for one, at in self.announced.items() if one in self._vcids}
+        self.revision += 1
+        self.announced[vcid] = self.revision
 
     async def of(self, vcid: int, name: str, topic: str) -> Channel | None:
         """Return the channel ``topic``, which has the settings of the partition ``name``.
@@ -125,10 +135,9 @@ class TopicSettings:
     async def _is_current(self, vcid: int) -> bool:
         wanted = self.announced.get(vcid, 0)
         async with self._syncing:
-            # The first call also catches up with what was announced to earlier leaders.
-            if self._included is None or self._included.get(vcid, 0) < wanted:
-                announced = dict(self.announced)
+            if self._included < wanted:
+                revision = self.revision
                 if not await self._catalog.sync(confirm=True):
                     return False
-                self._included = announced
+                self._included = revision
         return True

@@ -156,7 +156,7 @@ class PchannelLeader:
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
         self.starts = KnownStarts(self.sequencer, lambda: self.earliest, self.write_record)
-        self.topic_settings = TopicSettings(context.catalog)
+        self.topic_settings = TopicSettings(context.catalog, fold.vchannels)
         self.ages = Ages(self.sequencer, context.catalog, self.topic_settings)
         self.subscriptions = Subscriptions(self)
         self.letter_holds = DeadLetterHolds(log, fold, runtime)
