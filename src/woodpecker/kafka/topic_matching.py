@@ -13,9 +13,10 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.group_members import MatchedTopic
 
-# A lookup reads one record from the store for each topic that it examines, and a pattern examines
-# them all. So the more it has examined, the longer its result is kept.
-KEPT_MIN_MS, KEPT_MS_PER_TOPIC, KEPT_MAX_MS = 2_000, 100, 300_000
+# The more a lookup has cost, the longer its result is kept. It examines existing topics in memory,
+# and a pattern examines them all. A name that does not exist can cost a read of the store.
+KEPT_MIN_MS, KEPT_MAX_MS = 2_000, 300_000
+KEPT_MS_PER_TOPIC, KEPT_MS_PER_MISSING_TOPIC = 1, 100
 PATTERN_MEMORY_BYTES = 1 << 20
 
 
@@ -48,7 +49,7 @@ def matcher(pattern: str) -> Callable[[str], bool]:
 @dataclass(frozen=True, slots=True)
 class _Found:
     topics: Sequence[MatchedTopic]
-    examined: int
+    kept_ms: int
 
 
 @dataclass(slots=True)
@@ -62,9 +63,8 @@ class _Lookup:
         if self.task.cancelled() or self.task.exception() is not None:
             return True
         found = self.task.result()
-        count = 0 if isinstance(found, KafkaRefusal) else found.examined
-        kept_ms = min(max(KEPT_MIN_MS, KEPT_MS_PER_TOPIC * count), KEPT_MAX_MS)
-        return now_ms >= self.started_ms + kept_ms
+        kept_ms = 0 if isinstance(found, KafkaRefusal) else found.kept_ms
+        return now_ms >= self.started_ms + min(max(KEPT_MIN_MS, kept_ms), KEPT_MAX_MS)
 
 
 class TopicMatcher:
@@ -116,10 +116,11 @@ async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Fou
         if pattern:
             matches, named, listed = matcher(pattern), set(names), await topics.list()
             found = [one for one in listed if one.name in named or matches(one.name)]
-            examined = len(listed)
+            examined, missing = len(listed), 0
         else:
-            found, examined = list(await topics.find(names)), len(names)
+            found = list(await topics.find(names))
+            examined, missing = len(found), len(names) - len(found)
     except KafkaRefusal as refused:
         return refused
     matched = sorted((one.name, one.partitions[0].vcid, len(one.partitions)) for one in found)
-    return _Found(matched, examined)
+    return _Found(matched, KEPT_MS_PER_TOPIC * examined + KEPT_MS_PER_MISSING_TOPIC * missing)

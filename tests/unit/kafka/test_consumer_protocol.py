@@ -315,14 +315,16 @@ async def test_a_user_gets_neither_hidden_topics_nor_hidden_groups():
         assert (found.name, found.error_code) == (None, Error.UNKNOWN_TOPIC_ID)
 
 
-@pytest.mark.parametrize("kind", ["names", "pattern"])
+@pytest.mark.parametrize(
+    ("kind", "count", "expected"), [("names", 1_000, {1}), ("pattern", 10_000, {2, 3, 4})]
+)
 @on_virtual_time
-async def test_a_costly_lookup_is_repeated_rarely_even_if_it_finds_little(kind, monkeypatch):
+async def test_a_lookup_is_repeated_as_often_as_its_cost_allows(kind, count, expected, monkeypatch):
     pytest.importorskip("re2", reason="needs RE2: pip install google-re2")
     async with a_service() as service:
         await service.connect().create("t")
         (topic,), lookups = await service.context.topics.list(), []
-        others = [replace(topic, name=f"other{number}") for number in range(1_000)]
+        others = [replace(topic, name=f"other{number}") for number in range(count)]
 
         async def look_up(*names):
             lookups.append(names)
@@ -333,7 +335,8 @@ async def test_a_costly_lookup_is_repeated_rarely_even_if_it_finds_little(kind, 
         pattern = "t" if kind == "pattern" else None
         a = Consumer(service.connect(), "a", names, subscribed_topic_regex=pattern)
         await keep_alive(service, 30, a)
-        assert (a.indexes, len(lookups)) == ([0], 1)
+        assert a.indexes == [0]
+        assert len(lookups) in expected
 
 
 @on_virtual_time
