@@ -29,6 +29,7 @@ PARTS = (
     "bulk",
     "channel",
     "keyed",
+    "neighbour",
     "distant",
     "distant_kafka",
     "restart",
@@ -48,7 +49,7 @@ PARTS = (
     "partitions",
 )
 # Names for ``--only`` that stand for several parts.
-GROUPS = {"scale": ("topics", "many_topics", "partitions", "queues")}
+GROUPS = {"scale": ("topics", "many_topics", "partitions", "neighbour", "queues")}
 RESULT = "result.json"
 
 

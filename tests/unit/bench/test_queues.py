@@ -28,3 +28,8 @@ def test_without_a_peer_the_row_names_it_and_claims_no_target():
     assert row.line() == f"| rate | 500/s, 2.00 | Redis: 250/s; {NO_NATS} | |"
     alone = Compared(slices(ours=500), [NO_NATS]).rate_row("rate")
     assert alone.line() == f"| rate | 500/s | {NO_NATS} | |"
+
+
+def test_a_target_can_refer_to_one_peer():
+    compared = Compared(slices(ours=500, Redis=1000, NATS=100), []).beside("NATS")
+    assert compared.rate_row("rate", 2).line() == "| rate | 500/s, 5.00 | NATS: 100/s | 2.00 |"

@@ -1,7 +1,7 @@
 """One work queue with ten workers, beside Redis streams and NATS JetStream with synced writes.
 
 Every system has one server, one producer and ten workers, each in a process of its own. A job
-counts when the server has confirmed its acknowledgement. Ratios are to the best peer of the row.
+counts when the server has confirmed its acknowledgement. Ratios are to the best peer in the row.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ FACTOR = 4.2
 BACKLOG, BACKLOG_PER_SECOND = 1_000_000, 1_250_000
 # The cache of the newest messages grows to its limit under any load, and would hide the queue.
 SMALL_CACHE = f"WOODPECKER_STREAMING_TAIL_BYTES={32 << 20}"
+SYNCED_NATS = "work queue"  # ends the name of the NATS stream that syncs acknowledgements
 QUEUE = f"work queue, {WORKERS} workers"
 
 
@@ -46,17 +47,25 @@ class Compared:
     slices: Mapping[str, Sequence[Slice]]
     missing: Sequence[str]
 
-    def rate_row(self, what: str) -> Found:
-        """Return the row of the rates. The target applies only if every peer was measured."""
-        return self._row(Goal(what, None if self.missing else 1.0), _rate, max, "{:,.0f}", "/s")
+    def beside(self, suffix: str) -> Compared:
+        """Keep only the peers whose names end with ``suffix``."""
+        ours, *peers = self.slices
+        kept = [name for name in peers if name.endswith(suffix)]
+        slices = {name: self.slices[name] for name in (ours, *kept)}
+        return Compared(slices, () if kept else self.missing)
 
-    def latency_row(self, what: str, quantile: str) -> Found:
+    def rate_row(self, what: str, target: float = 1.0) -> Found:
+        """Return the row of the rates. The target applies only if every peer was measured."""
+        goal = Goal(what, None if self.missing else target)
+        return self._row(goal, _rate, max, "{:,.0f}", "/s")
+
+    def latency_row(self, what: str, quantile: str, target: float | None = None) -> Found:
         """Return the row of one quantile of the latencies, such as ``p50``."""
 
         def figure(one: Slice) -> float:
             return latency_figures(one.latencies)[f"{quantile}_ms"]
 
-        return self._row(Goal(f"{what} {quantile}", None, "x"), figure, min, "{:.1f}", " ms")
+        return self._row(Goal(f"{what} {quantile}", target, "x"), figure, min, "{:.1f}", " ms")
 
     def _row(
         self,
@@ -123,6 +132,8 @@ async def _beside_peers(directory: Path, plan: Plan, say: Say) -> list[Found]:
         single.rate_row(f"{QUEUE}, prefetch of 1, waiting for each acknowledgement"),
         paced.latency_row(latency, "p50"),
         paced.latency_row(latency, "p99"),
+        paced.beside(SYNCED_NATS).latency_row(f"{latency} beside NATS,", "p99", 3),
+        single.beside(SYNCED_NATS).rate_row(f"{QUEUE}, prefetch of 1, beside NATS", 2),
     ]
 
 
