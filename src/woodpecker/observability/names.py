@@ -306,6 +306,7 @@ class Histogram(Name):
     STORE_LATENCY = "store_latency_ms", "ms", ("op",), "one object store request"
     METADATA_LATENCY = "metadata_latency_ms", "ms", ("op",), "one metadata store request"
     TAKEOVER = "takeover_ms", "ms", ("kind",), "from the call that opens a writer to a usable one"
+    EVENT_LOOP_LAG = "event_loop_lag_ms", "ms", (), "how late a server's event loop runs a timer"
     SEAL = "seal_ms", "ms", (), "sealing one segment"
 
 

@@ -30,6 +30,7 @@ from woodpecker.server.child import Child
 from woodpecker.server.disk_metrics import DiskCollector
 from woodpecker.server.exposition import joined, of_workers, tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site
+from woodpecker.server.pauses import measure_loop_lag
 from woodpecker.server.tally import Tally
 
 CLOSE_TIMEOUT_S = 20.0
@@ -161,10 +162,12 @@ class Process(Generic[Facts]):
         """Serve until ``stop`` is set. If a role fails, raise its error."""
         stopping = self.runtime.spawn(stop.wait(), "wait for a signal")
         stopping.add_done_callback(lambda _: self._ended.set())
+        measuring = self.runtime.spawn(measure_loop_lag(self.runtime, self.observer), "loop lag")
         try:
             await self._ended.wait()
         finally:
             stopping.cancel()
+            measuring.cancel()
         if self.error is not None:
             raise self.error
 

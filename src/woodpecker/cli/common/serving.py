@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -18,10 +19,14 @@ from woodpecker.host.machine import raise_open_files_limit
 from woodpecker.host.system import handling_stop_signals
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.server.pauses import collect_garbage
 
 KILLED = 143
 END_LIMIT_S = 30.0  # longer than all parts of a server take to end, each bounded
-GC_THRESHOLDS = (50_000, 20, 1_000)
+# These apply only to a burst of new objects between two rounds of `collect_garbage`.
+GC_THRESHOLDS = (50_000, 20, 100_000)
+# After each system call, the event loop waits this long for a thread that is running Python code.
+SWITCH_INTERVAL_S = 0.0005
 
 Facts_co = TypeVar("Facts_co", covariant=True)
 Until = Callable[[Callable[[], None]], AbstractContextManager[asyncio.Event]]
@@ -66,15 +71,25 @@ async def _serve(
         gc.collect()
         gc.freeze()  # what is loaded now stays: collections need not look at it again
         gc.set_threshold(*GC_THRESHOLDS)
+        sys.setswitchinterval(SWITCH_INTERVAL_S)
 
     with until(lambda: os._exit(KILLED)) as stop:
         try:
             if await done_before(stop, start()):
-                await server.run(stop)
+                await _run(server, stop)
         finally:
             supervisor.ends()
             _end_for_sure()
             await server.close()
+
+
+async def _run(server: Server[Facts_co], stop: asyncio.Event) -> None:
+    runtime = SystemRuntime()
+    collecting = runtime.spawn(collect_garbage(runtime), "collect garbage")
+    try:
+        await server.run(stop)
+    finally:
+        await cancel_and_wait(collecting)
 
 
 def _end_for_sure() -> None:
