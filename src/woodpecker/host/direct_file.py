@@ -17,6 +17,7 @@ from pathlib import Path
 
 from woodpecker.core.file_rules import UNIT_BYTES
 from woodpecker.core.spares import may_overwrite
+from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 
 if sys.platform == "linux":
@@ -26,6 +27,7 @@ if sys.platform == "linux":
 HUGE_BYTES = 2 << 20
 
 ZEROS_BYTES = 1 << 20
+FREE_STEP_BYTES, FREE_AT_ONCE_BYTES = 1 << 20, 5 << 20
 _NO_FALLOCATE = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
 NO_ROOM = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
@@ -184,3 +186,32 @@ class DataFile:
     def close(self) -> None:
         fd, self.fd = self.fd, -1
         os.close(fd)
+
+
+def delete_in_steps(path: Path) -> None:
+    """Delete a file, and free the space of a large one a little at a time. Raises: OSError.
+
+    A disk that discards a whole segment at once holds up every sync for a tenth of a second. A
+    file that anybody may still read is only unlinked [L31].
+    """
+    file = None
+    with suppress(OSError):
+        if sys.platform == "linux" and path.lstat().st_size > FREE_AT_ONCE_BYTES:
+            file = DataFile(os.open(path, os.O_RDWR | os.O_NOFOLLOW), path, is_direct=False)
+    try:
+        path.unlink()
+        if file is not None:
+            _shrink_if_unused(file)
+    finally:
+        if file is not None:
+            file.close()
+
+
+def _shrink_if_unused(file: DataFile) -> None:
+    # A crash must not bring the name back with half of the contents.
+    sync_directory(file.path.parent)
+    # Closing the file frees whatever is left.
+    with suppress(OSError):
+        if os.fstat(file.fd).st_nlink == 0 and not file.is_open_elsewhere():
+            for size_bytes in range(file.size - FREE_STEP_BYTES, 0, -FREE_STEP_BYTES):
+                os.ftruncate(file.fd, size_bytes)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from woodpecker.runtime.runtime import Runtime
 
 STEP_BYTES = 1 << 20
+LEAST_BYTES = 32 << 10  # a smaller piece of work takes about as long as one of this size
 REST_SHARE = 2.0  # the length of a pause, as a multiple of the time worked
 REST_LIMIT_MS = 10.0  # slower work is itself waiting for something, and delays nobody
 
@@ -24,7 +25,7 @@ class Pace:
 
     async def did(self, size_bytes: int) -> None:
         """Count finished bytes, and pause if that is due. It is safe to cancel at any time."""
-        self._bytes += size_bytes
+        self._bytes += max(size_bytes, LEAST_BYTES)
         if self._bytes < STEP_BYTES:
             return
         worked_ms = self._runtime.monotonic_ms() - self._since_ms

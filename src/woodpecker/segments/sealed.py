@@ -27,6 +27,8 @@ from woodpecker.storage.base import ObjectStore
 TAIL_BYTES = 64 << 10  # the first read, which covers the footer, the register and a typical index
 FIRST_RANGE_BYTES = 512 << 10  # doubles up to ``RANGE_BYTES``, so small reads stay small
 RANGE_BYTES = REQUEST_BYTES
+# A range is checked without a pause. In a directory, more ranges cost no money.
+LOCAL_RANGE_BLOCKS = 64
 CACHED_INDEX_BYTES = 16 << 20  # per object store
 
 
@@ -170,8 +172,11 @@ class SealedSource(ReadsAhead):
 
     def _ranges(self, index: SealedIndex, first: int) -> Iterator[PrefetchLoad[list[Block]]]:
         max_bytes = RANGE_BYTES if self.ahead.is_wide else FIRST_RANGE_BYTES
+        is_local = self._objects.local_path(self._sealed.key) is not None
         while first < len(index):
             end = index.run(first, max_bytes)
+            if is_local:
+                end = min(end, first + LOCAL_RANGE_BLOCKS)
             size_bytes = index.span(first, end)[1]
             yield PrefetchLoad(size_bytes=size_bytes, start=partial(self._fetch, index, first, end))
             first = end

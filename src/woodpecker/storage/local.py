@@ -26,6 +26,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from woodpecker.host.direct_file import delete_in_steps
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import Runtime
@@ -38,6 +39,11 @@ from woodpecker.storage.names import byte_range, is_record
 
 PAGE_OBJECTS = 1000
 THREADS_MAX = 8
+# A sync of a log waits for all that the same disk was given before. So objects that are larger than
+# a block, which background work writes, are synced in steps.
+LARGE_BYTES, STEP_BYTES = 5 << 20, 256 << 10
+# A disk with slower syncs gets larger steps, because small ones would cost too much throughput.
+SLOW_STEP_MS = 5.0
 
 T = TypeVar("T")
 
@@ -167,12 +173,25 @@ class LocalObjectStore:
 
     def _create(self, path: str, data: Buffer, token: str) -> str:
         with self._temp_file(path, token) as temp:
-            temp.write(data)
-            sync_file(temp.fd, data_only=True)
+            self._write_and_sync(temp, memoryview(data).cast("B"))
             if not temp.link_to(path):
                 raise AlreadyExists(f"{self.url}: object {path} already exists")
             files.settle(path)
             return files.facts_of(os.fstat(temp.fd)).etag
+
+    def _write_and_sync(self, temp: files.TempFile, rest: memoryview) -> None:
+        if len(rest) <= LARGE_BYTES:
+            temp.write(rest)
+            sync_file(temp.fd, data_only=True)
+            return
+        step_bytes, fastest_ms = STEP_BYTES, float("inf")
+        while rest:
+            begun_ms = self._runtime.monotonic_ms()
+            temp.write(rest[:step_bytes])
+            sync_file(temp.fd, data_only=True)
+            rest = rest[step_bytes:]
+            fastest_ms = min(fastest_ms, self._runtime.monotonic_ms() - begun_ms)
+            step_bytes = 2 * step_bytes if fastest_ms > SLOW_STEP_MS else STEP_BYTES
 
     def _temp_file(self, path: str, token: str) -> files.TempFile:
         directory = os.path.dirname(path)
@@ -277,7 +296,7 @@ def _delete_plain(root: str, paths: Sequence[str]) -> None:
     directories: dict[str, None] = {}
     for path in paths:
         try:
-            os.unlink(path)
+            delete_in_steps(Path(path))
         except (FileNotFoundError, NotADirectoryError):
             continue
         directories[os.path.dirname(path)] = None

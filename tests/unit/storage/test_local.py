@@ -3,6 +3,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
+import sys
 
 import pytest
 
@@ -78,6 +79,34 @@ async def test_create_syncs_data_then_links_then_syncs_the_directory(store, call
     assert kinds(calls) == [
         ("write", "temp"), ("fdatasync", "temp"), ("link", "1"), ("fsync", "a"), ("unlink", "temp"),
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(("slow_ms", "steps"), [(float("inf"), 25), (-1, 5)])
+async def test_a_large_object_is_synced_in_steps_that_grow_on_a_slow_disk(
+    store, calls, monkeypatch, slow_ms, steps
+):
+    monkeypatch.setattr("woodpecker.storage.local.SLOW_STEP_MS", slow_ms)
+    data = os.urandom((6 << 20) + 1)
+    await store.create("a/0", data)
+    names = [name for name, _ in calls if name in ("write", "fdatasync", "link")]
+    assert names == ["write", "fdatasync"] * steps + ["link"]
+    assert (await store.get("a/0"))[0] == data
+
+
+@pytest.mark.parametrize("kept_by", ["nobody", "reader", "link"])
+async def test_a_large_object_is_freed_in_steps_unless_it_is_in_use(
+    store, tmp_path, monkeypatch, kept_by
+):
+    data, sizes, path = bytes(8 << 20), [], store.local_path("a/0")
+    await store.create("a/0", data)
+    monkeypatch.setattr(os, "ftruncate", lambda _, size: sizes.append((size >> 20, path.exists())))
+    if kept_by == "link":
+        os.link(path, tmp_path / "copy")
+    with open(path if kept_by == "reader" else os.devnull, "rb"):
+        await store.delete(["a/0"])
+    assert await store.head("a/0") is None
+    is_freed = kept_by == "nobody" and sys.platform == "linux"
+    assert sizes == ([(size, False) for size in range(7, 0, -1)] if is_freed else [])
 
 
 async def test_new_directories_are_synced_from_the_root_down_before_use(store, calls):

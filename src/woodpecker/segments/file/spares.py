@@ -19,7 +19,7 @@ from typing import NamedTuple
 from woodpecker.codec.header import MAGIC
 from woodpecker.core import spares as rules
 from woodpecker.core.file_rules import UNIT_BYTES
-from woodpecker.host.direct_file import DataFile
+from woodpecker.host.direct_file import DataFile, delete_in_steps
 from woodpecker.host.file_tags import add_tag, has_tag, remove_tag
 
 _PLAIN = "user.woodpecker.plain"
@@ -113,7 +113,7 @@ class Spares:
             self._asked_ms = {log: ms for log, ms in self._asked_ms.items() if ms > before_ms}
         for spare in old:
             with suppress(OSError):
-                spare.path.unlink()
+                delete_in_steps(spare.path)
 
     def _of(self, log: Path) -> list[_Spare]:
         return [spare for spare in self._kept if spare.path.parent == log]

@@ -18,6 +18,8 @@ from woodpecker.segments.file.aligned import BUFFER_BYTES, Window
 from woodpecker.segments.file.index import Index
 
 _STEP_BYTES = 256 << 10  # of one read while walking over small blocks
+# Checking blocks holds the interpreter lock, so a read of many small ones would delay appends.
+_MOST_BLOCKS = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,7 +94,8 @@ class Walk:
         if not bound.allows(place):
             return [], place
         size = padded(expect_bytes) or BUFFER_BYTES
-        size *= max(1, BUFFER_BYTES // size)  # whole blocks, if they are all alike
+        # This reads whole blocks, if they are all alike.
+        size *= max(1, min(BUFFER_BYTES // size, _MOST_BLOCKS))
         if bound.offset is not None:
             size = min(size, bound.offset - place.offset)
         buffer, got = self._load(place.offset, size)
