@@ -7,10 +7,11 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import repeat
 from typing import Protocol
 
+from woodpecker.core.moved import mover
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.queue_records import Disposition
@@ -28,6 +29,8 @@ from woodpecker.streaming.work_frames import (
 # These only change locks, which the leader keeps in memory, so nobody waits for them.
 _UNSTORED = (Disposition.EXTEND, Disposition.RELEASE)
 CONFIRM_MS = 50.0  # a busy worker asks this often whether its acknowledgements are durable
+
+_changed_settle = mover(Settle)
 
 
 @dataclass(frozen=True, slots=True)
@@ -309,8 +312,8 @@ class Worker:
             return [Demand(worker=self.number, total=total)] if total else []
         last = unsent.pop() if unsent else self._empty_settle()
         return [
-            *(replace(frame, number=0) for frame in unsent),
-            replace(last, number=number, total=total),
+            *(_changed_settle(frame, number=0) for frame in unsent),
+            _changed_settle(last, number=number, total=total),
         ]
 
     def _empty_settle(self) -> Settle:

@@ -48,6 +48,10 @@ ANSWERS = (
     grpc.StatusCode.UNAUTHENTICATED,
     grpc.StatusCode.PERMISSION_DENIED,
 )
+LEAST_FRAME_BYTES = {
+    STREAMS[StreamKind.WORK].path: grpc_route.WORK_FRAME_BYTES,
+    STREAMS[StreamKind.PRODUCE].path: grpc_route.PRODUCE_FRAME_BYTES,
+}
 
 Reply = TypeVar("Reply")
 
@@ -300,7 +304,7 @@ class GrpcStream:
         open_stream: Any = channel.stream_stream(method.path)
         headers = self._identity.headers(address, method.path)
         self._call = keep_after_fork(open_stream(metadata=(*headers, (grpc_route.HEADER, "1"))))
-        least_bytes = grpc_route.WORK_FRAME_BYTES if method is STREAMS[StreamKind.WORK] else 0
+        least_bytes = LEAST_FRAME_BYTES.get(method.path, 0)
         route = self._route = grpc_route.GrpcRoute(
             self._call, dialer.settings, is_client=True, least_frame_bytes=least_bytes
         )

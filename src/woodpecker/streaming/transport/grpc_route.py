@@ -25,6 +25,8 @@ HEADER = "wp-direct"
 LEAVING = b"\xf8\x7f\x01"  # to protobuf: field 2047, which no frame has
 # Workers exchange many small frames, and gRPC costs CPU time for each, whatever its size.
 WORK_FRAME_BYTES = 8 << 10
+# So does a producer that sends single messages.
+PRODUCE_FRAME_BYTES = 1 << 10
 
 
 class GrpcRoute:

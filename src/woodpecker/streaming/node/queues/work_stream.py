@@ -29,6 +29,9 @@ from woodpecker.streaming.work_frames import Jobs, WorkDown, WorkerEnded, WorkUp
 # A worker gets this much at a time, and only while less than this waits in the stream's outbox.
 BURST_BYTES = 2 << 20
 RETRY_MS = 1_000.0
+# New credit waits at most this long for the confirmation that was asked for in the same frame. On a
+# fast disk, the confirmation and the next jobs then share one packet and wake the worker only once.
+CREDIT_WAIT_S = 0.003
 
 _OfWorker = work_frames.Settle | work_frames.Demand | work_frames.Running | work_frames.Leave
 
@@ -72,6 +75,7 @@ class _Seat:
     sent: int = 0  # messages since it joined
     asked: int = 0  # the number of its newest Settle that wants an answer
     left_bytes: int = 0  # of its burst
+    credit_timer: asyncio.TimerHandle | None = None  # set while new credit waits
     close_detector: _CloseDetector | None = None
 
     def demand(self, total: int) -> None:
@@ -79,6 +83,12 @@ class _Seat:
         if self.close_detector is not None:
             self.close_detector.note_demand(total, previous=self.total, sent=self.sent)
         self.total = total
+
+    def stop_timer(self) -> None:
+        """Cancel the timer of the waiting credit, if there is one."""
+        if self.credit_timer is not None:
+            self.credit_timer.cancel()
+            self.credit_timer = None
 
     def loss_of(self, frame: work_frames.Settle) -> Loss | None:
         """Return how the program ended, if the frame returns messages that it left unfinished."""
@@ -247,6 +257,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         self._starved.pop(seat.number, None)
         self._leader.consumers -= 1
         self._leader.context.quotas.left(seat.counted)
+        seat.stop_timer()
         seat.worker.detach()
         return True
 
@@ -268,16 +279,24 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             )
         elif frame.generation == seat.worker.queue.generation:
             seat.worker.abandon(loss, ranges)
+        may_wait = frame.disposition is Disposition.ACK and frame.total > seat.total
+        waits = may_wait and frame.number and seat.credit_timer is None
+        if frame.total:
+            seat.demand(frame.total)
+        if waits:
+            loop = asyncio.get_running_loop()
+            seat.credit_timer = loop.call_later(CREDIT_WAIT_S, self._feed, seat)
         if frame.number:
             seat.asked = frame.number
             seat.worker.queue.when_durable(partial(self._confirm, seat, frame.number))
-        if frame.total:
-            seat.demand(frame.total)
+        if frame.total and not waits:
             self._feed(seat)
 
     def _confirm(self, seat: _Seat, number: int, refusal: Refusal | None) -> None:
         if refusal is None:
             self._outbox.put(work_frames.Settled(worker=seat.number, number=number))
+            if seat.credit_timer is not None:
+                self._feed(seat)
         elif refusal.kind is not ErrorCode.LATER:
             self._end(seat, refusal)
         elif number == seat.asked and seat.worker.ended is None:
@@ -292,6 +311,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
 
     def _feed(self, seat: _Seat) -> None:
         """Give the queue the worker's credit, or withhold it while the outbox is full."""
+        seat.stop_timer()
         credit = max(0, seat.total - seat.sent)
         if credit and self._outbox.size_bytes >= BURST_BYTES:
             self._starve(seat)
