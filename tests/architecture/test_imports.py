@@ -46,6 +46,7 @@ THIRD_PARTY = {
     "woodpecker.bench": {"obstore", "localbucket", "lz4"},
     "woodpecker.streaming.codec": {"msgspec", "xxhash"},
     "woodpecker.streaming.core": {"msgspec"},
+    "woodpecker.streaming.frames": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
     "woodpecker.kafka": {"msgspec"},
     "woodpecker.kafka.topic_matching": {"re2"},

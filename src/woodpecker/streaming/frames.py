@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import Refusal
@@ -25,8 +27,7 @@ from woodpecker.streaming.core.values import (
 # ------------------------------------------------------------------------------ messages in columns
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Messages:
+class Messages(Struct, frozen=True, kw_only=True, gc=False):
     """Messages in columns; ``keys``, ``properties``, ``types`` are empty or as long as ``payloads``.
 
     A key of b"" and a type of "" stand for none.

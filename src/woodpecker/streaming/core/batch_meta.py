@@ -224,7 +224,7 @@ Body = (
 # ------------------------------------------------------------------------- columns and metadata
 
 
-class StreamColumn(Struct, frozen=True, kw_only=True):
+class StreamColumn(Struct, frozen=True, kw_only=True, gc=False):
     """The stream column of a log batch.
 
     Attributes:
@@ -247,7 +247,7 @@ class StreamColumn(Struct, frozen=True, kw_only=True):
     offset: int = NO_OFFSET
 
 
-class BatchMeta(Struct, frozen=True, kw_only=True):
+class BatchMeta(Struct, frozen=True, kw_only=True, gc=False):
     """A log batch without its payloads."""
 
     seq: int  # of its first entry

@@ -12,7 +12,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from msgspec import Struct, structs
 
@@ -24,7 +24,7 @@ SWEEP = 1024  # the fewest evicted slots that are removed from the list at a tim
 _EVERYBODY = -1  # stands for a channel, for the slots that every reader must see
 
 
-class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
+class Slot(Struct, Generic[Content], frozen=True, kw_only=True, gc=False):
     """One acknowledged batch or, if ``meta`` is None, an ephemeral at ``tick`` on ``vcid``."""
 
     number: int
@@ -34,6 +34,9 @@ class Slot(Struct, Generic[Content], frozen=True, kw_only=True):
     meta: BatchMeta | None
     vcid: int
     tick: int
+
+
+_EVICTED: Slot[Any] = Slot(number=-1, end=-1, content=None, size_bytes=0, meta=None, vcid=0, tick=0)
 
 
 class TailBuffer(Generic[Content]):
@@ -138,8 +141,8 @@ class TailBuffer(Generic[Content]):
             slot = self._slots[self._head]
             if slot.meta is not None and slot.end > visible:
                 break
-            # Free the content now. The slot itself stays in the list until the next sweep.
-            self._slots[self._head] = structs.replace(slot, content=None)
+            # Free the slot now. Its place in the list stays until the next sweep.
+            self._slots[self._head] = _EVICTED
             self._head += 1
             freed += slot.size_bytes
             if slot.meta is not None:

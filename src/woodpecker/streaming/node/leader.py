@@ -25,6 +25,7 @@ from woodpecker.streaming.core.batch_meta import (
     Body,
     Close,
     Data,
+    Delete,
     Limit,
     Records,
     TableLimits,
@@ -274,6 +275,12 @@ class PchannelLeader:
         """The approximate size of the messages that this leader holds in memory."""
         read_bytes = self.runs.size_bytes + self.slices.size_bytes
         return self.tail.size_bytes + read_bytes + self.sequencer.queued_bytes
+
+    async def drop_trimmed(self) -> None:
+        """Free the cached batches that the log has dropped, which are expired or archived."""
+        self.runs.drop_below(self.earliest)
+        while self.tail.drop_below(self.earliest):
+            await self.runtime.sleep_ms(1)
 
     # --- writing records ---
 
@@ -536,7 +543,15 @@ class PchannelLeader:
             self.isolation.acknowledged(piece.meta)
             self.subscriptions.acknowledged(piece.meta)
             self.starts.acknowledged(piece.meta)
+            if isinstance(body, Delete):
+                self._forget(piece.meta.column.vcid)
         self.listeners.show(self.tail.append(piece))
+
+    def _forget(self, vcid: int) -> None:
+        """Drop the statistics of a deleted channel."""
+        self.counts.forget(vcid)
+        self.runs.used_bytes.pop(vcid, None)
+        self.slices.read_bytes.pop(vcid, None)
 
     def _settled(self) -> None:
         self.tail.report()

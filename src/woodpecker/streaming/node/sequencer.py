@@ -212,7 +212,8 @@ class Sequencer:
             limit = self._limit(tick, now.clock_us, step_us)
         meta = meta_of(self.fold, body, tick=tick, limit=limit, term=term, vcid=vcid)
         type_ = type_of(meta)
-        messages = Messages(payloads=[payload], types=[type_] if type_ else ())
+        # Unlike a list, a tuple of bytes is soon ignored by the garbage collector.
+        messages = Messages(payloads=(payload,), types=(type_,) if type_ else ())
         return self._submit(meta, messages, len(payload), answer, None, now)
 
     def after_all(

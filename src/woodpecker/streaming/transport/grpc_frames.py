@@ -54,7 +54,6 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
 }
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
 _MISSING = object()
-_moved_messages = mover(frames.Messages)
 
 TAG_BITS = 3
 LENGTH_DELIMITED = 2  # wire type
@@ -140,15 +139,22 @@ def _make_shape(descriptor: Descriptor) -> Shape:
         return _pair_shape(descriptor)
     defaults = {field.name: _default(field) for field in dataclasses.fields(cls)}
     parts = [(field.name, *_field(field, defaults[field.name])) for field in descriptor.fields]
-    puts = [(name, put) for name, put, _ in parts]
-    gets = [(name, get) for name, _, get in parts]
+    # Most fields are plain numbers or text, for which a call would cost more than the copy.
+    plain = [field.name for field in descriptor.fields if _is_plain(field)]
+    puts = [(name, put) for name, put, _ in parts if name not in plain]
+    gets = [(name, get) for name, _, get in parts if name not in plain]
 
     def fill(message: Any, value: Any) -> None:
+        for name in plain:
+            if found := getattr(value, name):
+                setattr(message, name, found)
         for name, put in puts:
             put(message, getattr(value, name))
 
     def read(message: Any) -> Any:
         given = {name: found for name, get in gets if (found := get(message)) is not _MISSING}
+        for name in plain:
+            given[name] = getattr(message, name)
         try:
             return cls(**given)
         except TypeError as error:
@@ -192,6 +198,10 @@ def _field(field: FieldDescriptor, default: Any) -> tuple[Put, Get]:
     if field.enum_type is not None:
         return _enum(name, field.enum_type)
     return _optional(name, default) if field.has_presence else _scalar(name)
+
+
+def _is_plain(field: FieldDescriptor) -> bool:
+    return not (field.message_type or field.enum_type or field.has_presence or _is_many(field))
 
 
 def _is_many(field: FieldDescriptor) -> bool:
@@ -269,9 +279,11 @@ def _repeated_message(name: str, shape: Shape) -> tuple[Put, Get]:
 
 def _column(name: str) -> tuple[Put, Get]:
     def put(message: Any, value: Any) -> None:
-        getattr(message, name).extend(value)
+        if value:
+            getattr(message, name).extend(value)
 
-    return put, lambda message: tuple(getattr(message, name))
+    # Slicing a repeated field is much faster than iterating it, which ends with an exception.
+    return put, lambda message: tuple(getattr(message, name)[:])
 
 
 def _map_field(name: str, entry: Descriptor) -> tuple[Put, Get]:
@@ -295,8 +307,10 @@ def _map_field(name: str, entry: Descriptor) -> tuple[Put, Get]:
 
 def _put_messages(message: Any, value: frames.Messages) -> None:
     message.payloads.extend(value.payloads)
-    message.keys.extend(value.keys)
-    message.types.extend(value.types)
+    if value.keys:
+        message.keys.extend(value.keys)
+    if value.types:
+        message.types.extend(value.types)
     if value.properties:
         message.property_counts.extend(map(len, value.properties))
         pairs = list(chain.from_iterable(value.properties))
@@ -306,14 +320,16 @@ def _put_messages(message: Any, value: frames.Messages) -> None:
 
 def _get_messages(message: Any) -> frames.Messages:
     count = len(message.payloads)
+    if count == 1 and len(message.ListFields()) == 1:
+        return frames.Messages(payloads=(message.payloads[0],))
     for name in ("keys", "types", "property_counts"):
         if len(getattr(message, name)) not in {0, count}:
             raise invalid(f"Messages: {name} is neither empty nor as long as payloads ({count})")
     return frames.Messages(
-        payloads=tuple(message.payloads),
-        keys=tuple(message.keys),
+        payloads=tuple(message.payloads[:]),
+        keys=tuple(message.keys[:]),
         properties=_properties(message),
-        types=tuple(message.types),
+        types=tuple(message.types[:]),
     )
 
 
@@ -365,7 +381,10 @@ class FrameCodec:
         if sum(map(len, payloads)) < JOINED_FROM_BYTES:
             fill(inner, frame)
             return message.SerializeToString()  # type: ignore[no-any-return]  # bytes
-        others = _moved_messages(frame.messages, payloads=())
+        whole = frame.messages
+        others = frames.Messages(
+            payloads=(), keys=whole.keys, properties=whole.properties, types=whole.types
+        )
         fill(inner, self._movers[name](frame, messages=others))
         columns = inner.messages.SerializeToString()
         inner.ClearField("messages")

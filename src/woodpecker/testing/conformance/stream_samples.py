@@ -465,7 +465,7 @@ def as_sent(frame: object) -> object:
         return tuple(as_sent(each) for each in frame)
     if isinstance(frame, dict):
         return {name: as_sent(each) for name, each in frame.items()}
-    if hasattr(frame, "__dataclass_fields__"):
-        names = frame.__dataclass_fields__
+    names = getattr(frame, "__dataclass_fields__", getattr(frame, "__struct_fields__", None))
+    if names is not None:
         return type(frame), tuple(as_sent(getattr(frame, name)) for name in names)
     return frame

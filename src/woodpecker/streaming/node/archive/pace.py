@@ -48,6 +48,10 @@ class ArchiveBudget:
         self.busy_ms = self.late_ms = 0.0
         self.level: KnownLevel | None = None
 
+    def note_producer(self, until_ms: float) -> None:
+        """Slow down the work of all logs, because producers share the event loop with all."""
+        self.busy_ms = max(self.busy_ms, until_ms + BUSY_FOR_MS)
+
 
 class ArchivePace:
     """Keeps one task to its share of the event loop's time.
@@ -83,7 +87,7 @@ class ArchivePace:
         """Let others run, for a time that suits the work since ``start`` or the last rest."""
         budget, share, now_ms = self._budget, self._share, self._runtime.monotonic_ms()
         if self._is_busy():
-            budget.busy_ms = now_ms + BUSY_FOR_MS
+            budget.note_producer(now_ms)
         if self._is_late():
             budget.late_ms = now_ms + BUSY_FOR_MS
         part = share.when_late if now_ms < budget.late_ms else share.usual

@@ -51,7 +51,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 READ_BYTES = 4 << 20  # background work reads this much with one request
 READS_AT_ONCE = 4
-JOIN_BYTES = 512 << 10
+JOIN_BYTES = 256 << 10
 GAP_BYTES = 4 << 10  # slices that are this close are read with one request
 
 T = TypeVar("T")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from woodpecker import Batch
 from woodpecker.codec.kafka_records import record_count
@@ -18,30 +18,22 @@ ENTRY_OVERHEAD_BYTES = 64  # the approximate cost of an entry beyond its own byt
 PAIR_OVERHEAD_BYTES = 16  # the same for a property
 
 
-class LogBatch:
+class LogBatch(Struct, eq=False, gc=False):
     """The metadata and messages of one batch.
 
     The messages of a batch that was read from the log are decoded on first use, once for all
-    readers.
+    readers. The garbage collector does not track batches, because the tail buffer holds so many
+    that visiting them would pause the server.
 
     Attributes:
         meta: the batch metadata.
         size_bytes: the memory that it occupies, which is also the consumer credit that it uses.
     """
 
-    __slots__ = ("_batch", "_messages", "meta", "size_bytes")
-
-    def __init__(
-        self,
-        meta: BatchMeta,
-        size_bytes: int,
-        messages: Messages | None,
-        batch: Batch | None = None,
-    ) -> None:
-        self.meta = meta
-        self.size_bytes = size_bytes
-        self._messages = messages
-        self._batch = batch
+    meta: BatchMeta
+    size_bytes: int
+    _messages: Messages | None
+    _batch: Batch | None = None
 
     def at_offset(self, offset: int) -> LogBatch:
         """Return a copy with ``offset`` set, for a batch written before offsets were counted."""

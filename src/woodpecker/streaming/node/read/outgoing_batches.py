@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from itertools import accumulate, repeat
 from operator import add
 
@@ -265,7 +264,7 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
     else:
         messages = joined_columns([content.messages for content in contents])
         if delivery.is_joined:
-            messages = replace(_cut(messages, 0, 1), payloads=[join(messages.payloads)])
+            messages = structs.replace(_cut(messages, 0, 1), payloads=[join(messages.payloads)])
         cost_bytes = cost_of(messages)
     count, is_txn = len(messages), delivery.is_txn
     seq, tick, indexes = delivery.seq, delivery.tick, indexes or range(count)

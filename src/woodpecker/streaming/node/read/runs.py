@@ -156,6 +156,11 @@ class Runs:
         self._let_go(freed, is_evicted=True)
         return freed
 
+    def drop_below(self, seq: int) -> None:
+        """Drop the runs that end at or below ``seq``."""
+        for run in [run for run in self._kept.values() if run.end <= seq]:
+            self._let_go(self._kept.pop(run.first).size_bytes, is_evicted=False)
+
     def _let_go(self, size_bytes: int, *, is_evicted: bool) -> None:
         self.size_bytes -= size_bytes
         self._budget.freed(size_bytes, is_evicted=is_evicted)

@@ -14,8 +14,12 @@ from woodpecker.streaming.core.tail_buffer import Slot, TailBuffer
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 Content = LogBatch | Ephemeral
-# Eviction frees an extra 1/16 of the budget, so that not every batch has to evict.
-EVICT_SHARE = 16
+# The memory of the objects that describe a batch. It exceeds the size of a commit or a small message.
+SLOT_BYTES = 512
+# Eviction frees a little extra, so that not every batch has to evict. Much more would pause the
+# server. The step grows with the number of holders, because each eviction sorts them.
+STEP_BYTES, STEP_HOLDER_BYTES = 256 << 10, 4 << 10
+EVICT_SHARE = 16  # a step is at most this fraction of the budget
 
 
 class Holder(Protocol):
@@ -69,7 +73,9 @@ class TailBudget:
             self.report()
         if self.size_bytes <= self.limit_bytes:
             return
-        excess = self.size_bytes - self.limit_bytes + self.limit_bytes // EVICT_SHARE
+        step_bytes = STEP_BYTES + STEP_HOLDER_BYTES * len(self._holders)
+        excess = self.size_bytes - self.limit_bytes
+        excess += min(step_bytes, self.limit_bytes // EVICT_SHARE)
         for holder in sorted(self._holders.values(), key=lambda one: -one.size_bytes):
             excess -= holder.evict(excess)
             if excess <= 0:
@@ -109,9 +115,9 @@ class Tail:
 
     def append(self, piece: LogBatch) -> Slot[Content]:
         """Append the next acknowledged batch and return its slot. Call ``report`` afterwards."""
-        slot = self._buffer.append(piece.meta, piece, piece.size_bytes)
+        slot = self._buffer.append(piece.meta, piece, piece.size_bytes + SLOT_BYTES)
         self._next = slot.number + 1
-        self._budget.grew(piece.size_bytes, is_reported=False)
+        self._budget.grew(slot.size_bytes, is_reported=False)
         return slot
 
     def report(self) -> None:
@@ -160,6 +166,14 @@ class Tail:
         freed = self._buffer.evict(visible=self._visible(), excess_bytes=excess_bytes)
         self._budget.freed(freed)
         return freed
+
+    def drop_below(self, seq: int) -> bool:
+        """Drop a few of the batches that end at or below ``seq``. Return False if there are none."""
+        if self._buffer.first >= seq:
+            return False
+        freed = self._buffer.evict(visible=min(seq, self._visible()), excess_bytes=STEP_BYTES)
+        self._budget.freed(freed, is_evicted=False)
+        return freed > 0
 
     def close(self) -> None:
         """Empty the buffer and return its bytes to the budget."""

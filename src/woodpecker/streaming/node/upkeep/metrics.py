@@ -85,6 +85,11 @@ class Counts:
             self._delivered += messages
             self._traffic[vcid].delivered += messages
 
+    def forget(self, vcid: int) -> None:
+        """Drop what was counted for a channel that is deleted."""
+        self.end_seqs.pop(vcid, None)
+        self._traffic.pop(vcid, None)
+
     def take_traffic(self) -> Mapping[int, Traffic]:
         """Return the traffic by vcid since the last call."""
         taken, self._traffic = self._traffic, defaultdict(Traffic)

@@ -213,6 +213,9 @@ class OffsetIndex:
         self._refs = [ref for ref in refs if ref.end > earliest]
         self._replaced.update(ref.name for ref in refs if ref.end <= earliest)
         doomed = sorted(self._replaced)
+        for name in doomed:
+            if (part := self._cache.pop(name, None)) is not None:
+                self._cached_bytes -= part.size_bytes
         if await delete_unless_held(self._log, doomed):
             self._replaced.difference_update(doomed)
 

@@ -140,6 +140,8 @@ class Upkeep:
             loads = loads_of(leader, self.uncheckpointed_bytes)
             leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
             self._show()
+            if leader.counts.messages_s:
+                leader.context.archive_budget.note_producer(leader.runtime.monotonic_ms() + LOOK_MS)
             await leader.context.quotas.count_stored_bytes(
                 leader.name, leader.sequencer.fold, leader.earliest, leader.sequencer.age_clock_us
             )
@@ -222,6 +224,7 @@ class Upkeep:
             await self._retention.apply()
             if self._freeing.is_due():
                 await self._freeing.step()
+            await leader.drop_trimmed()
             self._said = ""
         except (WoodpeckerError, Refused) as error:
             # Compare errors without their numbers, because the sizes in them differ each time.

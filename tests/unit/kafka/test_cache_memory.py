@@ -1,0 +1,88 @@
+"""The cache of recent messages stays within its limit, and keeps nothing that has expired."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import tracemalloc
+
+import pytest
+from tests.unit.kafka.service_kit import a_service, batch
+
+from woodpecker.streaming.node.read.tail import STEP_BYTES
+from woodpecker.testing.virtual import on_virtual_time
+
+COUNT = 300
+
+
+def leader_of(service):
+    (owner,) = service.node.owners.values()
+    return owner.serving
+
+
+async def send(client, value, count=COUNT):
+    for _ in range(count):
+        assert not (await client.produce("t", batch(value))).error_code
+
+
+@pytest.mark.parametrize("topics", [["t"], ["t", "other"]])
+@on_virtual_time
+async def test_expired_messages_leave_the_cache(topics):
+    async with a_service() as service:
+        client, tail = service.connect(), leader_of(service).tail
+        for topic in topics:
+            await client.create(topic, {"retention.ms": "60000"})
+        await send(client, bytes(100_000), 20)
+        assert tail.size_bytes > 2_000_000
+        await asyncio.sleep(600)
+        assert tail.size_bytes < 100_000
+        await send(client, b"new", 1)
+        assert await service.values("t") == [b"new"]
+
+
+@on_virtual_time
+async def test_small_batches_count_with_their_real_memory_and_give_the_collector_no_work():
+    async with a_service() as service:
+        client, tail = service.connect(), leader_of(service).tail
+        await client.create("t")
+        tracemalloc.start()
+        try:
+            await send(client, b"v")
+            gc.collect(1)
+            tracked, held_bytes = len(gc.get_objects()), tracemalloc.get_traced_memory()[0]
+            counted_bytes = tail.evict(tail.size_bytes)
+            freed_bytes = held_bytes - tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+        assert counted_bytes == pytest.approx(freed_bytes, rel=0.3)
+        assert tracked - len(gc.get_objects()) < COUNT / 2
+
+
+@on_virtual_time
+async def test_a_full_cache_evicts_in_small_steps():
+    async with a_service() as service:
+        client, budget = service.connect(), leader_of(service).context.budget
+        await client.create("t")
+        await send(client, bytes(100_000))
+        budget.limit_bytes = budget.size_bytes
+        await send(client, b"v", 1)
+        assert 0 < budget.limit_bytes - budget.size_bytes < 2 * STEP_BYTES
+
+
+@on_virtual_time
+async def test_a_deleted_topic_leaves_no_statistics_and_no_cached_reads():
+    async with a_service() as service:
+        client, leader = service.connect(), leader_of(service)
+        for topic in ("t", "other"):
+            await client.create(topic)
+        await send(client, bytes(100_000), 20)
+        leader.tail.evict(leader.tail.size_bytes)
+        await service.read("t")
+        assert leader.runs.size_bytes
+        await asyncio.sleep(900)
+        await service.read("t")
+        tables = leader.counts.end_seqs, leader.runs.used_bytes, leader.slices.read_bytes
+        assert all(tables)
+        await service.native.delete_channel("t")
+        assert not any(tables)
+        assert not leader.runs.size_bytes
