@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
-from functools import partial
 from itertools import count, islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -46,6 +45,7 @@ SIZE_BYTES, BUSY_RATE, PROBE_RATE = 1000, 10_000, 100
 # The rates share no factor, so that the probes do not always meet the same phase of the load.
 BURST_RATE, VERSIONS_RATE = 97, 101
 PARTITIONS, KEYS, COMPACTED_EVERY = 4, 100_000, 5
+COMPACT = {"cleanup.policy": "compact"}
 TIMEOUT_S = 30
 # ApiVersions in version 0, without a client id.
 API_VERSIONS = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
@@ -84,10 +84,9 @@ def rows_of(ours: Latencies, kafka: Latencies) -> list[Found]:
 
 async def probe_under_load(address: str, config: Mapping[str, str], plan: Plan) -> Latencies:
     """Run the load and the two probes, each in a process of its own, on new topics."""
-    create = partial(asyncio.to_thread, make_topic, address)
-    plain = await create({**config}, PARTITIONS)
-    compacted = await create({**config, "cleanup.policy": "compact"}, PARTITIONS)
-    quiet = await create({**config})
+    plain = await asyncio.to_thread(make_topic, address, {**config}, PARTITIONS)
+    compacted = await asyncio.to_thread(make_topic, address, {**config, **COMPACT}, PARTITIONS)
+    quiet = await asyncio.to_thread(make_topic, address, {**config})
     seconds, warm_up_s = (WARM_UP + MEASURED) * plan.seconds, WARM_UP * plan.seconds
     loop, context = asyncio.get_running_loop(), multiprocessing.get_context("spawn")
     with ProcessPoolExecutor(3, context, end_with_parent) as pool:
