@@ -103,3 +103,18 @@ async def test_a_disk_that_producers_filled_is_served_and_can_be_freed(
         async with (await client.open_channel("jobs")).producer() as producer:
             await producer.send(b"new")
         await finish_one_by_one(client, [*JOBS[6:], b"new"])
+
+
+async def test_an_earlier_read_does_not_keep_a_deleted_segment_on_the_disk(small_disk, monkeypatch):
+    settings = replace(
+        standalone.SETTINGS, tail_bytes=1 << 20, free_interval_ms=200, free_roll_bytes=4 << 20
+    )
+    monkeypatch.setattr(standalone, "SETTINGS", settings)
+    async with a_service(small_disk) as (service, client):
+        await client.create_channel("neighbour")
+        large = await client.create_channel("large")
+        await produce_until_refused(service)
+        assert (await large.count()).messages
+        await client.delete_channel("large")
+        while shutil.disk_usage(small_disk).free < 20 << 20:
+            await asyncio.sleep(0.1)

@@ -104,6 +104,7 @@ class Runs:
         self.span = ANY_SPAN  # the number of seqs in the most recently read run
         self._readers: OrderedDict[int, BatchReader] = OrderedDict()  # by the seq they read next
         self._turns = asyncio.Semaphore(FETCHES)
+        self._trimmed_to = 0
         self._is_closed = False
 
     async def at(self, seq: int, visible: int) -> Run:
@@ -147,6 +148,12 @@ class Runs:
         self._budget.closed(self._number)
         while self._readers:
             await self._readers.popitem()[1].aclose()
+
+    async def close_readers_up_to(self, seq: int) -> None:
+        """Close the readers that a trim has reached. A deleted file takes space while it is open."""
+        self._trimmed_to = seq
+        while self._readers and (first := min(self._readers)) <= seq:
+            await self._readers.pop(first).aclose()
 
     def evict(self, excess_bytes: int) -> int:
         """Drop the least recently used runs and return the number of bytes freed."""
@@ -254,7 +261,7 @@ class Runs:
         return Run(first=seq, end=end, pieces=pieces, size_bytes=size, content_bytes=content)
 
     async def _put_back(self, end: int, reader: BatchReader) -> None:
-        if self._is_closed or end in self._readers:
+        if self._is_closed or end in self._readers or end <= self._trimmed_to:
             await reader.aclose()
             return
         self._readers[end] = reader

@@ -152,6 +152,7 @@ class Retention:
         if reached < point and await self._advance_expired_cursors(point, is_ignored):
             reached = await space.trim(point, ignoring=is_ignored)
         leader.earliest = max(leader.earliest, reached)
+        await leader.runs.close_readers_up_to(leader.earliest)
         await leader.index.drop_trimmed(leader.earliest)
 
     async def _advance_expired_cursors(self, point: int, is_ignored: Callable[[str], bool]) -> bool:
