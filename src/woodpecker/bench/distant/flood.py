@@ -9,7 +9,9 @@ from dataclasses import dataclass
 from itertools import cycle
 from statistics import fmean
 
+from woodpecker.bench.distant.distance import Traffic
 from woodpecker.bench.distant.model import ModelBucket
+from woodpecker.client.log import Log
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.window import MOST_WRITING_SLOTS, REQUEST_BYTES
 from woodpecker.errors import Fenced, Overloaded
@@ -21,6 +23,7 @@ ENTRY_BYTES = 16_384
 SUBMITS_A_TURN = 256
 WARM_UP_S = 1.5  # in which the window opens
 LOG = "flood"
+SEALING_TIMEOUT_S = 600
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +35,16 @@ class Life:
     takeover_s: float
     read_mb_s: float
     puts_per_gib: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SealedLoad:
+    """A load and its sealing. ``mb_s`` includes ``backlog_s``, the time to seal what was left."""
+
+    payload_bytes: int
+    traffic: Traffic
+    mb_s: float
+    backlog_s: float
 
 
 @asynccontextmanager
@@ -82,6 +95,31 @@ async def share_of_bare_puts(bucket: ModelBucket) -> float:
         async with writer, flooding(writer, [bytes(ENTRY_BYTES)]):
             await asyncio.sleep(WARM_UP_S)
             return await acknowledged_mb_s(writer, ENTRY_BYTES, 1.0) / bare_mb_s
+
+
+async def write_and_seal(bucket: ModelBucket, *, seconds: float) -> SealedLoad:
+    """Flood a log with default options, and wait until background work has sealed all of it."""
+    loop = asyncio.get_running_loop()
+    async with bucket.connect() as client:
+        log = await client.create_log(LOG)
+        async with await log.open_writer() as writer, flooding(writer, [bytes(ENTRY_BYTES)]):
+            await asyncio.sleep(min(WARM_UP_S, seconds))
+            begin, before = loop.time(), writer.visible
+            await asyncio.sleep(seconds)
+        closed = loop.time()
+        await _wait_until_sealed(log)
+        return SealedLoad(
+            payload_bytes=writer.visible * ENTRY_BYTES,
+            traffic=bucket.traffic(),
+            mb_s=(writer.visible - before) * ENTRY_BYTES / 1e6 / (loop.time() - begin),
+            backlog_s=loop.time() - closed,
+        )
+
+
+async def _wait_until_sealed(log: Log) -> None:
+    async with asyncio.timeout(SEALING_TIMEOUT_S):
+        while (await log.describe()).unsealed_count:
+            await asyncio.sleep(0.2)
 
 
 class _Seals(Silent):

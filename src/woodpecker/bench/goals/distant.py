@@ -107,7 +107,7 @@ async def _on_a_server(base: str, plan: Plan, say: Say) -> list[Found]:
 
 
 async def _write(base: str, storage: str, payloads: list[bytes], seconds: float) -> _Slice:
-    async with open_target(base, storage) as target, target.connect(background=False) as client:
+    async with open_target(base, storage) as target, target.connect(background=True) as client:
         log = await target.create_log(client, "flood")
         async with await log.open_writer() as writer, flooding(writer, payloads):
             await asyncio.sleep(min(WARM_UP_S, seconds))
