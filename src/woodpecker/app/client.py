@@ -250,6 +250,7 @@ class _Parts:
             places=self,
             read_only=self._read_only,
             has_rights=self._has_rights,
+            has_storage_class=lambda storage: bool(self._settings_of(storage).storage_class),
         )
 
     async def _open_named(self) -> tuple[MetadataStore, str]:
@@ -396,8 +397,11 @@ class _Parts:
             self._objects[storage] = self._reached(storage)
         return self._objects[storage]
 
+    def _settings_of(self, storage: str) -> StoreSettings:
+        return self._settings if storage == "" else parse_store_url(storage)
+
     def _reached(self, storage: str) -> ObjectStore:
-        settings = self._settings if storage == "" else parse_store_url(storage)
+        settings = self._settings_of(storage)
         if not self._has_rights:
             return self.cluster.objects(settings.url, storage)
         objects = self._open_objects(settings)

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
 from woodpecker.bench.distant.catch_up import delivered_share
-from woodpecker.bench.distant.flood import share_of_bare_puts
+from woodpecker.bench.distant.flood import share_of_bare_puts, write_and_seal
 from woodpecker.bench.distant.kafka import small_batches
 from woodpecker.bench.distant.members import bill_against_one_log_each
 from woodpecker.bench.distant.model import run_model
@@ -127,6 +128,18 @@ async def _distant(_base: str, _plan: Plan, say: Say) -> Scores:
     return _named("distant bucket (model)", {"throughput": share, "catching up": delivered})
 
 
+async def _sealing(_base: str, _plan: Plan, say: Say) -> Scores:
+    """Compare with sending each byte once, and with one PUT and one GET for each full block."""
+    say("the requests of one log at full speed")
+    load = await asyncio.to_thread(run_model, partial(write_and_seal, seconds=1.0))
+    blocks = load.payload_bytes / (1 << 30) * FULL_BLOCKS_PER_GIB
+    scores = {
+        "requests": 2 * blocks / load.traffic.requests.total(),
+        "bytes": load.payload_bytes / load.traffic.bytes.total(),
+    }
+    return _named("full speed (model)", scores)
+
+
 async def _bill(_base: str, _plan: Plan, say: Say) -> Scores:
     say("the bill of three members")
     share = await asyncio.to_thread(bill_against_one_log_each)
@@ -164,6 +177,7 @@ PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _quorum,
     _kafka,
     _distant,
+    _sealing,
     _bill,
     _topics,
     _produce,

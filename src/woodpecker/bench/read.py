@@ -17,6 +17,7 @@ from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.client.client import Client
 from woodpecker.client.log import Log
+from woodpecker.codec import keys
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.machine import cpu_seconds, forget_peak, now, peak_rss_mb
 
@@ -72,6 +73,10 @@ async def _sealed_parts(client: Client, log: Log) -> dict[str, int]:
         if segment.sealed is None:
             raise InvalidRequest(f"segment {segment.id} was not sealed: nothing to compare with")
         parts[segment.sealed.key] = segment.sealed.size
+        if segment.is_indexed:
+            prefix = keys.segment_prefix(log.log_id, segment.id)
+            async for page in env.objects_of(manifest, segment).list(prefix):
+                parts |= {info.key: info.size for info in page}
     return parts
 
 

@@ -31,6 +31,7 @@ PARTS = (
     "keyed",
     "neighbour",
     "distant",
+    "full_link",
     "distant_kafka",
     "restart",
     "transactions",

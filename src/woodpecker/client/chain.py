@@ -32,7 +32,13 @@ class ChainScan:
 
     def add(self, block: Block) -> None:
         """Take the next block. Raises: Corrupt: it does not follow the one before."""
-        header = block.header
+        self.add_header(block.header, block.where)
+        if block.header.has_facts:
+            self.facts.append(block.facts())
+        self.last_timestamp_us = max(self.last_timestamp_us, block.last_timestamp_us)
+
+    def add_header(self, header: BlockHeader, where: str) -> None:
+        """Like ``add``, but without the block's register facts and its last timestamp."""
         found = (
             header.log_id, header.segment_id, header.epoch, header.number, header.base_seq,
             header.prev_digest,
@@ -43,14 +49,11 @@ class ChainScan:
         )  # fmt: skip
         if found != wanted:
             raise Corrupt(
-                f"{block.where}: {self.where}: the chain breaks at block {len(self.headers)} "
+                f"{where}: {self.where}: the chain breaks at block {len(self.headers)} "
                 f"(seq {self.next_seq}): found {_shown(found)}, expected {_shown(wanted)}",
-                where=block.where,
+                where=where,
             )
-        if header.has_facts:
-            self.facts.append(block.facts())
         self.headers.append(header)
-        self.last_timestamp_us = max(self.last_timestamp_us, block.last_timestamp_us)
         self.next_seq = header.end_seq
         self.bytes += header.size_bytes
         self._digest = header.digest

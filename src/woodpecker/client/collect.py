@@ -136,8 +136,8 @@ def item_of(info: ObjectInfo) -> Item | None:
     match keys.parse_object(info.key):
         case BlockKey(segment_id=segment, number=number):
             return BlockItem(segment_id=segment, number=number, is_mark=is_mark_size(info.size))
-        case SealedKey(segment_id=segment, end_seq=end_seq, digest=digest):
-            return SealedItem(segment_id=segment, end_seq=end_seq, digest=digest)
+        case SealedKey(segment_id=segment, end_seq=end_seq, digest=digest, is_index=is_index):
+            return SealedItem(segment_id=segment, end_seq=end_seq, digest=digest, is_index=is_index)
         case PageKey(level=level, first_segment=first, last_segment=last):
             return PageItem(key=info.key, level=level, first_segment=first, last_segment=last)
         case RegisterKey(is_anchor=is_anchor, segment_id=segment):

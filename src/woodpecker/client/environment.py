@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -19,7 +19,7 @@ from woodpecker.observability.levels import Levels
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.senders import Senders
 from woodpecker.segments.base import BlockSource, SegmentRef, SegmentStore
-from woodpecker.segments.sealed import SealedSource
+from woodpecker.segments.sealed import IndexedSource, SealedSource
 from woodpecker.storage.base import ObjectStore
 
 
@@ -91,6 +91,8 @@ class Environment:
     places: Places
     read_only: bool = False
     has_rights: bool = True  # False: sealed data is read through nodes, nothing is written
+    # Whether long-lived objects get a class of their own in a storage of ``Manifest.storages``.
+    has_storage_class: Callable[[str], bool] = lambda _: False
     is_closed: bool = False
     hub: Hub = field(default_factory=Hub)
     levels: Levels = field(init=False)
@@ -116,7 +118,8 @@ class Environment:
         """Return a reader for one segment, according to its state in the manifest."""
         ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
         if segment.sealed is not None:
-            return SealedSource(self.objects_of(manifest, segment), self.runtime, ref)
+            reader = IndexedSource if segment.is_indexed else SealedSource
+            return reader(self.objects_of(manifest, segment), self.runtime, ref)
         return self.store_of(manifest, segment).source(ref)
 
     async def segments(

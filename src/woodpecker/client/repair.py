@@ -35,9 +35,7 @@ async def repair_segment(
         NotFound: the manifest does not name it any more. Unavailable, OutcomeUnknown.
     """
     assert segment.sealed is not None and segment.end is not None
-    now = await env.catalog.read(manifest.name, log_id=manifest.log_id)
-    if segment.id < now.anchor.first_segment:
-        raise NotFound(f"segment {segment.id} was trimmed meanwhile") from damage
+    await check_retained(env, manifest, segment, damage)
     objects = env.objects_of(manifest, segment)
     closed = replace(segment, state=State.CLOSED, sealed=None)  # its blocks, if not deleted yet
     for source in (partial(_Salvage, objects, segment), partial(env.source, manifest, closed)):
@@ -46,13 +44,27 @@ async def repair_segment(
         except (Corrupt, NotFound):
             continue
         return
-    where = f"{objects.url}/{segment.sealed.key}"
-    raise Corrupt(
+    raise beyond_repair(segment, f"{objects.url}/{segment.sealed.key}", damage) from damage
+
+
+async def check_retained(
+    env: Environment, manifest: Manifest, segment: Segment, damage: Corrupt | NotFound
+) -> None:
+    """Raise NotFound if the segment only seems damaged because it has been trimmed."""
+    now = await env.catalog.read(manifest.name, log_id=manifest.log_id)
+    if segment.id < now.anchor.first_segment:
+        raise NotFound(f"segment {segment.id} was trimmed meanwhile") from damage
+
+
+def beyond_repair(segment: Segment, where: str, damage: Corrupt | NotFound) -> Corrupt:
+    """Return the error that names the lost entries, and says to restore ``where``."""
+    assert segment.end is not None
+    return Corrupt(
         f"{damage}; it cannot be repaired: entries {segment.base_seq} to {segment.end.seq - 1} (segment "
         f"{segment.id}) are damaged and no other copy of their blocks is left. Restore {where} from a "
         "backup of the store, or trim the log beyond it",
         where=getattr(damage, "where", "") or where,
-    ) from damage
+    )
 
 
 async def _rewrite(

@@ -149,9 +149,10 @@ async def delete_segments(
     by_storage: dict[int, list[str]] = {}
     for segment in segments:
         if segment.sealed is not None:
-            await _offer_file(env, manifest, segment, segment.sealed.key)
+            if segment.is_rewritten:
+                await _offer_file(env, manifest, segment, segment.sealed.key)
             by_storage.setdefault(segment.storage, []).append(segment.sealed.key)
-        else:
+        if not segment.is_rewritten:
             await _drop_blocks(env, manifest, segment)
     for storage, sealed_keys in by_storage.items():
         await env.places.objects(manifest.storages[storage]).delete(sealed_keys)

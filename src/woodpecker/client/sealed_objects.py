@@ -19,6 +19,7 @@ from woodpecker.codec.sealed import (
     SealedIndex,
     parse_footer,
     parse_index,
+    parse_index_object,
     parse_register,
 )
 from woodpecker.core.manifest import Sealed, Segment
@@ -77,14 +78,19 @@ async def read_tail(objects: ObjectStore, key: str) -> SealedTail:
 async def read_register(objects: ObjectStore, segment: Segment) -> Register:
     """The register at the end of a SEALED segment. Raises: as ``read_tail``."""
     assert segment.sealed is not None and segment.end is not None
-    tail = await read_tail(objects, segment.sealed.key)
-    if tail.footer.digest.hex() != segment.end.digest:
-        where = f"{objects.url}/{segment.sealed.key}"
+    where = f"{objects.url}/{segment.sealed.key}"
+    if segment.is_indexed:
+        data, _ = await objects.get(segment.sealed.key)
+        footer, _index, register = parse_index_object(data, where=where)
+    else:
+        tail = await read_tail(objects, segment.sealed.key)
+        footer, register = tail.footer, tail.register
+    if footer.digest.hex() != segment.end.digest:
         raise Corrupt(
             f"{where}: its footer and the manifest disagree about the end of the segment",
             where=where,
         )
-    return tail.register
+    return register
 
 
 async def check_sealed(

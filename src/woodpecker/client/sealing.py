@@ -1,11 +1,11 @@
-"""Seals a CLOSED segment by rewriting it once as one immutable object.
+"""Seals a CLOSED segment by rewriting it once as one object or, if it is large, by indexing it.
 
 Segments are sealed in order. Any number of workers may seal the same segment, and each may be
 killed at any point, because they all write identical bytes to the key.
 
 [L11] The manifest refers to an object only after all of it was read back. Blocks are deleted only
-after a read of the manifest shows that the segment is SEALED or trimmed. Waiting for a grace period
-would not prove that a second copy exists.
+after a read of the manifest shows that the segment is rewritten or trimmed. Waiting for a grace
+period would not prove that a second copy exists.
 
 [L12] The key of a sealed object contains the segment's end, so an object that was uploaded for
 another end is never adopted.
@@ -21,12 +21,15 @@ from typing import Protocol
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import last_closed, register_before, scan_blocks
 from woodpecker.client.environment import Environment
+from woodpecker.client.indexing import WRITE_TRIES, write_index
 from woodpecker.client.sealed_objects import SealedCheck, check_sealed
 from woodpecker.codec import keys
 from woodpecker.codec.block import Block, Buffer
+from woodpecker.core.collect import Collector
 from woodpecker.core.commands import SealSegment
 from woodpecker.core.file_rules import padded
 from woodpecker.core.ids import State
+from woodpecker.core.indexing import should_index
 from woodpecker.core.manifest import Manifest, Sealed, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import has_grown
@@ -45,7 +48,6 @@ from woodpecker.segments.sealed import is_padded
 from woodpecker.storage.base import ObjectStore, WideStream
 
 PART_BYTES = 4 << 20
-WRITE_TRIES = 5
 TOGETHER, TOGETHER_BYTES = 64, 4 << 20  # small segments sealed by one change
 
 
@@ -117,9 +119,9 @@ def _batch_to_seal(
 
 
 def _needs(manifest: Manifest) -> tuple[object, ...]:
-    """Return what the next seal depends on: the segment, and the sources of the register before it."""
+    """Return what the next seal depends on: the segment, its form and the register before it."""
     first_unsealed = first_to_seal(manifest)
-    return first_unsealed, manifest.anchor, manifest.pages, manifest.register_key
+    return first_unsealed, manifest.options, manifest.anchor, manifest.pages, manifest.register_key
 
 
 def first_to_seal(manifest: Manifest) -> Segment | None:
@@ -144,7 +146,7 @@ async def hand_over(env: Environment, manifest: Manifest, segment: Segment) -> b
 
 
 async def seal_segments(env: Environment, manifest: Manifest, segments: Sequence[Segment]) -> None:
-    """Seal consecutive CLOSED segments that follow the SEALED ones, and drop their blocks.
+    """Seal consecutive CLOSED segments that follow the SEALED ones, and drop rewritten blocks.
 
     Raises: Conflict, NotFound: read the manifest again. Others as ``seal_log``.
     """
@@ -153,11 +155,15 @@ async def seal_segments(env: Environment, manifest: Manifest, segments: Sequence
     commands: list[SealSegment] = []
     planned = manifest
     for segment in segments:
-        is_hurried = others > 0 or has_grown(manifest.options, segment)
-        check = await write_sealed(env, planned, segment, is_hurried=is_hurried)
+        has_class = env.has_storage_class(manifest.storages[segment.storage])
+        if should_index(manifest, segment, has_storage_class=has_class):
+            sealed = await write_index(env, planned, segment)
+        else:
+            is_hurried = others > 0 or has_grown(manifest.options, segment)
+            sealed = (await write_sealed(env, planned, segment, is_hurried=is_hurried)).sealed
         assert segment.end is not None
         command = SealSegment(
-            log_id=manifest.log_id, segment_id=segment.id, end=segment.end, sealed=check.sealed
+            log_id=manifest.log_id, segment_id=segment.id, end=segment.end, sealed=sealed
         )
         after = apply(planned, command)
         assert isinstance(after, Manifest), after
@@ -166,17 +172,18 @@ async def seal_segments(env: Environment, manifest: Manifest, segments: Sequence
     await env.catalog.change(manifest.name, replace(commands[0], then=tuple(commands[1:])))
     env.hub.moved(manifest.log_id)
     shown = await env.catalog.read(manifest.name, log_id=manifest.log_id)
-    unsealed = {kept.id for kept in shown.segments if kept.state is not State.SEALED}
+    collector = Collector(shown)
     for segment in segments:
-        if segment.id not in unsealed:
+        if collector.may_drop_blocks(segment.id):
             ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
             await env.store_of(manifest, segment).drop(ref, keep_fence=True)
-    _report_sealed(env, manifest, commands, env.runtime.monotonic_ms() - started_ms)
+    _report_sealed(env, planned, commands, env.runtime.monotonic_ms() - started_ms)
 
 
 def _report_sealed(
     env: Environment, manifest: Manifest, commands: Sequence[SealSegment], took_ms: float
 ) -> None:
+    sizes = {segment.id: segment.stored_bytes for segment in manifest.segments}
     for command in commands:
         env.observer.count(Counter.SEALED)
         env.observer.observe(Histogram.SEAL, took_ms / len(commands))
@@ -184,7 +191,7 @@ def _report_sealed(
             Event.SEGMENT_SEALED,
             log=manifest.name,
             segment=command.segment_id,
-            bytes=command.sealed.size,
+            bytes=sizes[command.segment_id],
         )
 
 

@@ -8,17 +8,18 @@ words in side files, and older versions of a record.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from operator import gt
 
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import last_closed, register_before
 from woodpecker.client.environment import Environment
-from woodpecker.client.repair import repair_segment
+from woodpecker.client.indexing import check_index, describe_index, encode_index, store_index
+from woodpecker.client.repair import beyond_repair, check_retained, repair_segment
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.codec import keys
 from woodpecker.codec.block import Block
-from woodpecker.core.ids import ZERO_DIGEST
+from woodpecker.core.ids import ZERO_DIGEST, State
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.transitions import check
@@ -187,6 +188,8 @@ class _Walk:
     async def _scan(self, manifest: Manifest, segment: Segment) -> ChainScan:
         if segment.sealed is None:
             return await self._scan_blocks(manifest, segment)
+        if segment.is_indexed:
+            return await self._scan_indexed(manifest, segment)
         counts = self._entries, self._timestamp_us
         try:
             return await self._scan_sealed(manifest, segment)
@@ -220,6 +223,36 @@ class _Walk:
         if found.scan.register(self._register) != found.register:
             raise Corrupt(f"{where}: the register does not match the blocks", where=where)
         return found.scan
+
+    async def _scan_indexed(self, manifest: Manifest, segment: Segment) -> ChainScan:
+        """Check the blocks without the index, and then the index against the blocks."""
+        sealed = segment.sealed
+        assert sealed is not None and self._register is not None
+        objects = self._env.objects_of(manifest, segment)
+        try:
+            closed = replace(segment, state=State.CLOSED, sealed=None)
+            scan = await self._scan_blocks(manifest, closed)
+        except (Corrupt, NotFound) as error:
+            if not self._repair:
+                raise
+            await check_retained(self._env, manifest, segment, error)
+            blocks = keys.segment_prefix(manifest.log_id, segment.id)
+            raise beyond_repair(segment, f"{objects.url}/{blocks}", error) from error
+        index = encode_index(scan, scan.register(self._register))
+        if describe_index(sealed.key, index) != sealed:
+            where = f"{objects.url}/{sealed.key}"
+            raise Corrupt(
+                f"{where}: the manifest's checksum does not match the blocks", where=where
+            )
+        try:
+            await check_index(objects, sealed.key, index)
+        except (Corrupt, NotFound) as error:
+            if not self._repair:
+                raise
+            await check_retained(self._env, manifest, segment, error)
+            await store_index(self._env, objects, sealed.key, index)
+            self._repaired.append(sealed.key)
+        return scan
 
     async def _scan_blocks(self, manifest: Manifest, segment: Segment) -> ChainScan:
         """Blocks of a CLOSED segment up to E, or of the OPEN one as far as is visible."""

@@ -49,7 +49,7 @@ _HEX = re.compile(r"[0-9a-f]{32}\Z")
 _OBJECT = re.compile(
     r"([0-9a-f]{32})/(?:"
     r"(?P<block>([0-9]{12})/([0-9]{12}))|"
-    r"(?P<sealed>sealed/([0-9]{12})-([0-9]{20})-([0-9a-f]{32}))|"
+    r"(?P<sealed>sealed/([0-9]{12})-([0-9]{20})-([0-9a-f]{32})(?:\.index)?)|"
     r"(?P<page>pages/([0-9]{2})-([0-9]{12})-([0-9]{12})-([0-9a-f]{32}))|"
     r"(?P<register>registers/(end|anchor)-([0-9]{12})-([0-9a-f]{32}))|"
     r"(?P<object>objects/(.+))"
@@ -72,6 +72,7 @@ class SealedKey(NamedTuple):
     segment_id: int
     end_seq: int
     digest: str
+    is_index: bool = False
 
 
 class PageKey(NamedTuple):
@@ -179,6 +180,11 @@ def sealed(log_id: str, segment_id: int, end_seq: int, digest: str) -> str:
     return f"{sealed_prefix(log_id)}{_digits(segment_id, 12)}-{_digits(end_seq, 20)}-{_hex(digest)}"
 
 
+def index(log_id: str, segment_id: int, end_seq: int, digest: str) -> str:
+    """Return the key of a segment's index. A rewrite of that segment must not overwrite it."""
+    return f"{sealed(log_id, segment_id, end_seq, digest)}.index"
+
+
 def pages_prefix(log_id: str) -> str:
     """Prefix of all pages of a log."""
     return f"{_hex(log_id)}/pages/"
@@ -226,7 +232,9 @@ def parse_object(key: str) -> ObjectKey | None:
     if found["block"]:
         return BlockKey(log_id, int(segment), int(number))
     if found["sealed"]:
-        return SealedKey(log_id, int(sealed_segment), int(end_seq), sealed_digest)
+        return SealedKey(
+            log_id, int(sealed_segment), int(end_seq), sealed_digest, key.endswith(".index")
+        )
     if found["page"]:
         return PageKey(log_id, int(level), int(first), int(last), page_digest)
     if found["register"]:

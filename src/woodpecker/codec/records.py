@@ -34,7 +34,7 @@ MAX_REGISTER_BYTES = 64 << 20
 MAX_CURSOR_DATA_BYTES = 64 << 10
 
 _FORMATS = {  # the newest that this version reads
-    "manifest": 2, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
+    "manifest": 3, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
     "disk": 1, "proof": 1,
 }  # fmt: skip
 
@@ -104,9 +104,14 @@ def encode_manifest(value: Manifest) -> bytes:
     plain = msgspec.to_builtins(value)
     plain["register"] = _pack_register(value.register)
     plain["anchor"]["register"] = _pack_register(value.anchor.register)
-    # A version that only knows format 1 would ignore this option, and drop it on its next write.
-    is_newer = value.options.max_cost_per_month is not None
-    return encode("manifest", plain, MAX_RECORD_BYTES, format_number=2 if is_newer else 1)
+    return encode("manifest", plain, MAX_RECORD_BYTES, format_number=_manifest_format(value))
+
+
+def _manifest_format(value: Manifest) -> int:
+    """Return the lowest format whose readers know every field that they must not ignore."""
+    if value.has_indexed:
+        return 3
+    return 1 if value.options.max_cost_per_month is None else 2
 
 
 def decode_manifest(data: Buffer, *, where: str = "manifest") -> Manifest:
@@ -115,6 +120,8 @@ def decode_manifest(data: Buffer, *, where: str = "manifest") -> Manifest:
     try:
         plain["register"] = _unpack_register(plain["register"])
         plain["anchor"]["register"] = _unpack_register(plain["anchor"]["register"])
+        # Only an older version omits this option, and it must be able to go on using the log.
+        plain["options"] = {"sealing": "rewrite", **plain.get("options", {})}
     except (KeyError, TypeError, ValueError) as error:
         raise invalid_contents(where, error) from error
     return convert(plain, _MANIFEST, where)

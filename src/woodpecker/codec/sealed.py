@@ -253,6 +253,17 @@ def parse_footer(
     return footer
 
 
+def parse_index_object(data: Buffer, *, where: str) -> tuple[Footer, SealedIndex, Register]:
+    """Check and decode an index object, which is a sealed object without its blocks.
+
+    Raises: as ``parse_footer``.
+    """
+    view, footer = memoryview(data), parse_footer(data, where=where)
+    index = parse_index(view[: footer.index_bytes], footer, where=where)
+    register = parse_register(view[footer.index_bytes : -FOOTER_BYTES], footer, where=where)
+    return footer, index, register
+
+
 def _is_sound(footer: Footer) -> bool:
     return (
         0 < footer.block_count <= MAX_BLOCKS

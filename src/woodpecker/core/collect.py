@@ -9,10 +9,14 @@ never reused, the end E of a closed segment never changes, a removed segment nev
 anchor only advances. So a verdict stays right however late it is carried out. Age proves nothing,
 because an upload that hung for a day may still be adopted.
 
+[L35] The blocks of a kept segment are deleted only if the manifest or one of its pages shows that
+the segment was rewritten. A worker's own rewrite proves nothing, because another worker may have
+indexed the segment first.
+
 These are the possible references:
 
-- A block is needed by its segment while that is OPEN or CLOSED. Blocks past E of a closed segment
-  were never acknowledged.
+- A block is needed by its segment while that is OPEN, CLOSED or indexed. Blocks past E of a closed
+  segment were never acknowledged.
 - A sealed object can be used by ``SealSegment`` for a CLOSED segment whose E is the one in its key.
 - A page can be used by ``SpillPage`` while its first segment or first page is in the manifest.
 - A register can be used by ``CloseSegment`` for the OPEN segment in its key, or by ``DropSegments``
@@ -49,6 +53,7 @@ class SealedItem:
     segment_id: int
     end_seq: int
     digest: str
+    is_index: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +94,7 @@ class Collector:
         upper: the page references inside the manifest's higher-level pages, by key. If this is
             None, every page in the range of such a page counts as needed.
         paged: the segments that were looked up in pages, by id. None means that the segment ended
-            empty. Sealed objects with other ids in a page's range count as needed.
+            empty. Objects with other ids in a page's range count as needed.
     """
 
     def __init__(
@@ -129,6 +134,20 @@ class Collector:
             case FileItem():
                 return self._file(item)
 
+    def may_drop_blocks(self, segment_id: int) -> bool:
+        """Whether none of a segment's blocks can ever be needed again [L35]."""
+        segment = self._find(segment_id)
+        if segment is not None:
+            return segment.is_rewritten
+        may_be_indexed = self._manifest.has_indexed and self._may_be_paged(segment_id)
+        return self._is_over(segment_id) and not may_be_indexed
+
+    def _find(self, segment_id: int) -> Segment | None:
+        return self._inline.get(segment_id) or self._paged.get(segment_id)
+
+    def _may_be_paged(self, segment_id: int) -> bool:
+        return self._is_paged(segment_id) and segment_id not in self._paged
+
     def _is_over(self, segment_id: int) -> bool:
         """Whether the segment can never be OPEN or CLOSED again: it is paged, dropped or never
         opened.
@@ -138,11 +157,10 @@ class Collector:
     def _block(self, item: BlockItem) -> bool:
         if item.is_mark:
             return False
-        segment = self._inline.get(item.segment_id)
-        if segment is None:
-            return self._is_over(item.segment_id)
-        return _is_done_with(segment) or (
-            segment.end is not None and item.number > segment.end.block
+        segment = self._find(item.segment_id)
+        end = None if segment is None else segment.end
+        return self.may_drop_blocks(item.segment_id) or (
+            end is not None and item.number > end.block
         )
 
     def _file(self, item: FileItem) -> bool:
@@ -150,23 +168,29 @@ class Collector:
         if segment is None:
             return self._is_over(item.segment_id)
         # Another token means that the file's opener lost a race, so its segment can never open.
-        return _is_done_with(segment) or item.token != segment.token
+        return segment.is_rewritten or item.token != segment.token
 
     def _sealed(self, item: SealedItem) -> bool:
-        segment = self._inline.get(item.segment_id) or self._paged.get(item.segment_id)
+        segment = self._find(item.segment_id)
         if segment is None:
-            may_be_paged = self._is_paged(item.segment_id) and item.segment_id not in self._paged
-            return self._is_over(item.segment_id) and not may_be_paged
+            return self._is_over(item.segment_id) and not self._may_be_paged(item.segment_id)
         if segment.end is None:
             return False  # a takeover may upload the sealed object before its closing CAS
+        if segment.sealed is not None and segment.sealed.is_index != item.is_index:
+            return True
         return (item.end_seq, item.digest) != (segment.end.seq, segment.end.digest)
 
     def doubtful(self, items: Iterable[Item]) -> set[int]:
-        """Return the ids to look up: those in a page's range that have sealed objects in ``items``.
+        """Return the ids to look up: those in a page's range that have data in ``items``.
 
-        A take-over may have uploaded one for another E, or for a segment that then ended empty.
+        A take-over may have uploaded a sealed object for another E, or for a segment that then
+        ended empty. Blocks are needed if their segment is indexed.
         """
-        ids = {item.segment_id for item in items if isinstance(item, SealedItem)}
+        ids = {
+            item.segment_id
+            for item in items
+            if isinstance(item, SealedItem) or (isinstance(item, BlockItem) and not item.is_mark)
+        }
         return set(filter(self._is_paged, ids))
 
     def _is_paged(self, segment_id: int) -> bool:
@@ -213,8 +237,3 @@ class Collector:
         if segment is None:
             return item.segment_id < manifest.next_segment_id
         return segment.state is not State.OPEN
-
-
-def _is_done_with(segment: Segment) -> bool:
-    """Whether its blocks are in a sealed object, which was read back before it was recorded."""
-    return segment.state is State.SEALED

@@ -72,6 +72,7 @@ class Sealed:
     key: str
     size: int
     checksum: str
+    is_index: bool = False  # the object has no blocks, which stay in their own objects
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -97,9 +98,20 @@ class Segment:
     closed_at_ms: int = 0
 
     @property
+    def is_indexed(self) -> bool:
+        """Whether it was sealed by adding an index, so that its blocks are still the only copy."""
+        return self.sealed is not None and self.sealed.is_index
+
+    @property
+    def is_rewritten(self) -> bool:
+        """Whether it was sealed by copying its blocks into one object."""
+        return self.sealed is not None and not self.sealed.is_index
+
+    @property
     def stored_bytes(self) -> int:
-        """The size of the sealed object with its padding, or before sealing that of the blocks."""
-        return self.bytes if self.sealed is None else self.sealed.size
+        """The size of the sealed object or index, plus that of the blocks while they are needed."""
+        block_bytes = 0 if self.is_rewritten else self.bytes
+        return block_bytes + (0 if self.sealed is None else self.sealed.size)
 
 
 def placed(segment: Segment, place: Place | None) -> Segment:
@@ -184,6 +196,7 @@ class Options:
     placement_zones: str | None = None  # names joined by commas; None: any
     placement_groups: str | None = None
     max_cost_per_month: int | None = None  # kind object only; setting it needs record format 2
+    sealing: str = "auto"  # kind object only; a record without this field means "rewrite"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -217,6 +230,7 @@ class Manifest:
     trim_pending: int | None = None  # what retention wants to trim to, while it reads the cursors
     trim_token: str = ""  # identifies the run that set trim_pending, which alone may complete it
     ended: bool = False
+    has_indexed: bool = False  # a segment has been indexed at some time; this needs record format 3
 
     deleting: bool = False  # a deletion has taken the log over, and no writer may open it
     deleted_at_ms: int | None = None

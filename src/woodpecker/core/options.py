@@ -53,6 +53,10 @@ BOUNDS: dict[str, Bound] = {
         nullable=True,
     ),
     "compression": Bound(text="how blocks are compressed", choices=("none", "zstd", "lz4")),
+    "sealing": Bound(
+        text="in mode object, auto leaves large blocks in place, which older versions cannot read",
+        choices=("auto", "rewrite"),
+    ),
     "retention_age_s": Bound(
         text="remove entries that are older than this",
         low=1,

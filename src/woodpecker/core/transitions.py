@@ -127,6 +127,8 @@ def check(manifest: Manifest) -> str | None:
             return (
                 f"segment {segment.id}: state {segment.state} does not fit its end or sealed object"
             )
+        if segment.is_indexed and not manifest.has_indexed:
+            return f"segment {segment.id} is indexed, but older versions are not locked out"
         if is_open and segment is not manifest.segments[-1]:
             return f"segment {segment.id} is OPEN but not the last"
         if segment.id >= manifest.next_segment_id or segment.epoch > manifest.epoch:
@@ -356,10 +358,14 @@ def _seal_at(manifest: Manifest, index: int, command: SealSegment) -> Answer:
             why=RefusalReason.STALE, detail=f"segment {segment.id} ends at {segment.end}"
         )
     if segment.state is State.SEALED:
-        return manifest  # somebody else did it; its object has the same content
+        return manifest  # another worker was first, and may have chosen the other form
+    if command.sealed.is_index and manifest.options.sealing != "auto":
+        return Refusal(why=RefusalReason.STALE, detail="the log's segments must now be rewritten")
     sealed = replace(segment, state=State.SEALED, sealed=command.sealed)
     return replace(
-        manifest, segments=(*manifest.segments[:index], sealed, *manifest.segments[index + 1 :])
+        manifest,
+        segments=(*manifest.segments[:index], sealed, *manifest.segments[index + 1 :]),
+        has_indexed=manifest.has_indexed or command.sealed.is_index,
     )
 
 

@@ -38,9 +38,10 @@ class ObjectProxy:
         Raises: InvalidRequest: the key is of another kind, or no log uses the storage. Unavailable.
         """
         found = keys.parse_object(key)
-        if not isinstance(found, keys.SealedKey | keys.PageKey | keys.RegisterKey):
+        # Readers need blocks because an indexed segment keeps its entries in them.
+        if not isinstance(found, keys.SealedKey | keys.BlockKey | keys.PageKey | keys.RegisterKey):
             raise InvalidRequest(
-                f"nodes give out sealed segments, pages and registers, not {key!r}"
+                f"nodes give out sealed segments, blocks, pages and registers, not {key!r}"
             )
         if length is not None and length < 0:
             raise InvalidRequest(f"{length} bytes of {key!r} cannot be read")

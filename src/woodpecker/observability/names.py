@@ -55,7 +55,7 @@ class Counter(Name):
     FENCED = "fenced", "writers", (), "writers of this process that were fenced"
     TAKEOVERS = "takeovers", "openings", (), "writers opened"
     ROLLS = "rolls", "segments", ("kind",), "segments closed by a live writer, the next one opened"
-    SEALED = "sealed", "segments", (), "segments rewritten as one object"
+    SEALED = "sealed", "segments", (), "segments indexed or rewritten as one object"
     TRIMS = "trims", "trims", (), "trim points moved"
     GC_DELETED = "gc_deleted", "objects", (), "objects deleted by garbage collection"
     BACKGROUND_ERRORS = (

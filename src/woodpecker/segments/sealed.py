@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from weakref import WeakKeyDictionary
 
+from woodpecker.codec import keys
 from woodpecker.codec.block import Block, Buffer
 from woodpecker.codec.sealed import INDEX_ROW_BYTES, Footer, SealedIndex, parse_footer, parse_index
 from woodpecker.core.ids import Kind
@@ -185,12 +186,15 @@ class SealedSource(ReadsAhead):
     async def _fetch(self, index: SealedIndex, first: int, end: int) -> list[Block]:
         start, length = index.span(first, end)
         view = memoryview(await self._get(start, length))
-        return [self._block(index, position, view, start) for position in range(first, end)]
+        blocks = []
+        for position in range(first, end):
+            offset = index.offsets[position] - start
+            data = view[offset : offset + index.sizes[position]]
+            blocks.append(self._block(index, position, data, f"{self._where} block {position}"))
+        return blocks
 
-    def _block(self, index: SealedIndex, position: int, view: memoryview, start: int) -> Block:
-        offset, size = index.offsets[position], index.sizes[position]
-        where = f"{self._where} block {position}"
-        block = Block.parse(view[offset - start : offset - start + size], where=where)
+    def _block(self, index: SealedIndex, position: int, data: Buffer, where: str) -> Block:
+        block = Block.parse(data, where=where)
         header, segment = block.header, self._ref.segment
         found = (header.log_id, header.segment_id, header.epoch)
         found_at = (header.number, header.base_seq, header.count)
@@ -223,6 +227,27 @@ class SealedSource(ReadsAhead):
 
     def _corrupt(self, what: str) -> Corrupt:
         return Corrupt(f"{self._where}: {what}", where=self._where)
+
+
+class IndexedSource(SealedSource):
+    """Reads a sealed segment whose blocks have stayed in their own objects, beside an index."""
+
+    async def _load_index(self) -> SealedIndex:
+        data = memoryview(await self._get(0, self._sealed.size))
+        footer = parse_footer(data, where=self._where)
+        self._check_footer(footer)
+        return parse_index(data[: footer.index_bytes], footer, where=self._where)
+
+    def _ranges(self, index: SealedIndex, first: int) -> Iterator[PrefetchLoad[list[Block]]]:
+        for number in range(first, len(index)):
+            fetch = partial(self._fetch, index, number, number + 1)
+            yield PrefetchLoad(size_bytes=index.sizes[number], start=fetch)
+
+    async def _fetch(self, index: SealedIndex, first: int, end: int) -> list[Block]:
+        assert end == first + 1, "each block takes a request of its own"
+        key = keys.block(self._ref.log_id, self._ref.segment.id, first)
+        data, _ = await self._objects.get(key)
+        return [self._block(index, first, data, f"{self._objects.url}/{key}")]
 
 
 def _first_block(index: SealedIndex, seq: int) -> int:

@@ -1,6 +1,6 @@
 """A bucket seen through LogStore nodes: for clients that have no rights of their own there.
 
-Nodes show sealed segments, pages and registers, and nothing else: enough to read every log whose open
+Nodes show sealed segments, blocks, pages and registers, and nothing else: enough to read every log whose open
 segments are of kind ``quorum``. Nothing can be written, listed or deleted.
 """
 

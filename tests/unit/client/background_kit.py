@@ -300,7 +300,7 @@ async def orphans(env: Environment, world: World, log: Log) -> list[str]:
     async for segment in env.segments(manifest):
         if segment.sealed is not None:
             needed.add(segment.sealed.key)
-        else:
+        if not segment.is_rewritten:
             blocks_of.add(segment.id)
     left = []
     for key, stored in world.bucket.objects.items():

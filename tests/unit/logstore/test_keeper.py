@@ -681,7 +681,6 @@ async def test_nothing_else_is_given_out() -> None:
         for key in (
             keys.STORE_MARKER,
             keys.manifest("orders"),
-            keys.block(log.log_id, 0, 0),
             keys.caller_object(log.log_id, "secret"),
             "../etc/passwd",
             "",

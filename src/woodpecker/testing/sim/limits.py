@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from types import ModuleType
 
-from woodpecker.core import fence_walk, hedging, lone_append, retention
+from woodpecker.core import fence_walk, hedging, indexing, lone_append, retention
 from woodpecker.metadata import history
 
 TINY = (
@@ -14,6 +14,8 @@ TINY = (
     (retention, "PAGE_SEGMENTS", 3),
     (retention, "LEVEL_PAGES_MAX", 2),
     (history, "REGISTER_INLINE_BYTES", 64),
+    (indexing, "LARGE_SEGMENT_BYTES", 0),
+    (indexing, "LARGE_BLOCK_BYTES", 400),
     (fence_walk, "AHEAD", 3),
     (hedging, "SHARE", 1.0),
     (hedging, "LATE_FACTOR", 1.0),

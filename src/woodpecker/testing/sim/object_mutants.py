@@ -282,13 +282,23 @@ def end_mark_deleted_by_gc() -> Patches:
 def blocks_deleted_before_sealed() -> Patches:
     seal = sealing.write_sealed
 
-    async def eager(env: Any, manifest: Manifest, segment: Any) -> Any:
-        done = await seal(env, manifest, segment)
+    async def eager(env: Any, manifest: Manifest, segment: Any, **hints: Any) -> Any:
+        done = await seal(env, manifest, segment, **hints)
         ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
         await env.store_of(manifest, segment).drop(ref, keep_fence=True)
         return done
 
     return [(sealing, "write_sealed", eager)]
+
+
+@mutant("an indexed segment keeps its blocks, also after it has moved into a page", "object")
+def blocks_of_paged_segments_deleted() -> Patches:
+    may_drop = collect_rules.Collector.may_drop_blocks
+
+    def eager(self: Any, segment_id: int) -> bool:
+        return may_drop(self, segment_id) or bool(self._is_over(segment_id))
+
+    return [(collect_rules.Collector, "may_drop_blocks", eager)]
 
 
 @mutant(

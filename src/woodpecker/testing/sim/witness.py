@@ -52,6 +52,7 @@ class Witness:
         self._last: dict[str, Manifest] = {}  # by log id
         self._ends: dict[tuple[str, int], End] = {}  # by log id and segment
         self._kept: dict[str, set[int]] = {}  # by log id: segments in the archive
+        self._indexed: dict[tuple[str, int], Segment] = {}  # also those that are in pages by now
         self.archive: dict[str, list[Event]] = {}
         self.unseen: set[str] = set()
 
@@ -167,6 +168,10 @@ class Witness:
             self._fail("I9", f"{where}: the object is not there, or not whole")
         elif records.digest_of(stored.data) != segment.sealed.checksum:
             self._fail("I6", f"{where}: the object has another checksum than the manifest")
+        elif segment.sealed.is_index:
+            self._coverage["manifest: indexed"] += 1
+            self._indexed[manifest.log_id, segment.id] = segment
+            self._closed(manifest, segment)
         else:
             self._keep(manifest, segment, stored.data, where)
 
@@ -228,6 +233,10 @@ class Witness:
     def _why_keep_block(self, manifest: Manifest, segment_id: int, number: int) -> str:
         if manifest.is_tombstone or manifest.deleting:
             return ""
+        indexed = self._indexed.get((manifest.log_id, segment_id))
+        is_retained = segment_id >= manifest.anchor.first_segment
+        if is_retained and indexed and indexed.end and number <= indexed.end.block:
+            return "its segment is indexed, so there is no other copy"
         for segment in manifest.segments:
             if segment.id != segment_id or segment.state is State.SEALED:
                 continue

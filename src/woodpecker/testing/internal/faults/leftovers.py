@@ -20,13 +20,13 @@ async def leftovers(client: wp.Client, name: str, fail: Callable[[str, str], Non
     named |= {page.key for page in manifest.pages}
     named |= {page.key async for page in env.history(manifest).inner_pages(manifest)}
     named |= {key for key in (manifest.register_key, manifest.anchor.register_key) if key}
-    unsealed = {segment.id for segment in segments if segment.sealed is None}
+    in_blocks = {segment.id for segment in segments if not segment.is_rewritten}
     stored: set[str] = set()
     async for page in env.places.objects("").list(keys.log_prefix(manifest.log_id)):
         for info in page:
             found = keys.parse_object(info.key)
             if isinstance(found, keys.BlockKey):
-                if found.segment_id not in unsealed and not is_mark_size(info.size):
+                if found.segment_id not in in_blocks and not is_mark_size(info.size):
                     fail("I9", f"block {info.key} of a segment that needs it no more")
             else:
                 stored.add(info.key)
@@ -40,5 +40,5 @@ async def leftovers(client: wp.Client, name: str, fail: Callable[[str, str], Non
         return
     for segment_id, token in await buffer.held(manifest.log_id):
         # of a segment that was never opened: it stays until its number has been used by another
-        if segment_id not in unsealed and segment_id < manifest.next_segment_id:
+        if segment_id not in in_blocks and segment_id < manifest.next_segment_id:
             fail("I9", f"file of segment {segment_id} ({token}) that nothing needs any more")

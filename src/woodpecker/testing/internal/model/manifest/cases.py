@@ -69,11 +69,19 @@ def deletes_what_is_not_named(manifest: Manifest, item: SealedItem) -> bool:
     return (item.segment_id, item.end_seq, item.digest) not in named
 
 
+def is_sealed(manifest: Manifest, segment_id: int) -> bool:
+    """The blocks of any sealed segment are deleted, even if it was only indexed."""
+    return any(one.id == segment_id and one.sealed for one in manifest.segments)
+
+
+BOTH_FORMS = Setup(cast=("writer", "sealer", "indexer", "block deleter", "old block deleter"))
+
 WORLDS = (
     _world("writer", "writer", blocks=1, segments=2),
     _world("writer", "writer", "sealer"),
     _world("writer", "writer", "trimmer", "dropper"),
     _world("writer", "sealer", "sealer", "collector"),
+    _world(*BOTH_FORMS.cast, "collector"),
     _world("writer", "deleter", "creator"),
     _world("writer", "writer", "writer", is_large=True),
     _world("writer", "deleter", "creator", "writer", is_large=True),
@@ -84,6 +92,8 @@ PAIR = Setup(cast=("writer", "writer"))
 REBORN = Setup(cast=("writer", "deleter", "creator", "writer"))
 
 MUTANTS = (
+    _mutant("an indexed segment loses its blocks", BOTH_FORMS, drops_blocks=is_sealed),
+    _mutant("an old version reads an indexed log", BOTH_FORMS, old_version_reads=lambda _: True),
     _mutant("the token is the host's name", PAIR, "48 states", token=lambda _: "host"),
     _mutant("the epoch alone makes the owner", REBORN, "6", apply=owned_by_epoch),
     _mutant("deletion removes the record", REBORN, "22", deletion_removes_the_record=True),

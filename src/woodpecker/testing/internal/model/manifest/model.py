@@ -126,7 +126,9 @@ class ManifestModel(Model[World]):
             if text is not None:
                 return text
         for segment in manifest.segments:
-            if segment.sealed is not None and sealed_item(segment) not in state.objects:
+            if segment.sealed is None:
+                continue
+            if sealed_item(segment, is_index=segment.is_indexed) not in state.objects:
                 return f"the manifest names an object of segment {segment.id} that is not there"
         return None
 
@@ -217,7 +219,14 @@ class ManifestModel(Model[World]):
             yield from self._creates(world, index, actor, who)
         elif actor.at == "start" and world.manifest is not None:
             manifest = self._values.manifests[world.manifest]
-            steps = {"sealer": self._seals, "trimmer": self._trims, "dropper": self._drops}
+            steps = {
+                "sealer": self._seals,
+                "trimmer": self._trims,
+                "dropper": self._drops,
+                "indexer": self._seals,
+                "block deleter": self._deletes_blocks,
+                "old block deleter": self._deletes_blocks,
+            }
             yield from steps[part](world, index, actor, who, manifest)
 
     def _writes(self, world: World, index: int, actor: Actor, who: str) -> Iterator[Move]:
@@ -359,8 +368,8 @@ class ManifestModel(Model[World]):
         for segment in manifest.segments:
             if segment.state is State.CLOSED:
                 assert segment.end is not None
-                item = sealed_item(segment)
-                sealed = Sealed(key=f"{segment.id}", size=1, checksum="0")
+                item = sealed_item(segment, is_index=self._setup.cast[index] == "indexer")
+                sealed = Sealed(key=f"{segment.id}", size=1, checksum="0", is_index=item.is_index)
                 command = SealSegment(
                     log_id=manifest.log_id, segment_id=segment.id, end=segment.end, sealed=sealed
                 )
@@ -369,6 +378,22 @@ class ManifestModel(Model[World]):
                     f"{who} uploads segment {segment.id}",
                     self._begin(uploaded, index, actor, command, ENDED),
                 )
+
+    def _deletes_blocks(
+        self, world: World, index: int, actor: Actor, who: str, manifest: Manifest
+    ) -> Iterator[Move]:
+        """Act like a worker that has just sealed a segment. An old version knows only rewrites."""
+        for segment in manifest.segments:
+            if self._setup.cast[index] == "old block deleter":
+                drops = self._rules.old_version_reads(manifest) and segment.state is State.SEALED
+            else:
+                drops = self._rules.drops_blocks(manifest, segment.id)
+            if drops:
+                after = changed(
+                    world, manifest.log_id, segment.id, segment.base_seq, is_deleted=True
+                )
+                move = f"{who} deletes the blocks of segment {segment.id}"
+                yield move, _with(after, index, actor._replace(at=ENDED))
 
     def _trims(
         self, world: World, index: int, actor: Actor, who: str, manifest: Manifest

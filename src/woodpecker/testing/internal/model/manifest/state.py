@@ -18,6 +18,10 @@ def _deletes(manifest: Manifest, item: SealedItem) -> bool:
     return Collector(manifest).is_garbage(item)
 
 
+def _drops_blocks(manifest: Manifest, segment_id: int) -> bool:
+    return Collector(manifest).may_drop_blocks(segment_id)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rules:
     """Each rule that the model can be run without."""
@@ -30,6 +34,8 @@ class Rules:
     deletion_removes_the_record: bool = False
     deletes: Callable[[Manifest, SealedItem], bool] = _deletes
     fences_empty_segments: bool = True
+    drops_blocks: Callable[[Manifest, int], bool] = _drops_blocks
+    old_version_reads: Callable[[Manifest], bool] = lambda manifest: not manifest.has_indexed
 
 
 RULES = Rules()
@@ -94,6 +100,7 @@ class Cell(NamedTuple):
     base: int
     held: int
     is_fenced: bool
+    is_deleted: bool = False
 
 
 class Sent(NamedTuple):

@@ -35,6 +35,8 @@ def lost(manifest: Manifest, cell: Cell) -> str | None:
         return (
             f"{cell.held} blocks of segment {cell.segment} were acknowledged, and it is not there"
         )
+    if cell.is_deleted and not segment.is_rewritten:
+        return f"the only copy of the blocks of segment {cell.segment} was deleted"
     if segment.end is not None and segment.end.seq - segment.base_seq < cell.held:
         held = segment.end.seq - segment.base_seq
         return f"{cell.held} blocks of segment {cell.segment} were acknowledged, it ends at {held}"
@@ -70,10 +72,12 @@ def closing(me: Me, segment: Segment, count: int) -> CloseSegment:
     )
 
 
-def sealed_item(segment: Segment) -> SealedItem:
+def sealed_item(segment: Segment, *, is_index: bool) -> SealedItem:
     """The object into which a closed segment is sealed."""
     assert segment.end is not None
-    return SealedItem(segment_id=segment.id, end_seq=segment.end.seq, digest=segment.end.digest)
+    return SealedItem(
+        segment_id=segment.id, end_seq=segment.end.seq, digest=segment.end.digest, is_index=is_index
+    )
 
 
 def cell_of(world: World, log_id: str, segment: int) -> Cell | None:
