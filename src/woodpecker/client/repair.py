@@ -14,15 +14,18 @@ from functools import partial
 
 from woodpecker.client.checkpoints import register_before
 from woodpecker.client.environment import Environment
+from woodpecker.client.indexing import WRITE_TRIES
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.client.sealing import Blocks, Parts
 from woodpecker.codec.block import HEADER_BYTES, Block, parse_header
 from woodpecker.core.file_rules import padded
 from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest, Segment
-from woodpecker.errors import Corrupt, NotFound
+from woodpecker.errors import Corrupt, NotFound, OutcomeUnknown
+from woodpecker.runtime.retry import with_retries
+from woodpecker.segments.prefetch import closing
 from woodpecker.segments.sealed import is_padded
-from woodpecker.storage.base import ObjectStore
+from woodpecker.storage.base import ObjectStore, WideStream
 
 
 async def repair_segment(
@@ -88,8 +91,13 @@ async def _rewrite(
         size += len(part)
     if size != sealed.size:
         raise Corrupt(f"{size} bytes instead of the manifest's {sealed.size}", where=sealed.key)
-    again = Parts(source(), manifest, segment, padding=padding)
-    await objects.write_stream(sealed.key, again.joined(before))
+
+    async def write() -> None:
+        again = Parts(source(), manifest, segment, padding=padding)
+        async with closing(again.joined(before)) as stream:
+            await objects.write_stream(sealed.key, WideStream(stream, 0, is_retried=True))
+
+    await with_retries(env.runtime, write, OutcomeUnknown, tries=WRITE_TRIES)
     await check_sealed(objects, sealed.key, manifest.log_id, segment)
 
 

@@ -294,7 +294,8 @@ async def _write(
         # the writer's.
         at_once_bytes, extra_bytes = usual_bytes + extra_bytes, 0
         async with closing(parts.joined(before)) as stream:
-            await objects.write_stream(key, WideStream(stream, at_once_bytes, is_long_lived))
+            hinted = WideStream(stream, at_once_bytes, is_long_lived, is_retried=True)
+            await objects.write_stream(key, hinted)
 
     try:
         # The key determines the content, so writing it again is harmless.

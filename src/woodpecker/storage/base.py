@@ -34,11 +34,14 @@ class WideStream:
     Attributes:
         at_once_bytes: how many bytes to send at once.
         long_lived: as in ``create``. Parts without hints are long-lived too.
+        is_retried: the caller sends everything again after OutcomeUnknown, so the store may try a
+            short time limit first.
     """
 
     parts: AsyncIterable[Buffer]
     at_once_bytes: int
     long_lived: bool = True
+    is_retried: bool = False
 
     def __aiter__(self) -> AsyncIterator[Buffer]:
         return aiter(self.parts)

@@ -17,6 +17,7 @@ import os
 import threading
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 from pathlib import Path
@@ -91,7 +92,7 @@ class CloudObjectStore:
             if self._has_conditions
             else CloudSession(settings, runtime, self._env, retries=0, creates=True)
         )
-        self._streams: CloudSession | None = None
+        self._upload_sessions: dict[int, CloudSession] = {}  # by their time limit for a part
         self._long_lived: Attributes | None = (
             {"Storage-Class": settings.storage_class} if settings.storage_class else None
         )
@@ -180,12 +181,8 @@ class CloudObjectStore:
             if size <= PART_BYTES:
                 await self._overwrite(key, b"".join(head), attributes)
                 return size
-            if self._streams is None:
-                self._streams = CloudSession(
-                    self._settings, self._runtime, self._env, retries=TRIES
-                )
-            map_error = partial(self._map_write, key=key, session=self._session)
-            upload = Upload(self._runtime, self._streams, self._path(key), attributes, map_error)
+            is_retried = isinstance(parts, WideStream) and parts.is_retried
+            upload = self._upload(key, attributes, is_retried=is_retried)
             return await upload.run(head, source, parts_at_once(parts))
 
     async def delete(self, keys: Sequence[str]) -> None:
@@ -274,6 +271,27 @@ class CloudObjectStore:
             )
         except cloud_errors.SDK_ERRORS as error:
             raise map_error(error) from error
+
+    def _upload(self, key: str, attributes: Attributes | None, *, is_retried: bool) -> Upload:
+        limit_ms = self._policy.part_limit_ms(key, PART_BYTES) if is_retried else 0
+        if limit_ms not in self._upload_sessions:
+            settings = replace(self._settings, read_timeout_ms=limit_ms)
+            self._upload_sessions[limit_ms] = CloudSession(
+                settings, self._runtime, self._env, retries=TRIES
+            )
+        begin_ms = self._runtime.monotonic_ms()
+
+        def map_error(error: BaseException) -> WoodpeckerError:
+            mapped = self._map_write(error, key, self._session)
+            if not 0 < limit_ms <= self._runtime.monotonic_ms() - begin_ms:
+                return mapped
+            # Any error may come from the short limit. For example, a repeated completion no longer
+            # finds its upload. The caller's next try has the full timeout and reports the real error.
+            self._policy.note_slow_upload()
+            return OutcomeUnknown(str(mapped))
+
+        session = self._upload_sessions[limit_ms]
+        return Upload(self._runtime, session, self._path(key), attributes, map_error)
 
     def _put_attempt(
         self,

@@ -338,6 +338,9 @@ def _client_options(settings: StoreSettings, env: Mapping[str, str], endpoint: s
         "timeout": timedelta(milliseconds=settings.timeout_ms),
         "connect_timeout": timedelta(milliseconds=settings.connect_timeout_ms),
     }
+    # Unlike "timeout", this lets S3 take minutes to complete an upload while it sends whitespace.
+    if settings.read_timeout_ms:
+        options["read_timeout"] = timedelta(milliseconds=settings.read_timeout_ms)
     if settings.ca_file:
         options["root_certificate"] = read_pem(settings.ca_file, "ca_file", CERTIFICATE)
     return options

@@ -8,6 +8,7 @@ key instead, so that the caller's next try gets the longer pause and the longer 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -24,6 +25,10 @@ FIRST_PAUSE_MS = 50.0
 # The pauses between the tries must outlast the second for which GCS and R2 block a written key.
 FIRST_THROTTLED_PAUSE_MS = 250.0
 REMEMBERED_WRITES = 1024
+# The limit for a part cannot grow from try to try, so it is longer than that of a first try.
+PART_LIMIT_FACTOR = 2
+# For this long after an upload has run out of time, parts get the full timeout.
+SLOW_UPLOADS_MS = 3_600_000.0
 
 Operation = Literal["read", "write", "list", "delete"]
 T = TypeVar("T")
@@ -96,6 +101,7 @@ class RequestPolicy:
             lambda: _Traffic(runtime)
         )
         self._failed_writes: dict[str, BucketRequest] = {}
+        self._slow_uploads_until_ms = -math.inf
 
     async def send(
         self,
@@ -130,6 +136,19 @@ class RequestPolicy:
                 if len(self._failed_writes) > REMEMBERED_WRITES:
                     del self._failed_writes[next(iter(self._failed_writes))]
             raise
+
+    def part_limit_ms(self, key: str, part_bytes: int) -> int:
+        """Return how long a request of a multipart upload may stay silent, or 0 on a slow link."""
+        limit_ms = PART_LIMIT_FACTOR * first_try_ms(part_bytes, self._first_timeout_ms)
+        is_slow = (
+            self._runtime.monotonic_ms() < self._slow_uploads_until_ms
+            or self._limit_ms(BucketRequest("write", key, part_bytes)) > limit_ms
+        )
+        return 0 if is_slow or limit_ms >= self._timeout_ms else round(limit_ms)
+
+    def note_slow_upload(self) -> None:
+        """Remember that ``part_limit_ms`` may have been too short for this link."""
+        self._slow_uploads_until_ms = self._runtime.monotonic_ms() + SLOW_UPLOADS_MS
 
     def expect_body(self, request: BucketRequest, size_bytes: int) -> None:
         """Restart the running try's time limit, now that the size of its response is known."""

@@ -1,6 +1,7 @@
 """Multipart uploads with bounded memory.
 
-The SDK sends the parts and repeats them by itself, each with the full ``timeout_ms``.
+The SDK sends the parts and repeats them by itself, and has no call for a single part. The request
+policy can therefore only choose one time limit for all requests of an upload.
 """
 
 from __future__ import annotations

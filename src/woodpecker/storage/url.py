@@ -55,6 +55,7 @@ class StoreSettings:
     timeout_ms: int = 60_000  # one whole request
     first_timeout_ms: int = 2_000  # the first try of a small request
     connect_timeout_ms: int = 5_000
+    read_timeout_ms: int = 0  # not an option: the adapter sets it for multipart uploads
     region: str = ""
     virtual_host: bool = False  # bucket in the host name instead of the path
     cname: bool = False  # the endpoint is a custom domain that stands for the bucket
