@@ -6,7 +6,7 @@ Values never change once their file is checked in: a new case gets a new name.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from tests.golden import (
     archive_samples,
@@ -143,6 +143,11 @@ def sealed_object(*, padding: int = 0) -> bytes:
     return bytes(data + tail)
 
 
+def index_object() -> bytes:
+    """The index of ``plain_blocks``, which is their sealed object without the blocks."""
+    return sealed_object()[sum(len(block.buffer) for block in plain_blocks()) :]
+
+
 SEGMENT = Segment(
     id=7,
     kind=Kind.FILE,
@@ -192,7 +197,9 @@ MANIFEST = Manifest(
     epoch=4,
     token=TOKEN,
     claim=Claim(number=12, holder="node-1"),
-    options=Options(mode=Kind.OBJECT, compression="zstd", retention_age_s=86_400),
+    options=Options(
+        mode=Kind.OBJECT, compression="zstd", retention_age_s=86_400, sealing="rewrite"
+    ),
     attributes={"owner": "Zoë"},
     storages=("", "s3://other/prefix"),
     storage=1,
@@ -216,6 +223,7 @@ QUORUM_MANIFEST = Manifest(
     token=TOKEN,
     options=Options(
         mode=Kind.QUORUM,
+        sealing="rewrite",
         replicas=5,
         placement="multi-az-single-rg",
         affinity="hard",
@@ -247,7 +255,21 @@ COST_MANIFEST = Manifest(
     name="cheap",
     log_id=LOG_ID,
     created_at_ms=1_700_000_000_000,
-    options=Options(linger_ms=5_000, max_cost_per_month=20),
+    options=Options(linger_ms=5_000, max_cost_per_month=20, sealing="rewrite"),
+)
+
+INDEXED_MANIFEST = replace(
+    COST_MANIFEST,
+    options=Options(),
+    has_indexed=True,
+    segments=(
+        replace(
+            MANIFEST.segments[0],
+            kind=Kind.OBJECT,
+            place=None,
+            sealed=Sealed(key="the/key.index", size=512, checksum=DIGEST, is_index=True),
+        ),
+    ),
 )
 
 NODE = NodeRecord(
@@ -312,6 +334,7 @@ BINARY = [
     Golden(file="block-none.v1", make=_block("none"), value=full_draft()),
     Golden(file="block-zstd.v1", make=_block("zstd"), value=full_draft()),
     Golden(file="block-lz4.v1", make=_block("lz4"), value=full_draft()),
+    Golden(file="index.v1", make=index_object, value=REGISTER),
     Golden(file="sealed.v1", make=sealed_object, value=REGISTER),
     Golden(file="sealed-in-place.v1", make=lambda: sealed_object(padding=100), value=REGISTER),
     Golden(
@@ -432,6 +455,11 @@ JSON = [
         file="manifest-cost.v2.json",
         make=lambda: records.encode_manifest(COST_MANIFEST),
         value=COST_MANIFEST,
+    ),
+    Golden(
+        file="manifest-indexed.v3.json",
+        make=lambda: records.encode_manifest(INDEXED_MANIFEST),
+        value=INDEXED_MANIFEST,
     ),
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),

@@ -35,6 +35,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "manifest.v1.json": records.decode_manifest,
     "manifest-quorum.v1.json": records.decode_manifest,
     "manifest-cost.v2.json": records.decode_manifest,
+    "manifest-indexed.v3.json": records.decode_manifest,
+    "index.v1": lambda data: sealed.parse_index_object(data, where="index")[2],
     "node.v1.json": records.decode_node,
     "disk.v1.json": records.decode_disk,
     "proof.v1.json": records.decode_tokens,

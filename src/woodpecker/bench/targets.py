@@ -50,7 +50,7 @@ PARTS = (
     "partitions",
 )
 # Names for ``--only`` that stand for several parts.
-GROUPS = {"scale": ("topics", "many_topics", "partitions", "neighbour", "queues")}
+GROUPS = {"scale": ("topics", "many_topics", "partitions", "full_link", "neighbour", "queues")}
 RESULT = "result.json"
 
 

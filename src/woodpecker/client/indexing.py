@@ -21,7 +21,7 @@ from woodpecker.core.window import MOST_READING_SLOTS
 from woodpecker.errors import Corrupt, OutcomeUnknown
 from woodpecker.runtime.retry import with_retries
 from woodpecker.segments.prefetch import PrefetchLoad, Width, closing, in_width
-from woodpecker.storage.base import ObjectStore
+from woodpecker.storage.base import ObjectStore, WideStream
 
 WRITE_TRIES = 5
 
@@ -60,7 +60,10 @@ async def store_index(env: Environment, objects: ObjectStore, key: str, data: by
 
     # The key determines the content, so writing it again is harmless.
     await with_retries(
-        env.runtime, lambda: objects.write_stream(key, parts()), OutcomeUnknown, tries=WRITE_TRIES
+        env.runtime,
+        lambda: objects.write_stream(key, WideStream(parts(), 0, long_lived=False)),
+        OutcomeUnknown,
+        tries=WRITE_TRIES,
     )
     await check_index(objects, key, data)
 

@@ -16,9 +16,11 @@ from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.dead_letters import DeadLetterOutlet
 from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
+from woodpecker.streaming.core.features import INDEXED_SEGMENTS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
 from woodpecker.streaming.node.service import StreamingNode
@@ -203,6 +205,9 @@ class PchannelLogs:
     async def make(self, name: str) -> str:
         """Create the log unless it exists, and return its id. Raises: WoodpeckerError."""
         options = {**self._options, **await self._mode()}
+        env = self._client.environment
+        if await find_level(StreamRecords(env.catalog.store, env.runtime)) < INDEXED_SEGMENTS:
+            options["sealing"] = "rewrite"
         log = await self._client.create_log(name, exist_ok=True, **options)
         return log.log_id
 

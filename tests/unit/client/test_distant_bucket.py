@@ -141,12 +141,13 @@ def test_a_writer_with_a_wide_window_is_taken_over_in_few_requests(distance):
     run_model(work, distance)
 
 
-def test_sealing_and_reading_go_as_wide_as_the_writer_also_across_segments():
+@pytest.mark.parametrize("sealing", ["auto", "rewrite"])
+def test_sealing_and_reading_go_as_wide_as_the_writer_also_across_segments(sealing):
     async def work(bucket):
         loop = asyncio.get_running_loop()
         async with bucket.connect(background=False) as client:
             options = {"segment_max_bytes": 200 * MIB, "queue_max_bytes": 300 * MIB}
-            async with await new_writer(client, **options) as writer:
+            async with await new_writer(client, sealing=sealing, **options) as writer:
                 await asyncio.gather(*(writer.append(ENTRY) for _ in range(1400)))
             begin = loop.time()
             assert await seal_log(client.environment, "log") >= 3

@@ -10,6 +10,7 @@ from tests.unit.storage.virtual_bucket import URL, VirtualBucket
 
 from woodpecker.app import client as app
 from woodpecker.client.space import LogSpace
+from woodpecker.core import indexing
 from woodpecker.streaming import Standalone
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -33,6 +34,19 @@ async def test_sealed_segments_get_it_unless_their_log_is_archived(monkeypatch, 
         await client.run_background()
     (sealed,) = (key for key in bucket.objects if "/sealed/" in key)
     assert cold_keys(bucket) == ([] if is_archived else [sealed])
+
+
+@on_virtual_time
+async def test_large_blocks_are_rewritten_so_that_they_get_it(monkeypatch):
+    monkeypatch.setattr(indexing, "LARGE_BLOCK_BYTES", 0)
+    monkeypatch.setattr(indexing, "LARGE_SEGMENT_BYTES", 0)
+    bucket = VirtualBucket(monkeypatch)
+    async with app.connect(COLD_URL, runtime=bucket.runtime, background=False) as client:
+        async with (await client.create_log("orders")).open_writer() as writer:
+            await writer.append(b"entry")
+        await client.run_background()
+    (key,) = cold_keys(bucket)
+    assert b"entry" in bucket.objects[key]["body"]
 
 
 @pytest.mark.parametrize(

@@ -118,7 +118,7 @@ async def write_and_seal(bucket: ModelBucket, *, seconds: float) -> SealedLoad:
 
 async def _wait_until_sealed(log: Log) -> None:
     async with asyncio.timeout(SEALING_TIMEOUT_S):
-        while (await log.describe()).unsealed_count:
+        while (await log.describe()).unsealed_count:  # noqa: ASYNC110  the store is polled
             await asyncio.sleep(0.2)
 
 

@@ -1,0 +1,46 @@
+"""Released versions keep the logs that they use, and cannot harm a log with indexed segments."""
+
+import asyncio
+import subprocess
+import sys
+
+import pytest
+from tests.integration.released_kit import released_env
+
+import woodpecker as wp
+from woodpecker.core import indexing
+
+OLD_PROGRAM = """
+import asyncio, sys
+import woodpecker as wp
+
+async def main():
+    async with wp.connect(sys.argv[1], background=False) as client:
+        print((await client.run_background()).errors["indexed"])
+        async with await (await client.open_log("shared")).open_writer() as writer:
+            await writer.append(b"old")
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("release", ["73890b9", "27bd2caa"])
+async def test_a_released_version_shares_the_store(release, tmp_path, monkeypatch):
+    monkeypatch.setattr(indexing, "LARGE_BLOCK_BYTES", 0)
+    monkeypatch.setattr(indexing, "LARGE_SEGMENT_BYTES", 0)
+    url, env = f"file://{tmp_path}/store", released_env(tmp_path, release)
+    async with wp.connect(url, background=False) as client:
+        indexed = await client.create_log("indexed", mode="object")
+        shared = await client.create_log("shared", mode="object")
+        async with await indexed.open_writer() as writer:
+            await writer.append(b"new")
+        await client.run_background()
+        command = [sys.executable, "-c", OLD_PROGRAM, url]
+        output = await asyncio.to_thread(subprocess.check_output, command, env=env, text=True)
+        assert "newer version" in output
+        await client.run_background()
+        assert [one.is_rewritten for one in (await shared.describe()).segments] == [True]
+        await indexed.export(str(tmp_path / "export"))
+        await client.import_log("copy", str(tmp_path / "export"))
+        for log in (indexed, await client.open_log("copy")):
+            assert [entry.payload async for entry in log.read()] == [b"new"]
