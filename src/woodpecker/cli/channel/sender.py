@@ -21,6 +21,7 @@ from woodpecker.errors import Overloaded, WoodpeckerError
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.producer import Producer, Transaction
+from woodpecker.streaming.core.producer_names import name_of
 from woodpecker.streaming.core.values import Position
 
 CHUNK_BYTES = 256 << 10
@@ -131,7 +132,7 @@ class _Sender:
             count=self._count,
             first=_place(self._first),
             last=_place(self._last),
-            producer=self._session.producer,
+            producer=name_of(self._session.producer),
             epoch=self._session.epoch,
             partitions=self._partitions,
         )
@@ -168,7 +169,7 @@ async def in_transaction(
             async for messages in _messages(feed, request):
                 await _send_parts(transaction, messages)
                 count += len(messages)
-            txn = f"{request.name} {session.producer} {session.epoch} 0"
+            txn = f"{request.name} {name_of(session.producer)} {session.epoch} 0"
             fate = f"`woodpecker txn describe {txn}` tells whether it was committed"
     except asyncio.CancelledError:
         print(f"woodpecker: stopped; {fate}", file=sys.stderr)
@@ -178,7 +179,7 @@ async def in_transaction(
         count=count,
         first=place,
         last=place,
-        producer=session.producer,
+        producer=name_of(session.producer),
         epoch=session.epoch,
         transaction=0,  # the first one of this producer
     )
