@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 DESCRIBED_AT_ONCE = 16
 RATE_OVER_S = 60
-ONLY_IN_MODE = {"max_cost_per_month": Kind.OBJECT} | dict.fromkeys(
+ONLY_IN_MODE = {"max_cost_per_month": Kind.OBJECT, "sealing": Kind.OBJECT} | dict.fromkeys(
     ("replicas", "placement", "affinity", "placement_zones", "placement_groups"), Kind.QUORUM
 )
 
