@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from woodpecker.bench.distant.kafka import WARM_UP_S, ModelService, produce_request, service_on
 from woodpecker.bench.distant.members import PAYLOAD, three_members
@@ -106,7 +107,8 @@ async def partition_costs(bucket: ModelBucket, *, topics: int) -> PartitionCosts
     cpu_s, allocations = time.thread_time(), _allocations()
     async with three_members(bucket, DEFAULTS) as client:
         begin = now()
-        await client.create_channels(names, partitions=PARTITIONS_A_TOPIC)
+        create = partial(client.create_channel, partitions=PARTITIONS_A_TOPIC)
+        await in_waves(create, names, PARTITIONS_AT_ONCE // PARTITIONS_A_TOPIC)
         create_s = now() - begin
     begin = now()
     async with three_members(bucket, DEFAULTS) as client:
