@@ -264,9 +264,17 @@ async def test_a_new_coordinator_completes_channels_that_an_earlier_version_has_
 
 
 @both_kinds
+@pytest.mark.parametrize("after_a_deletion", [False, True])
 @on_virtual_time
-async def test_the_service_completes_what_an_earlier_client_creates_with_an_old_handle(shared):
+async def test_the_service_completes_what_an_earlier_client_creates_with_an_old_handle(
+    shared, after_a_deletion
+):
     async with an_old_handle() as (admin, old):
+        if after_a_deletion:
+            await create(old, "deleted")
+            await old.delete_subscription("deleted")
+            # The report of that subscription must be over, or it would complete the next one too.
+            await asyncio.sleep(30)
         grown = await admin.alter_channel("c", partitions=4)
         for part in map(old.partition, (1, 0)):
             fields = {"pchannel": part.pchannel, "vcid": part.vcid, "start": parse_start("latest")}

@@ -364,13 +364,17 @@ class StreamingNode:
 
     def _note_subscription(self, leader: PchannelLeader, request: object, reply: object) -> None:
         """Have the coordinator check a subscription that this request may have created."""
+        fold = leader.sequencer.fold
         match request, reply:
-            case (
-                requests.OpenCursor(attach=True, vcid=vcid),
-                requests.CursorState(generation=1),
-            ) | (work_frames.OpenShared(start=Start(), vcid=vcid), _):
-                if (channel := leader.sequencer.fold.vchannels.get(vcid)) is not None:
-                    self._new_subscriptions.note(vcid, channel.name)
+            case requests.OpenCursor(attach=True, vcid=vcid), requests.CursorState() as state:
+                # A new subscription begins just above the generations of deleted ones [C21].
+                may_be_new = state.generation <= fold.subscriptions.deleted_generation + 1
+            case work_frames.OpenShared(start=Start(), vcid=vcid), _:
+                may_be_new = True
+            case _:
+                return
+        if may_be_new and (channel := fold.vchannels.get(vcid)) is not None:
+            self._new_subscriptions.note(vcid, channel.name)
 
     async def _control(self, request: requests.AppendControl) -> requests.ControlWritten:
         leader, channel_authorizer = (
