@@ -6,7 +6,6 @@ import asyncio
 import gc
 import logging
 import os
-import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -25,8 +24,6 @@ KILLED = 143
 END_LIMIT_S = 30.0  # longer than all parts of a server take to end, each bounded
 # These apply only to a burst of new objects between two rounds of `collect_garbage`.
 GC_THRESHOLDS = (50_000, 20, 100_000)
-# After each system call, the event loop waits this long for a thread that is running Python code.
-SWITCH_INTERVAL_S = 0.0005
 
 Facts_co = TypeVar("Facts_co", covariant=True)
 Until = Callable[[Callable[[], None]], AbstractContextManager[asyncio.Event]]
@@ -71,7 +68,6 @@ async def _serve(
         gc.collect()
         gc.freeze()  # what is loaded now stays: collections need not look at it again
         gc.set_threshold(*GC_THRESHOLDS)
-        sys.setswitchinterval(SWITCH_INTERVAL_S)
 
     with until(lambda: os._exit(KILLED)) as stop:
         try:
