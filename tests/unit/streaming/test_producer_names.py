@@ -113,3 +113,20 @@ async def test_the_longest_name_resumes_and_writes_a_repeated_batch_once():
                 town.network.release(name, CLIENT)
             await sent
         assert await read(channel) == [b"a"]
+
+
+@on_virtual_time
+async def test_a_transaction_is_found_by_the_name_that_the_user_gave():
+    async with service("o*") as (ann, _, _):
+        one, other = await neighbours(ann)
+        epochs = []
+        for channel, is_old in ((one, True), (one, False), (other, False), (one, True)):
+            producer = await open_producer(channel, is_old=is_old)
+            async with producer.transaction() as transaction:
+                await transaction.send(b"a")
+            epochs.append(producer.session.epoch)
+        for epoch in epochs:
+            request = DescribeTransaction(
+                pchannel=one.pchannel, producer="billing", epoch=epoch, txn_number=0
+            )
+            assert (await ask_owner(ann._env, one.pchannel, request, "ask")).state == "committed"

@@ -217,14 +217,19 @@ def describe(fold: Fold, producer: str, epoch: int, number: int) -> str | Verdic
     Of everything sequenced so far: answer when that is acknowledged, after a check of ownership. A number
     of a replaced epoch that is not in the table and not below what was dropped from it never began.
     """
-    session = fold.sessions.get(producer)
-    if session is None:
+    # Users know only the name, which has a session in each channel [C142]. At most one of those
+    # has had this epoch.
+    sessions = {id_: one for id_, one in fold.sessions.items() if producer in (id_, name_of(id_))}
+    for id_, session in sessions.items():
+        if epoch == session.epoch and open_txn(fold, id_, number) is not None:
+            return OPEN
+        for verdict in session.verdicts:
+            if order_of(verdict) == (epoch, number):
+                return verdict
+    may_be_evicted = producer not in sessions and fold.sessions.forgotten_tick >= 0
+    later = [one for one in sessions.values() if one.epoch >= epoch]
+    if may_be_evicted or not later:
         return FORGOTTEN
-    if epoch == session.epoch and open_txn(fold, producer, number) is not None:
-        return OPEN
-    for verdict in session.verdicts:
-        if order_of(verdict) == (epoch, number):
-            return verdict
-    if epoch < session.epoch and (epoch, number) > session.dropped:
+    if all(epoch < one.epoch and (epoch, number) > one.dropped for one in later):
         return Verdict(epoch=epoch, number=number, reason=NEVER_BEGUN)
     return FORGOTTEN
