@@ -16,7 +16,7 @@ FOUND_BY_SEED = {
     "kafka_timeout_keeps_the_epoch": 1,
     "kafka_shows_aborted_batches": 1,
     "kafka_archive_passes_open_transactions": 1,
-    "kafka_tombstones_go_at_once": 16,
+    "kafka_tombstones_go_at_once": 27,
     "kafka_compaction_keeps_the_oldest": 1,
     "kafka_never_sweeps": 8,
 }

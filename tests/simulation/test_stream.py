@@ -29,7 +29,7 @@ FOUND_BY_SEED = {
     "stream_acks_when_sequenced": 1,
     "stream_client_takes_cut_for_unwritten": 8,
     "stream_writes_into_what_is_deleted": 6,
-    "stream_migrates_no_subscription": 0,
+    "stream_migrates_no_subscription": 4,
     "stream_subscriptions_hold_nothing": 9,
     "stream_rights_are_for_ever": 3,
 }
