@@ -85,7 +85,8 @@ def test_every_option_is_a_field_of_the_settings():
     fields = set(StoreSettings.__dataclass_fields__)
     assert all(name in fields for names in OPTIONS.values() for name in names)
     named = {name for names in OPTIONS.values() for name in names}
-    assert fields - named == {"scheme", "bucket", "path"}
+    # The adapter itself sets the last one, for multipart uploads.
+    assert fields - named == {"scheme", "bucket", "path", "read_timeout_ms"}
 
 
 @given(st.text())
