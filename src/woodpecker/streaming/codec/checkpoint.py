@@ -142,7 +142,7 @@ def encoding(fold: Fold) -> Generator[None, None, bytes]:
         parts.append(part)
 
     stored = fold.checkpoint()
-    version = 1 if fold.counted_from < 0 else min(max(fold.features, 2), FORMAT)
+    version = _format_of(fold)
     add(_array_head(len(_NAMES[version])))
     for name in _NAMES[version]:
         value = stored[name]
@@ -183,7 +183,14 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
                     yield
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{where}: checkpoint: {error}", where=where) from error
+    # The checksum does not cover the byte that names the format.
+    if view[4] != _format_of(fold):
+        raise Corrupt(f"{where}: the checkpoint's format contradicts its contents", where=where)
     return fold
+
+
+def _format_of(fold: Fold) -> int:
+    return 1 if fold.counted_from < 0 else min(max(fold.features, 2), FORMAT)
 
 
 def digest_of(data: bytes | memoryview) -> str:

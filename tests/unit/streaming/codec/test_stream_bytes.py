@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from tests.golden import group_samples, queue_samples, share_samples, subscription_samples
 from tests.unit.streaming.core.stories import acts, played
@@ -180,6 +180,7 @@ def test_keys_and_types_travel_in_headers() -> None:
 
 
 @given(story=acts, at=st.integers(0, 10_000), bit=st.integers(0, 7))
+@example(story=[], at=4, bit=1)
 @settings(max_examples=100, deadline=None)
 def test_a_checkpoint_torn_or_flipped_is_refused(
     story: list[tuple[str, int, int]], at: int, bit: int
