@@ -450,7 +450,8 @@ def _check_refusals(
 ) -> Iterator[Violation]:
     """A refusal names the sequence that would have been right, as far as that writer can know.
 
-    One that was replaced while he slept knows less than the log holds, and may call a gap what is none.
+    A writer that was replaced while it was paused knows less than the log holds, so it may report
+    a gap where there is none.
     """
     for op in attempts:
         result, sequence = op.result, op.call.sequence
