@@ -1,4 +1,4 @@
-"""docs/operations.md: what an old copy of the metadata still knows is read into a new store."""
+"""docs/recovery.md: what an old copy of the metadata still knows is read into a new store."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-(RESCUE,) = blocks("docs/operations.md", "sh")
+(RESCUE,) = blocks("docs/recovery.md", "sh")
 
 
 def test_lost_metadata(shell: Shell) -> None:
