@@ -1,4 +1,4 @@
-"""Who may do what, as Kafka's tools ask for it."""
+"""The messages that describe, create and delete ACLs."""
 
 from __future__ import annotations
 
@@ -40,3 +40,65 @@ class DescribeAclsResponse:
     error_code: Int16 = 0
     error_message: Text | None = None
     resources: Sequence[AclResource] = ()
+
+
+@message
+class AclCreation:
+    resource_type: Int8
+    resource_name: Text
+    resource_pattern_type: Int8
+    principal: Text
+    host: Text
+    operation: Int8
+    permission_type: Int8
+
+
+@message
+class CreateAclsRequest:
+    creations: Sequence[AclCreation]
+
+
+@message
+class AclCreationResult:
+    error_code: Int16 = 0
+    error_message: Text | None = None
+
+
+@message
+class CreateAclsResponse:
+    throttle_time_ms: Int32 = 0
+    results: Sequence[AclCreationResult]
+
+
+AclFilter = DescribeAclsRequest
+
+
+@message
+class DeleteAclsRequest:
+    filters: Sequence[AclFilter]
+
+
+@message
+class DeletedAcl:
+    error_code: Int16 = 0
+    error_message: Text | None = None
+    resource_type: Int8
+    resource_name: Text
+    pattern_type: Int8
+    principal: Text
+    host: Text
+    operation: Int8
+    permission_type: Int8
+
+
+@message
+class AclFilterResult:
+    error_code: Int16 = 0
+    error_message: Text | None = None
+    matching_acls: Sequence[DeletedAcl] = ()
+
+
+@message
+class DeleteAclsResponse:
+    throttle_time_ms: Int32 = 0
+    filter_results: Sequence[AclFilterResult]
