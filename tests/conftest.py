@@ -8,21 +8,23 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import gc
 import os
 import signal
 import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
+from typing import TYPE_CHECKING
 
 import hypothesis
 import pytest
 import typer
 
 from woodpecker.host.programs import ProgramMissing
-from woodpecker.testing.servers.seaweed import SeaweedServer
 
-pytest_plugins = ["tests.tiers", "woodpecker.testing.pytest_plugin"]
+if TYPE_CHECKING:
+    from woodpecker.testing.servers.seaweed import SeaweedServer
+
+pytest_plugins = ["tests.garbage", "tests.tiers", "woodpecker.testing.pytest_plugin"]
 
 NO_SKIPS = os.environ.get("WOODPECKER_NO_SKIPS") == "1"
 
@@ -41,12 +43,6 @@ def pytest_configure() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def pytest_collection_finish() -> None:
-    """Keeps the collected tests out of garbage collections, which would take seconds each."""
-    gc.collect()
-    gc.freeze()
-
-
 @pytest.fixture(scope="session", autouse=True)
 def command_tree() -> Iterator[None]:
     """Builds the tree of commands once. Typer's runner builds it for each call, in about 50 ms."""
@@ -58,6 +54,9 @@ def command_tree() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeaweedServer]:
     """One S3 server for all tests of a worker. Each test keeps to a prefix of its own."""
+    # Importing it takes longer than many runs of a single file.
+    from woodpecker.testing.servers.seaweed import SeaweedServer
+
     server = SeaweedServer(tmp_path_factory.mktemp("seaweed"))
     asyncio.run(server.start())
     yield server

@@ -1,11 +1,12 @@
 """Sorts the tests into tiers by what they cost. ``pytest --tier NAME`` runs one tier.
 
 A test's folder sets its tier. A marker moves it to a later one, never to an earlier one, so a run
-can leave out the folders of later tiers without importing them.
+imports only the folders of its tier, and those files of earlier tiers that name its marker.
 """
 
 from __future__ import annotations
 
+import functools
 import os
 import subprocess
 from collections.abc import Generator
@@ -43,9 +44,17 @@ def seeds(count: int, *, fast: int = 3) -> list[object]:
     return [pytest.param(n, marks=() if n < fast else pytest.mark.deep) for n in range(count)]
 
 
+@functools.cache
 def tier_of_path(path: Path) -> str:
     found = (tier for folder, tier in FOLDERS.items() if path.is_relative_to(ROOT / folder))
     return next(found, "fast")
+
+
+@functools.cache
+def tiers_in(file: Path) -> set[str]:
+    """Returns the tiers that a file's tests can belong to, without importing it."""
+    text = file.read_text(encoding="utf-8").replace("seeds(", "mark.deep")
+    return {tier_of_path(file), *(tier for tier in TIERS if f"mark.{tier}" in text)}
 
 
 def tier_of(item: pytest.Item) -> str:
@@ -67,14 +76,23 @@ def _chosen(config: pytest.Config) -> list[str]:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    latest = max(map(TIERS.index, _chosen(config)))
-    return TIERS.index(tier_of_path(collection_path)) > latest or None
+    chosen = _chosen(config)
+    if TIERS.index(tier_of_path(collection_path)) > max(map(TIERS.index, chosen)):
+        return True
+    if collection_path.match("test_*.py") and tiers_in(collection_path).isdisjoint(chosen):
+        return True
+    return None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    chosen = _chosen(config)
-    config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in chosen])
-    items[:] = [item for item in items if tier_of(item) in chosen]
+    chosen, selected, others = _chosen(config), [], []
+    for item in items:
+        tier = tier_of(item)
+        # If a marker comes from another file, its own tier will not find the test, so it runs here.
+        runs = tier in chosen or tier not in tiers_in(item.path)
+        (selected if runs else others).append(item)
+    config.hook.pytest_deselected(items=others)
+    items[:] = selected
     # The longest files are here. Started last, they would keep one worker busy after the others.
     items.sort(key=lambda item: not item.path.is_relative_to(ROOT / "kafka"))
 

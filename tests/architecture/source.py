@@ -28,13 +28,21 @@ class Module:
     def imports(self) -> set[str]:
         """Every module it names in an import, also inside functions; full dotted names."""
         found: set[str] = set()
-        for node in ast.walk(self.tree):
+        for node in _statements(self.tree):
             if isinstance(node, ast.Import):
                 found |= {alias.name for alias in node.names}
             elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 found.add(node.module)
                 found |= {f"{node.module}.{alias.name}" for alias in node.names}
         return found
+
+
+def _statements(node: ast.AST) -> Iterator[ast.AST]:
+    """Like ``ast.walk``, but much faster because it does not enter expressions."""
+    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
+        for child in getattr(node, field, ()):
+            yield child
+            yield from _statements(child)
 
 
 def _module_name(path: Path) -> str:
@@ -57,6 +65,6 @@ def modules() -> tuple[Module, ...]:
 
 
 def functions(module: Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in ast.walk(module.tree):
+    for node in _statements(module.tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node

@@ -64,7 +64,7 @@ ADAPTERS = {
     "woodpecker.storage": ("memory", "local", "cloud", "through_nodes"),
     "woodpecker.metadata": ("memory", "sqlite", "etcd", "objects"),
     "woodpecker.segments": ("file", "object", "quorum"),
-    "woodpecker.rpc": ("tcp", "memory"),
+    "woodpecker.rpc": ("tcp",),
     "woodpecker.streaming.transport": ("grpc", "memory"),
 }
 
@@ -102,11 +102,14 @@ def test_contracts_of_import_linter_hold(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@pytest.mark.parametrize("module", modules(), ids=lambda module: module.name)
-def test_outside_modules_are_those_allowed(module: Module) -> None:
-    roots = {name.partition(".")[0] for name in module.imports()}
-    third_party = roots - set(sys.stdlib_module_names) - {"woodpecker"}
-    assert third_party <= _allowed_third_party(module.name)
+def test_outside_modules_are_those_allowed() -> None:
+    wrong = {}
+    for module in modules():
+        roots = {name.partition(".")[0] for name in module.imports()}
+        third_party = roots - sys.stdlib_module_names - {"woodpecker"}
+        wrong[module.name] = third_party - _allowed_third_party(module.name)
+    assert wrong
+    assert not {name: outside for name, outside in wrong.items() if outside}
 
 
 def test_pure_code_imports_nothing_impure() -> None:
