@@ -148,10 +148,9 @@ def test_the_index_finds_what_a_scan_finds(counts: list[int], padding: int, max_
     tail = sealed.encode_tail(builder, REGISTER, last_timestamp_us=99, offset=offset)
     footer = sealed.parse_footer(tail, object_bytes=offset + len(tail))
     index = sealed.parse_index(tail[: footer.index_bytes], footer)
-    for seq in range(50, footer.end_seq):
-        holding = [i for i, b in enumerate(blocks) if b.header.base_seq <= seq < b.header.end_seq]
-        assert [index.find_seq(seq)] == holding
-    assert index.find_seq(footer.end_seq) == len(blocks)
+    for seq in range(50, footer.end_seq + 2):
+        below = [b for b in blocks if b.header.base_seq < seq and b.header.end_seq <= seq]
+        assert index.first_block(seq) == len(below)
     first = 0
     while first < len(blocks):
         end = index.run(first, max_bytes)

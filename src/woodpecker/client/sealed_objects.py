@@ -25,7 +25,7 @@ from woodpecker.codec.sealed import (
 from woodpecker.core.manifest import Sealed, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.window import REQUEST_BYTES
-from woodpecker.errors import Corrupt, NotFound
+from woodpecker.errors import Corrupt
 from woodpecker.runtime.pace import Pace
 from woodpecker.segments.prefetch import PrefetchLoad, closing
 from woodpecker.segments.read_ahead import ReadAhead
@@ -208,12 +208,3 @@ def _check_footer(footer: Footer, scan: ChainScan, where: str) -> None:
     )  # fmt: skip
     if found != wanted:
         raise Corrupt(f"{where}: the footer does not fit the blocks", where=f"{where} footer")
-
-
-async def is_sound(objects: ObjectStore, key: str, log_id: str, segment: Segment) -> bool:
-    """Whether ``key`` holds a valid sealed object of exactly this segment. Raises: Unavailable."""
-    try:
-        await check_sealed(objects, key, log_id, segment)
-    except (NotFound, Corrupt):
-        return False
-    return True

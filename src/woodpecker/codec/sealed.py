@@ -91,14 +91,12 @@ class SealedIndex:
     def __len__(self) -> int:
         return len(self.offsets)
 
-    def find_seq(self, seq: int) -> int:
-        """Index of the block that holds ``seq``; ``len(self)`` if all are below it.
-
-        For a seq before the first block: 0.
-        """
-        if seq >= self.end_seq:
-            return len(self)
-        return max(0, bisect_right(self.base_seqs, seq) - 1)
+    def first_block(self, seq: int) -> int:
+        """Return the first block that is not wholly below ``seq``. Empty blocks at ``seq`` count."""
+        position = bisect_left(self.base_seqs, seq)
+        if position and self.base_seqs[position - 1] + self.counts[position - 1] > seq:
+            return position - 1
+        return position
 
     def find_time(self, timestamp_us: int) -> int:
         """Index of the first block that may hold an entry of ``timestamp_us`` or later.

@@ -6,7 +6,6 @@ in ranges of whole blocks, several at a time; each is verified, and its place in
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
@@ -96,7 +95,7 @@ class SealedSource(ReadsAhead):
             return
         index = await self._index()
         previous: bytes | None = None
-        loads = self._ranges(index, _first_block(index, seq))
+        loads = self._ranges(index, index.first_block(seq))
         if self._objects.local_path(self._sealed.key) is None:
             results = self.ahead.in_order(loads)
         else:
@@ -248,11 +247,3 @@ class IndexedSource(SealedSource):
         key = keys.block(self._ref.log_id, self._ref.segment.id, first)
         data, _ = await self._objects.get(key)
         return [self._block(index, first, data, f"{self._objects.url}/{key}")]
-
-
-def _first_block(index: SealedIndex, seq: int) -> int:
-    """Position of the first block not wholly below ``seq``: zero-entry blocks at ``seq`` count."""
-    position = bisect_left(index.base_seqs, seq)
-    if position and index.base_seqs[position - 1] + index.counts[position - 1] > seq:
-        return position - 1
-    return position

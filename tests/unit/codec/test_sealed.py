@@ -72,9 +72,9 @@ def test_it_does_not_matter_who_seals() -> None:
 
 def test_finding_a_seq() -> None:
     index = index_of(chain([2, 0, 3, 1, 0]))  # seqs 100-101, -, 102-104, 105, -
-    found = {seq: index.find_seq(seq) for seq in range(98, 108)}
+    found = {seq: index.first_block(seq) for seq in range(98, 108)}
     assert found == {
-        98: 0, 99: 0, 100: 0, 101: 0, 102: 2, 103: 2, 104: 2, 105: 3, 106: 5, 107: 5,
+        98: 0, 99: 0, 100: 0, 101: 0, 102: 1, 103: 2, 104: 2, 105: 3, 106: 4, 107: 5,
     }  # fmt: skip
 
 
