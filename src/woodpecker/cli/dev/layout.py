@@ -379,7 +379,7 @@ def _weed(directory: Path, ports: dict[str, int]) -> Program:
         role="s3",
         address=f"{HOST}:{ports['s3.port']}",
         argv=(
-            str(program), "mini", f"-dir={data}", f"-ip={HOST}", f"-ip.bind={HOST}",
+            str(program), "-logtostderr", "mini", f"-dir={data}", f"-ip={HOST}", f"-ip.bind={HOST}",
             f"-s3.config={users}", *weed_alone(program),
             *(f"-{name}={port}" for name, port in ports.items()),
         ),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import aiohttp
@@ -21,6 +22,7 @@ from woodpecker.testing.servers.process import (
 )
 
 GRPC_BESIDE = 10_000  # each port P also takes P + 10,000
+SOCKETS = Path("/tmp")  # no flag moves all of its Unix sockets
 BUCKETS_TIMEOUT_S = 30
 UNTYPED = ("Content-Type",)  # any would mean a file
 
@@ -44,11 +46,16 @@ class SeaweedServer(ServerProcess):
         }
         program = require_program("weed")
         argv = [
-            str(program), "mini", f"-dir={data_dir}",
+            str(program), "-logtostderr", "mini", f"-dir={data_dir}",
             f"-ip={host.address}", f"-ip.bind={host.address}",
             *weed_alone(program), f"-s3.port={self.port}",
             *(f"-{name}={port}" for name, port in others.items()),
         ]  # fmt: skip
+        self._sockets = [
+            SOCKETS / f"seaweedfs-{name.removesuffix('.port')}-{ending}.sock"
+            for name, port in {"s3.port": self.port, **others}.items()
+            for ending in (port, f"grpc-{port + GRPC_BESIDE}")
+        ]
         self._buckets = tuple(buckets)
         self._filer = f"http://{host.address}:{others['filer.port']}"
         super().__init__(
@@ -73,6 +80,13 @@ class SeaweedServer(ServerProcess):
     async def stop(self) -> None:
         """End it at once: asked to end, it takes more than ten seconds, and keeps no more."""
         await self.kill()
+
+    async def kill(self) -> None:
+        """End it at once, and remove the sockets that it leaves outside its directory."""
+        await super().kill()
+        for socket in self._sockets:
+            with suppress(FileNotFoundError, PermissionError):
+                socket.unlink()
 
     async def _has(self, bucket: str) -> bool:
         keys = {"access_key_id": self.ACCESS_KEY, "secret_access_key": self.SECRET_KEY}
