@@ -7,6 +7,7 @@ import sys
 import textwrap
 
 import pytest
+import pytest_asyncio
 from tests.integration.cluster_kit import clean_env, dev_cluster
 
 from woodpecker.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
@@ -210,8 +211,10 @@ LEAVING = """
 
 
 def run(program: str, *args: str) -> str:
+    # A child that hangs until its alarm then says where.
+    dump = "import faulthandler, signal; faulthandler.register(signal.SIGALRM, chain=True)"
     done = subprocess.run(
-        [sys.executable, "-X", "faulthandler", "-c", textwrap.dedent(program), *args],
+        [sys.executable, "-X", "faulthandler", "-c", dump + textwrap.dedent(program), *args],
         capture_output=True, text=True, timeout=120, check=False, env=clean_env(),
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
@@ -229,23 +232,27 @@ async def test_workers_on_nodes_a_bucket_etcd_and_grpc(tmp_path):
     assert found.strip() == str(["after", "first", "meanwhile", "parent", "worker-0", "worker-1"])
 
 
-@pytest.mark.skipif(find_etcd() is None, reason=HOW_TO_GET_ETCD)
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def cluster(tmp_path_factory):
+    if find_etcd() is None:
+        pytest.skip(HOW_TO_GET_ETCD)
+    async with dev_cluster(tmp_path_factory.mktemp("forks"), "--streaming", "1", "--etcd") as found:
+        yield found
+
+
 @pytest.mark.parametrize("threads", ["1", "4"])
-async def test_workers_of_workers_open_clients_of_any_kind(tmp_path, threads):
-    async with dev_cluster(tmp_path, "--streaming", "1", "--etcd") as cluster:
-        node = cluster.nodes[0]
-        places = node.flag("store"), node.flag("metadata"), cluster.streaming[0]
-        assert run(GENERATIONS, *places, threads) == "012"
+def test_workers_of_workers_open_clients_of_any_kind(cluster, threads):
+    node = cluster.nodes[0]
+    places = node.flag("store"), node.flag("metadata"), cluster.streaming[0]
+    assert run(GENERATIONS, *places, threads) == "012"
 
 
-async def test_grpc_starts_no_threads_in_a_child(tmp_path):
-    async with dev_cluster(tmp_path, "--streaming", "1") as cluster:
-        assert run(NO_THREADS, cluster.streaming[0]) == ""
+def test_grpc_starts_no_threads_in_a_child(cluster):
+    assert run(NO_THREADS, cluster.streaming[0]) == ""
 
 
-async def test_a_program_keeps_its_own_calls_of_grpc_in_a_child(tmp_path):
-    async with dev_cluster(tmp_path, "--streaming", "1") as cluster:
-        assert run(OWN_CALLS, cluster.streaming[0]).split() == ["UNIMPLEMENTED"] * 2
+def test_a_program_keeps_its_own_calls_of_grpc_in_a_child(cluster):
+    assert run(OWN_CALLS, cluster.streaming[0]).split() == ["UNIMPLEMENTED"] * 2
 
 
 def test_a_child_serves_though_its_parent_has_served():
