@@ -14,7 +14,7 @@ import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,25 @@ def clean_env(**more: str) -> dict[str, str]:
     keep = {k: v for k, v in os.environ.items() if not k.startswith(strange)}
     # Without keys, the SDK would ask the cloud's metadata service for the machine's role.
     return {**keep, "PYTHONPATH": str(SRC), "AWS_METADATA_ENDPOINT": "http://127.0.0.1:9", **more}
+
+
+def spawn(
+    argv: Sequence[str | Path],
+    *,
+    stdout: Path | int | None = subprocess.PIPE,
+    stderr: Path | int | None = None,
+    env: dict[str, str] | None = None,
+    cwd: Path | None = None,
+) -> subprocess.Popen[bytes]:
+    """Starts a process without input, in a clean environment. Output to a path is appended."""
+    with contextlib.ExitStack() as files:
+        out, err = (
+            files.enter_context(sink.open("ab")) if isinstance(sink, Path) else sink
+            for sink in (stdout, stderr)
+        )
+        return subprocess.Popen(
+            argv, env=env or clean_env(), cwd=cwd, stdin=subprocess.DEVNULL, stdout=out, stderr=err
+        )
 
 
 def command(
@@ -122,11 +141,7 @@ class Process:
     async def start(self, *, ready: bool = True, env: dict[str, str] | None = None) -> None:
         """Start it again with its own command line."""
         assert not self.is_running
-        with self.log.open("ab") as log:
-            self._own = subprocess.Popen(
-                self.argv, cwd=self._cwd, env=env or clean_env(), stdin=subprocess.DEVNULL,
-                stdout=log, stderr=log,
-            )  # fmt: skip
+        self._own = spawn(self.argv, stdout=self.log, stderr=self.log, env=env, cwd=self._cwd)
         self.pid = self._own.pid
         if ready:
             await self.wait_ready()
@@ -194,11 +209,8 @@ class DevCluster:
     async def start(self) -> None:
         self.directory.parent.mkdir(parents=True, exist_ok=True)
         errors = self.directory.parent / "dev-cluster.err"
-        with errors.open("ab") as stderr:
-            self._process = subprocess.Popen(
-                [*COMMAND, "dev", "cluster", "--json", "--dir", str(self.directory), *self._flags],
-                env=self._env, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=stderr,
-            )  # fmt: skip
+        argv = [*COMMAND, "dev", "cluster", "--json", "--dir", str(self.directory), *self._flags]
+        self._process = spawn(argv, stderr=errors, env=self._env)
         assert self._process.stdout is not None
         line = await asyncio.to_thread(self._process.stdout.readline)
         assert line, errors.read_text()

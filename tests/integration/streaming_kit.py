@@ -9,7 +9,7 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-from tests.integration.cluster_kit import COMMAND, clean_env, quick_command
+from tests.integration.cluster_kit import COMMAND, quick_command, spawn
 
 from woodpecker.app.streaming import connect
 from woodpecker.errors import WoodpeckerError
@@ -42,10 +42,8 @@ class Serving:
 
     async def start(self) -> dict[str, object]:
         """Start it; the ready line."""
-        with self._out.open("wb") as out, self._err.open("ab") as err:
-            self._process = subprocess.Popen(
-                self.argv, env=clean_env(), stdin=subprocess.DEVNULL, stdout=out, stderr=err
-            )
+        self._out.write_bytes(b"")
+        self._process = spawn(self.argv, stdout=self._out, stderr=self._err)
         async with asyncio.timeout(START_TIMEOUT_S):
             while "\n" not in self._out.read_text():
                 assert self._process.poll() is None, self.log

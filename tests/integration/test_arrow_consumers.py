@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.integration.cluster_kit import clean_env
+from tests.integration.cluster_kit import clean_env, spawn
 
 import woodpecker as wp
 from woodpecker import blocking
@@ -107,8 +107,7 @@ def test_unfinished_reads_end_with_the_program_and_a_closed_pipe_fails_an_export
         "orders",
         "--format=arrow",
     ]
-    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
-    with subprocess.Popen(argv, env=clean_env(), **pipes) as export:
+    with spawn(argv, stderr=subprocess.PIPE) as export:
         assert export.stdout.read(6) == b"ARROW1"
         export.stdout.close()
         assert b"before the file was complete" in export.stderr.read()

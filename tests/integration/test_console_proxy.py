@@ -16,7 +16,7 @@ from playwright.sync_api import expect
 from tests.docs import pages
 from tests.integration.access_kit import TOPIC, Secured
 from tests.integration.browser_kit import chromium, done, watched
-from tests.integration.cluster_kit import clean_env
+from tests.integration.cluster_kit import clean_env, spawn
 from tests.integration.console_kit import ask
 
 from woodpecker.testing.servers.certificates import make_certificates
@@ -60,7 +60,7 @@ def nginx(directory, upstream):
             }}
         }}""")
     command = [program, "-e", "stderr", "-p", str(directory), "-c", "nginx.conf"]
-    with subprocess.Popen(command, env=clean_env()) as process:
+    with spawn(command, stdout=None) as process:
         try:
             while process.poll() is None:
                 with socket.socket() as probe:

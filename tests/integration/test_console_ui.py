@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from tests.integration.browser_kit import chromium, watched
-from tests.integration.cluster_kit import COMMAND, clean_env, command
+from tests.integration.cluster_kit import COMMAND, clean_env, command, spawn
 
 
 @pytest.fixture
@@ -20,10 +20,7 @@ def link(tmp_path: Path) -> Iterator[str]:
     store = str(tmp_path / "store")
     command("--store", store, "log", "create", "events")
     command("--store", store, "append", "events", stdin=b"started\n<b>stopped</b>\n")
-    process = subprocess.Popen(
-        [*COMMAND, "--store", store, "--output", "json", "ui", "--http", "127.0.0.1:0"],
-        env=clean_env(), stdout=subprocess.PIPE,
-    )  # fmt: skip
+    process = spawn([*COMMAND, "--store", store, "--output", "json", "ui", "--http", "127.0.0.1:0"])
     try:
         assert process.stdout is not None
         yield json.loads(process.stdout.readline())["url"]

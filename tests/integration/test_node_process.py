@@ -7,14 +7,13 @@ import json
 import re
 import signal
 import sqlite3
-import subprocess
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from tests.integration.cluster_kit import COMMAND, clean_env
+from tests.integration.cluster_kit import COMMAND, spawn
 
 import woodpecker as wp
 from woodpecker.codec.messages import Done, Ping
@@ -38,10 +37,9 @@ class Serve:
             "--listen", "127.0.0.1:0", "--store", str(tmp_path / "store"),
             "--journal-file-bytes", "1048576", *flags,
         ]  # fmt: skip
-        with self.stdout.open("wb") as out, self.stderr.open("wb") as err:
-            self.process = subprocess.Popen(
-                argv, env=clean_env(), stdin=subprocess.DEVNULL, stdout=out, stderr=err
-            )
+        for output in (self.stdout, self.stderr):
+            output.write_bytes(b"")
+        self.process = spawn(argv, stdout=self.stdout, stderr=self.stderr)
 
     async def line(self, of: str = "stdout", text: str = "\n") -> str:
         """Output, as soon as it has ``text`` in it."""

@@ -8,7 +8,8 @@ import signal
 import subprocess
 
 import pytest
-from tests.integration.streaming_kit import clean_env, up
+from tests.integration.cluster_kit import clean_env
+from tests.integration.streaming_kit import up
 
 import woodpecker as wp
 from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS

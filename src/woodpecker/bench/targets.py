@@ -18,7 +18,7 @@ from woodpecker.bench.append import Say
 from woodpecker.bench.goals.table import HEAD, Found, Goal
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.base import NotHere
-from woodpecker.bench.processes import child_environment, end, end_with_parent
+from woodpecker.bench.processes import running
 from woodpecker.bench.report import Row
 from woodpecker.bench.target import Target
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
@@ -84,15 +84,10 @@ async def run(target: Target, plan: Plan, say: Say, *, only: Sequence[str] = ())
 
 async def _measure_in_child(name: str, base: Path, plan: Plan) -> list[Found] | str:
     loop = type(asyncio.get_running_loop()).__module__.partition(".")[0]
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", __name__, name, str(base), json.dumps(asdict(plan)), loop,
-        stdout=sys.__stderr__, env=child_environment(), preexec_fn=end_with_parent,
-    )  # fmt: skip
-    try:
+    argv = [sys.executable, "-m", __name__, name, str(base), json.dumps(asdict(plan)), loop]
+    async with running(argv, stdout=sys.__stderr__) as process:
         if await process.wait():
             raise Unavailable(f"the part {name} has failed, for the reason above")
-    finally:
-        await end(process)
     result = json.loads((base / RESULT).read_text())
     (base / RESULT).unlink()
     if isinstance(result, str):
