@@ -80,8 +80,8 @@ async def run_under_strikes(program, test, strike, directory):
     return running.returncode, said
 
 
-def is_inconclusive(strike, said):
-    """Whether the run stopped at an error that a correct broker can cause too.
+def inconclusive_error(strike, said):
+    """Returns the error at which the run stopped, if a correct broker can cause it too.
 
     franz-go does not retry a join or a commit whose connection a kill has broken. It also gives up
     a transaction if its coordinator moves for five seconds, which happens on a busy machine. And if
@@ -91,19 +91,20 @@ def is_inconclusive(strike, said):
     error.
     """
     first = next((line for line in said if line.startswith("testConsumer sendErr")), "")
-    return bool(MOVING.search(first) or (strike is kill and CUT_OFF.search(first)))
+    return first if MOVING.search(first) or (strike is kill and CUT_OFF.search(first)) else None
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("test", ["TestGroupETL", "TestTxnEtl"])
 @pytest.mark.parametrize("strike", [kill, move, drain])
-async def test_groups_of_franz_go(test, strike, tmp_path):
+async def test_groups_of_franz_go(test, strike, tmp_path, record_property):
     program = await asyncio.to_thread(built_by_go, tmp_path / "kgo", "test", "-c", PACKAGE)
     for attempt in range(ATTEMPTS):
         code, said = await run_under_strikes(program, test, strike, tmp_path / str(attempt))
-        if not is_inconclusive(strike, said):
+        if code == 0 or not (error := inconclusive_error(strike, said)):
             break
+        record_property("notice", f"{test} under {strike.__name__} was repeated after: {error}")
     assert code == 0, "\n".join(said[:50])
     for balancer in BALANCERS if strike is kill else BALANCERS + CONSUMER_PROTOCOL:
         assert any(line.startswith(f"--- PASS: {test}/{balancer} ") for line in said)
