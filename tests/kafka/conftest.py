@@ -39,8 +39,9 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "wood
 async def real(tmp_path_factory):
     """Address of a real Kafka of one node."""
     directory = tmp_path_factory.mktemp("kafka")
+    server = kafka_server(directory, CACHE, settings=SETTINGS, jvm_flags=JAVA[1:])
     try:
-        async with kafka_server(directory, CACHE, settings=SETTINGS) as (address, _):
+        async with server as (address, _):
             yield address
     except NotHere as error:
         pytest.skip(f"{error}; on Debian: apt install default-jdk-headless maven")

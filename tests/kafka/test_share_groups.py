@@ -18,7 +18,7 @@ from confluent_kafka.admin import (
 )
 from tests.integration.streaming_kit import run
 from tests.integration.test_members import Cluster
-from tests.kafka.conftest import CACHE, built_by_javac
+from tests.kafka.conftest import CACHE, JAVA, built_by_javac
 from tests.kafka.test_cluster import PARTITIONS, TIMEOUT_S, Sending, more, start_for_kafka
 from tests.kafka.test_same_answers import HERE, lines_of
 from tests.kafka.test_up import send, service  # noqa: F401  a fixture
@@ -53,7 +53,8 @@ async def test_java(ours):
 
 @pytest.mark.slow
 async def test_kafka_gives_java_the_same(tmp_path):
-    async with kafka_server(tmp_path, CACHE, settings=KAFKA_SETTINGS) as (address, _):
+    kafka = kafka_server(tmp_path, CACHE, settings=KAFKA_SETTINGS, jvm_flags=JAVA[1:])
+    async with kafka as (address, _):
         assert await asyncio.to_thread(lines_of, [*await java("Shares"), address, "t"]) == SEEN
 
 

@@ -53,7 +53,7 @@ transaction.state.log.min.isr=1
 
 @asynccontextmanager
 async def kafka_server(
-    directory: Path, cache: Path, *, settings: str = ""
+    directory: Path, cache: Path, *, settings: str = "", jvm_flags: Sequence[str] = ()
 ) -> AsyncIterator[tuple[str, int]]:
     """Address and process id of the broker. ``settings``: further lines of its properties. Raises: NotHere."""
     java = find_program("java", "give --kafka HOST:PORT, or install java 17 and mvn to start one")
@@ -64,7 +64,7 @@ async def kafka_server(
         PROPERTIES.format(host=HOST, port=port, controller=controller, data=directory / "kafka")
         + settings
     )
-    run = [java, HEAP, "-cp", f"{jars}/*"]
+    run = [java, HEAP, *jvm_flags, "-cp", f"{jars}/*"]
     setup = [*run, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(properties)]
     await _done(setup, FORMAT_TIMEOUT_S)
     argv = [*run, "kafka.Kafka", str(properties)]
