@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 from contextlib import AsyncExitStack
+from functools import partial
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
@@ -65,6 +67,27 @@ def read(address, topic, indexes):
     return list(found.values())
 
 
+async def run_command(*words):
+    return await asyncio.to_thread(command, *words, env=clean_env(**KEYS))
+
+
+async def end_background_reads(shell, bucket):
+    """A quiet bucket is not enough, because timers start more work after a longer pause."""
+    # After a restart, the balancer moves a few logs every ten seconds. Each new leader then reads
+    # its log and seals the last segment.
+    await shell("assignment", "policy", "--no-balance")
+    describe = ("--output", "json", "channel", "describe", "history")
+    async with asyncio.timeout(180):
+        while True:
+            found = json.loads(await shell(*describe))
+            if found["archived_bytes"] == found["stored_bytes"]:
+                break
+            await asyncio.sleep(1)
+    # Segments that a stopped member has closed would be sealed minutes later.
+    await shell("log", "gc")
+    await until_quiet(bucket.traffic)
+
+
 async def test_the_history_of_a_released_cluster_is_archived(tmp_path):
     async with AsyncExitStack() as stack:
         place = await stack.enter_async_context(started("localbucket"))
@@ -90,6 +113,8 @@ async def test_the_history_of_a_released_cluster_is_archived(tmp_path):
         sending.start()
         stack.callback(sending.end)
 
+        shell = partial(run_command, "--store", bucket.url, "--metadata", metadata)
+
         async def read_for_each_byte(index):
             before = await bucket.traffic()
             assert await asyncio.to_thread(read, kafka, "history", [index]) == [history[index]]
@@ -103,12 +128,11 @@ async def test_the_history_of_a_released_cluster_is_archived(tmp_path):
         # The released version made 16 logs, so each one holds two of the history's partitions.
         assert await read_for_each_byte(0) > 1.5, "the partition shares its log"
 
-        words = ("--store", bucket.url, "--metadata", metadata, "cluster", "upgrade")
-        assert b"level 5" in await asyncio.to_thread(command, *words, env=clean_env(**KEYS))
+        assert b"level 5" in await shell("cluster", "upgrade")
         await sender.more(100)
         await asyncio.to_thread(sending.end)
         await asyncio.wait_for(sender.stop(), TIMEOUT_S)
-        await until_quiet(bucket.traffic)
+        await end_background_reads(shell, bucket)
         assert 1 <= await read_for_each_byte(1) < 1.5
 
         assert await asyncio.to_thread(read, kafka, "history", range(len(history))) == history
