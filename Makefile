@@ -129,8 +129,8 @@ check: lint
 lint: $(DEV)
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
-	@$(BIN)/mypy
-	@$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
+	@$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin & \
+	    $(BIN)/mypy; failed=$$?; wait $$! && exit $$failed
 	@$(BIN)/lint-imports --no-logo --cache-dir .cache/import-linter
 
 # `make proto` pins an older compiler, whose output works with every protobuf that the `grpc` extra allows.

@@ -61,7 +61,9 @@ def _check(*argv: str | Path) -> None:
 
 
 def test_mypy(sources: Path) -> None:
-    options = ("--allow-redefinition-new", "--local-partial-types")
+    # With these options, mypy would invalidate the cache of `make lint`.
+    cache = "--cache-dir=.cache/mypy-manual"
+    options = ("--allow-redefinition-new", "--local-partial-types", cache)
     _check("mypy", "--config-file=", "--follow-imports=silent", "--ignore-missing-imports",
            *options, *sorted(sources.glob("*.py")))  # fmt: skip
 

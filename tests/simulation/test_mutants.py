@@ -65,7 +65,6 @@ BY_MODEL_ONLY = {  # what must come together is too rare; the model's name of it
 }
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("name", FOUND_BY_SEED)
 def test_a_planted_bug_is_found(name: str, record_property) -> None:
     find_mutant(name, FOUND_BY_SEED[name], record_property, tries=100)
