@@ -59,6 +59,7 @@ class BrokerList:
         self._moves = Moves(env.routing, env.runtime)
         self._known = KafkaBrokers(cluster="")
         self._alive = {node}
+        self._zones: dict[str, str] = {}
         self._has_other_store: dict[str, bool] = {}  # Keyed by the member's incarnation.
         self._looked_ms = float("-inf")
         self._joined_ms = self._read_ms = float("-inf")
@@ -99,7 +100,13 @@ class BrokerList:
         await self._moves.wait()
         await self._wait_for_refresh()
         return [
-            BrokerAddress(number=broker.number, node=broker.node, host=host, port=port)
+            BrokerAddress(
+                number=broker.number,
+                node=broker.node,
+                host=host,
+                port=port,
+                zone=self._zones.get(broker.node),
+            )
             for broker in self._known.brokers
             if broker.node in self._alive
             for name, host, port in broker.addresses
@@ -152,6 +159,7 @@ class BrokerList:
 
     async def _look(self) -> None:
         state = await ask_coordinator(self._env, DescribeCluster(), "look who is there")
+        self._zones = {node.node: node.zone for node in state.nodes if node.zone}
         alive = [node for node in state.nodes if node.is_alive and node.node != self._node]
         # A copy of a store names the original's members, and clients must not be sent there.
         known = self._has_other_store

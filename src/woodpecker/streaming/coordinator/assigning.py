@@ -7,6 +7,7 @@ import logging
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import partial
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.codec.records import PCHANNELS
@@ -256,7 +257,7 @@ class Assigner:
             epoch=self._epoch,
             owner=None if record.owner is None else sight(record.owner, name),
             formers=tuple(sight(owner, name) for owner in record.former),
-            choose=self._balancer.choose,
+            choose=partial(self._balancer.choose, record),
             others=self._holders.get(name, ()),
             leave=record.owner is not None and self._leaving.get(name) == record.owner.node,
             move_to=self._wished(record),

@@ -47,8 +47,8 @@ class Balancer:
         self._totals = {node: balance.total(loads) for node, loads in held.items()}
         self.is_settled = self.is_settled or self._settles(records)
 
-    def choose(self, avoid: Collection[str]) -> NodeLife | None:
-        """The fit node that has least, but none of ``avoid``; None: there is none (yet)."""
+    def choose(self, record: PchannelRecord, avoid: Collection[str]) -> NodeLife | None:
+        """Return the lightest fit node outside ``avoid``, in the pchannel's zone if it has one."""
         if not self.is_settled:
             return None
         fit = {life.node: life for life in self._membership.fit(self.level)}
@@ -56,8 +56,28 @@ class Balancer:
         # A member's workers stop together, so a pchannel that leaves one prefers another member.
         members = set(map(member_of, avoid))
         apart = [name for name in allowed if member_of(name) not in members]
-        node = balance.lightest(self._totals, apart or allowed)
+        nearby = self._nearby(record, apart)
+        node = balance.lightest(self._totals, nearby or apart or allowed, self._zones())
         return None if node is None else fit[node]
+
+    def zone_of(self, record: PchannelRecord) -> str:
+        """Return the zone of the pchannel's owner, or "" if that is unknown."""
+        node = None if record.owner is None else self._membership.fleet.nodes.get(record.owner.node)
+        return "" if node is None else node.record.zone
+
+    def _zones(self) -> dict[str, str]:
+        nodes = self._membership.fleet.nodes
+        return {name: node.record.zone for name, node in nodes.items() if node.record.zone}
+
+    def _nearby(self, record: PchannelRecord, nodes: Collection[str]) -> list[str]:
+        """Return those of the nodes that would keep the pchannel in its zone."""
+        # If an opening has failed, the whole zone may be cut off from the store.
+        if record.owner is None or record.state is not Assignment.ASSIGNED:
+            return []
+        owner, zone, zones = record.owner.node, self.zone_of(record), self._zones()
+        # The other workers of a lost owner may have died with it, and not be missed yet.
+        others = [name for name in nodes if name == owner or member_of(name) != member_of(owner)]
+        return [name for name in others if zones.get(name) == zone]
 
     def life(self, node: str) -> NodeLife | None:
         """That node, if it is fit."""
@@ -82,7 +102,7 @@ class Balancer:
             return []
         if any(self._is_busy(record) for record in records.values()):
             return []
-        moves = balance.moves(held, list(records), fit, MOVES_AT_ONCE)
+        moves = balance.moves(held, list(records), fit, MOVES_AT_ONCE, self._zones())
         if moves:
             self._moved_ms = now_ms
         for move in moves:

@@ -79,6 +79,7 @@ class ChannelManager:
         pchannels: returns the current pchannels by name.
         maker: creates more pchannels.
         announce: tells all clients that the channel with this vcid has gained partitions.
+        zone_of: returns the zone in which a pchannel is served, or "".
     """
 
     def __init__(
@@ -88,12 +89,14 @@ class ChannelManager:
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
         maker: Pchannels,
         announce: Callable[[int], None],
+        *,
+        zone_of: Callable[[PchannelRecord], str],
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
         self._owners = owners
         limit = context.settings.vchannels_per_pchannel
-        self._placing = Placing(context.runtime, pchannels, limit, maker)
+        self._placing = Placing(context.runtime, pchannels, limit, maker, zone_of)
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
         self._cover_due_ms: dict[str, float] = {}

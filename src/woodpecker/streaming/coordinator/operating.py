@@ -77,7 +77,7 @@ class Operations:
         if request.node:
             life = self._balancer.life(request.node)
         else:
-            life = self._balancer.choose((owner,))
+            life = self._balancer.choose(record, (owner,))
         if life is None and not self._balancer.is_settled:
             text = "the coordinator has just started, and has not heard from all members yet"
             raise _refused(ErrorCode.UNAVAILABLE, text)

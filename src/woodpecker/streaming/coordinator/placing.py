@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
 from woodpecker.streaming.coordinator.pchannels import Pchannels
+from woodpecker.streaming.core.balance import alternate_zones
 from woodpecker.streaming.core.records import PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
@@ -26,6 +27,7 @@ class Placing:
         pchannels: returns the current pchannels by name.
         limit: the most channels that one pchannel may have.
         maker: creates more pchannels.
+        zone_of: returns the zone in which a pchannel is served, or "".
 
     Attributes:
         counts: the number of channels in each pchannel.
@@ -37,12 +39,14 @@ class Placing:
         pchannels: Callable[[], Mapping[str, PchannelRecord]],
         limit: int,
         maker: Pchannels,
+        zone_of: Callable[[PchannelRecord], str],
     ) -> None:
         self.counts: Counter[str] = Counter()
         self._runtime = runtime
         self._pchannels = pchannels
         self._limit = limit
         self._maker = maker
+        self._zone_of = zone_of
         self._taken: set[str] = set()  # for channels that are being made
         self._turn = asyncio.Lock()
         self._newest_ms = runtime.monotonic_ms()  # when the term began or shared logs were added
@@ -108,15 +112,15 @@ class Placing:
 
     @asynccontextmanager
     async def spread(self, topic: VchannelRecord, count: int) -> AsyncIterator[Sequence[str]]:
-        """Pchannels for more partitions: the emptiest first, then round and round. Raises: as ``own``."""
+        """Choose pchannels for more partitions, the emptiest of each zone first. Raises: as ``own``."""
         if topic.own_log:
             async with self.own(count) as own:
                 yield own
             return
         await self._make_room(count)
-        names = sorted(
-            self._shared(), key=lambda name: (name == topic.pchannel, self.counts[name], name)
-        )
+        zones = {name: self._zone_of(record) for name, record in self._pchannels().items()}
+        emptiest = sorted(self._shared(), key=lambda name: (self.counts[name], name))
+        names = alternate_zones(emptiest, zones, topic.pchannel)
         yield [names[number % len(names)] for number in range(count)]
 
     @asynccontextmanager

@@ -56,7 +56,12 @@ class CoordinatorTerm:
         self.pchannels = Pchannels(context, self.assigner.adopt, self._fit_nodes)
         owners = Owners(context, self.assigner.record)
         self.channels = ChannelManager(
-            context, owners, self.assigner.records, self.pchannels, self.publisher.announce_growth
+            context,
+            owners,
+            self.assigner.records,
+            self.pchannels,
+            self.publisher.announce_growth,
+            zone_of=self.balancer.zone_of,
         )
         self.broadcasts = BroadcastManager(context, owners)
         operations = Operations(context, self.membership, self.assigner, self.balancer)

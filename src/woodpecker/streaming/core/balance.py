@@ -3,16 +3,21 @@
 A node's score is 0.5 of its bytes/s, 0.3 of its memory and 0.2 of its number of pchannels, each relative to
 the mean of all nodes; a mean that is next to nothing counts as ``SMALL``, so that idle pchannels are spread by
 their number. Placements are sticky: a move must make the two nodes concerned more equal by more
-than ``GAIN_LEAST``. Ties go to the smaller id.
+than ``GAIN_LEAST``. Ties go to the zone with less load, and then to the smaller id.
+
+Moves within a zone come first, because consumers are assigned the partitions of their own zone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from types import MappingProxyType
 
 GAIN_LEAST = 0.05
 WEIGHTS = (0.5, 0.3, 0.2)  # bytes/s, memory, count
+NO_ZONES: Mapping[str, str] = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,11 +54,42 @@ def total(loads: Mapping[str, PchannelLoad]) -> PchannelLoad:
     return sum(loads.values(), NOTHING)
 
 
-def lightest(nodes: Mapping[str, PchannelLoad], fit: Collection[str]) -> str | None:
+def lightest(
+    nodes: Mapping[str, PchannelLoad], fit: Collection[str], zones: Mapping[str, str] = NO_ZONES
+) -> str | None:
     """The fit node with the lowest score; None: none is fit. ``nodes``: the total of each."""
-    scores = _Scores(nodes)
-    found = sorted(fit, key=lambda node: (scores.of(nodes.get(node, NOTHING)), node))
-    return found[0] if found else None
+    return _lightest(nodes, _Scores(nodes), fit, zones)
+
+
+def _lightest(
+    nodes: Mapping[str, PchannelLoad],
+    scores: _Scores,
+    fit: Collection[str],
+    zones: Mapping[str, str],
+) -> str | None:
+    by_zone: dict[str | None, float] = defaultdict(float)
+    for node, load in nodes.items():
+        by_zone[zones.get(node)] += scores.of(load)
+    return min(
+        fit,
+        key=lambda node: (scores.of(nodes.get(node, NOTHING)), by_zone[zones.get(node)], node),
+        default=None,
+    )
+
+
+def alternate_zones(pchannels: Sequence[str], zones: Mapping[str, str], first: str) -> list[str]:
+    """Order pchannels so that the partitions of a topic take turns among the zones.
+
+    ``zones`` is keyed by pchannel. ``first`` already has the topic's first partition, so it comes last.
+    """
+    taken = Counter([zones.get(first)])
+    turns = {first: len(pchannels) + 1}
+    for name in pchannels:
+        if name != first:
+            zone = zones.get(name)
+            turns[name] = taken[zone] if zone else 0
+            taken[zone] += 1
+    return sorted(pchannels, key=turns.__getitem__)
 
 
 def has_lean(nodes: Mapping[str, Mapping[str, PchannelLoad]], fit: Collection[str]) -> bool:
@@ -67,20 +103,31 @@ def moves(
     movable: Collection[str],
     fit: Collection[str],
     limit: int,
+    zones: Mapping[str, str] = NO_ZONES,
 ) -> list[Move]:
     """The best moves, one after another, each judged with those before it done.
 
     Args:
         nodes: what each living node holds, by pchannel. movable: pchannels that may be moved.
         fit: nodes that may be given something.
+        zones: the zone of each node that has one.
     """
     held = {node: dict(pchannels) for node, pchannels in nodes.items()}
     totals = {node: total(pchannels) for node, pchannels in held.items()}
     scores = _Scores(totals)
     found: list[Move] = []
     free = set(movable)
+    scopes = [
+        {node: pchannels for node, pchannels in held.items() if zones.get(node) == zone}
+        for zone in sorted(set(zones.values()))
+    ]
     while len(found) < limit:
-        best = _best_move(held, totals, scores, free, fit)
+        candidates = (
+            _best_move(scope, totals, scores, free, target)
+            for scope in (*scopes, held)
+            if (target := _lightest(totals, scores, scope.keys() & fit, zones))
+        )
+        best = next(filter(None, candidates), None)
         if best is None:
             break
         load = held[best.source].pop(best.pchannel)
@@ -97,13 +144,9 @@ def _best_move(
     totals: Mapping[str, PchannelLoad],
     scores: _Scores,
     free: Collection[str],
-    fit: Collection[str],
+    target: str,
 ) -> Move | None:
-    """From the heaviest nodes to the lightest one; None: nothing gains enough."""
-    targets = sorted(node for node in fit if node in held)
-    if not targets:
-        return None
-    target = min(targets, key=lambda node: (scores.of(totals[node]), node))
+    """Return the move to ``target`` that gains most, or None if none gains enough."""
     low = scores.of(totals[target])
     best: tuple[float, str, str] | None = None
     for source in sorted(held):

@@ -68,7 +68,10 @@ class Log:
 
 
 class FakeNode:
-    """A streaming node without logs: declarative, one wish per pchannel, slow as told."""
+    """A streaming node without logs: declarative, one wish per pchannel, slow as told.
+
+    A node named ``n1-in-a`` is in zone ``a``.
+    """
 
     session: StreamNodeSession
     server: MemoryServer
@@ -105,7 +108,9 @@ class FakeNode:
         )
         services = Services(handler=self, manager=self, reach=probe.answer)
         self.server = self.world.network.serve(self.address, services)
-        await self.session.register(address=self.address, features_max=LEVEL)
+        await self.session.register(
+            address=self.address, features_max=LEVEL, zone=self.name.partition("-in-")[2]
+        )
 
     async def kill(self) -> None:
         """As a crash: nothing is said."""
