@@ -1,8 +1,14 @@
-"""The snapshot of channel records, which feature level 5 adds."""
+"""The snapshot of channel records and the defaults of topics, which feature level 5 adds."""
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.records import CatalogHead, CatalogPage, Life, VchannelRecord
+from woodpecker.streaming.core.records import (
+    CatalogHead,
+    CatalogPage,
+    Life,
+    TopicDefaults,
+    VchannelRecord,
+)
 
 CATALOG_HEAD = CatalogHead(
     epoch=3, writes=9, pages=((1, "0123456789ab"), (0, "")), pending=("new",), is_checked=True
@@ -12,3 +18,4 @@ CATALOG_PAGE = CatalogPage(
     channels=(VchannelRecord(name="orders", vcid=4, pchannel="p1", state=Life.ACTIVE),),
     large=("wide",),
 )
+TOPIC_DEFAULTS = TopicDefaults(retention_ms=604_800_000)

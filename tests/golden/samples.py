@@ -19,7 +19,7 @@ from tests.golden import (
     subscription_samples,
     txn_samples,
 )
-from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE
+from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, TOPIC_DEFAULTS
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -468,6 +468,11 @@ JSON = [
         file="stream-catalog-head.v1.json",
         make=lambda: stream_records.encode(CATALOG_HEAD, nonce="5" * 32),
         value=CATALOG_HEAD,
+    ),
+    Golden(
+        file="stream-defaults.v1.json",
+        make=lambda: stream_records.encode(TOPIC_DEFAULTS, nonce="5" * 32),
+        value=TOPIC_DEFAULTS,
     ),
     Golden(
         file="stream-catalog-page.v1.json",

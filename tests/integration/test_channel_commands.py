@@ -156,3 +156,18 @@ def test_each_partition_is_trimmed_by_time(cli) -> None:
     assert "parted:0" in cli.fails(3, "channel", "trim", "parted", "--before", "5")
     assert cli.json("channel", "trim", "parted", "--before", "latest")["messages"] == 6
     assert cli.ok("consume", "parted") == b""
+
+
+def test_a_channel_follows_the_default_retention_on_request(cli, channel) -> None:
+    def age_s():
+        return cli.json("channel", "describe", channel)["retention_age_s"]
+
+    assert cli("cluster", "retention", "--age-s", "1", "--apply-to", "misspelt").exit_code
+    assert b"forever" in cli.ok("cluster", "retention")
+    assert b"604,800 s" in cli.ok("cluster", "retention", "--age-s", "7d")
+    assert age_s() is None
+    assert cli.json("cluster", "retention", "--apply-to", channel)["topics"] == 1
+    assert age_s() == 604_800
+    while cli.json("cluster", "retention", "--age-s", "0")["pending"]:
+        pass
+    assert age_s() is None

@@ -20,7 +20,7 @@ from tests.unit.kafka.txn_kit import txn_batch
 from woodpecker.app.streaming import make_dialer
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
-from woodpecker.kafka.wire import acls_api, session_api
+from woodpecker.kafka.wire import acls_api, cluster_api, replicas_api, session_api
 from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
@@ -37,6 +37,7 @@ from woodpecker.server.console.routes import ROUTES
 from woodpecker.streaming import (
     frames,
     requests,
+    retention_requests,
     work_frames,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
@@ -283,6 +284,8 @@ GRPC = {
     "Drain": (OPERATE, fixed(requests.Drain(node=NODE, draining=False))),
     "SetPolicy": (OPERATE, fixed(requests.SetPolicy(expected_nodes=1))),
     "AddPchannels": (OPERATE, fixed(requests.AddPchannels(count=4))),
+    "GetDefaultRetention": (OPERATE, fixed(retention_requests.GetDefaultRetention())),
+    "SetDefaultRetention": (NO_USER, fixed(retention_requests.SetDefaultRetention())),
     "ListBroadcasts": (OPERATE, fixed(requests.ListBroadcasts())),
     "ResumeBroadcast": (OPERATE, resume_broadcast),
     "SyncCatalog": (NO_USER, fixed(requests.SyncCatalog())),
@@ -667,6 +670,18 @@ KAFKA = {
     "DeleteRecords": (MANAGE, kafka(delete_records())),
     "AlterConfigs": (MANAGE, kafka(topics.AlterConfigsRequest(resources=[ALTERED]))),
     "IncrementalAlterConfigs": (MANAGE, kafka(topics.ChangeConfigsRequest(resources=[CHANGED]))),
+    "DescribeCluster": (ANY_USER, kafka(cluster_api.DescribeClusterRequest())),
+    "DescribeLogDirs": (OPERATE, kafka(cluster_api.DescribeLogDirsRequest())),
+    "ElectLeaders": (OPERATE, kafka(replicas_api.ElectLeadersRequest())),
+    "AlterPartitionReassignments": (
+        OPERATE,
+        kafka(replicas_api.AlterReassignmentsRequest(topics=[])),
+    ),
+    # These four neither show nor change anything.
+    "ListPartitionReassignments": (ANY_USER, kafka(replicas_api.ListReassignmentsRequest())),
+    "DescribeClientQuotas": (ANY_USER, kafka(cluster_api.DescribeClientQuotasRequest())),
+    "AlterClientQuotas": (ANY_USER, kafka(cluster_api.AlterClientQuotasRequest(entries=[]))),
+    "ListConfigResources": (ANY_USER, kafka(cluster_api.ListConfigResourcesRequest())),
     "DescribeAcls": (OPERATE, kafka(ALL_ACLS)),
 }
 

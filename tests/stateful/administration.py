@@ -15,6 +15,9 @@ from tests.stateful.step import Step, one_of
 from tests.stateful.trial import COMPACTION, NAME
 
 import woodpecker as wp
+from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.requests import ChangeChannel
+from woodpecker.streaming.retention_requests import SetDefaultRetention
 
 MAX_PARTITIONS = 4
 
@@ -67,6 +70,25 @@ class SetAge(Step):
 
     async def run(self, trial):
         await _change_policy(trial, retention_age_s=self.seconds)
+
+
+class FollowDefaultAge(Step):
+    """Sets the cluster's default retention, and makes the channel follow it."""
+
+    weight = 0.5
+
+    seconds: int = one_of(0, 20, 60)
+
+    async def run(self, trial):
+        if trial.reference.policy.compact:
+            return
+        for request in (
+            SetDefaultRetention(retention_ms=self.seconds * 1000 or None),
+            ChangeChannel(name=NAME, default_retention=True),
+        ):
+            await ask_coordinator(trial.client._env, request, "follow the default", changes=True)
+        trial.mark_removable()
+        trial.reference.policy = trial.reference.policy._replace(retention_age_s=self.seconds)
 
 
 class SetSize(Step):

@@ -49,11 +49,12 @@ def _log(app: CommandGroup) -> None:
 
 
 def _cluster(app: CommandGroup) -> None:
-    from woodpecker.cli.cluster import assignments, secret, status
+    from woodpecker.cli.cluster import assignments, retention, secret, status
 
     group = assignments.add_to(app)
     status.add_to(app, group)
     secret.add_to(group)
+    retention.add_to(group)
 
 
 def _node(app: CommandGroup) -> None:

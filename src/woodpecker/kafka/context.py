@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from woodpecker.kafka.connection_order import ConnectionOrder
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.limit_log import LimitLog
-from woodpecker.kafka.ports import Groups, Partitions, Queues, Topics, Transactions
+from woodpecker.kafka.ports import Groups, KafkaRefusal, Partitions, Queues, Topics, Transactions
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.share_coordinator import ShareStates
 from woodpecker.kafka.topic_matching import TopicMatcher
@@ -56,6 +56,22 @@ class ConsumerQuotas(Protocol):
         """Stop counting the client."""
 
 
+class Administration(Protocol):
+    """Serves the tools that administer the cluster. Its coroutines can raise KafkaRefusal."""
+
+    async def default_retention_ms(self) -> int | None:
+        """Return the cluster's default retention, or None if none is set."""
+
+    async def set_default_retention_ms(self, retention_ms: int | None) -> None:
+        """Set the default retention, or remove it with None."""
+
+    async def set_replication_factor(self, topic: str, factor: int) -> None:
+        """Change the replication factor that a topic reports."""
+
+    async def stored_bytes(self) -> Mapping[int, int]:
+        """Return by vcid the size of each partition that this member leads."""
+
+
 async def _newest_level() -> int:
     return LEVEL
 
@@ -79,6 +95,7 @@ class RequestContext:
     quotas: ConsumerQuotas | None = None
     transactions: Transactions | None = None
     queues: Queues | None = None
+    administration: Administration | None = None
     auto_create: bool = True
     feature_level: Callable[[], Awaitable[int]] = _newest_level
     limit_log: LimitLog = field(default_factory=LimitLog)
@@ -86,6 +103,13 @@ class RequestContext:
     topic_names: TopicNames = field(default_factory=TopicNames)
     topic_matcher: TopicMatcher = field(default_factory=TopicMatcher)
     share_states: ShareStates = field(default_factory=ShareStates)
+
+    @property
+    def admin(self) -> Administration:
+        """The back end for administration. Raises: KafkaRefusal, if this server has none."""
+        if self.administration is None:
+            raise KafkaRefusal(Error.INVALID_REQUEST, "this server does not administer a cluster")
+        return self.administration
 
     def warn(self, topic: str, error: Error, reason: str) -> None:
         """Log for the operator why this client's request about a topic was refused."""

@@ -7,6 +7,7 @@ from typing import Any
 
 from woodpecker.kafka.api import (
     acls,
+    cluster,
     commits,
     configs,
     consumer_groups,
@@ -17,6 +18,7 @@ from woodpecker.kafka.api import (
     offset_fetch,
     offsets,
     produce,
+    reassignments,
     share_admin,
     share_fetch,
     share_groups,
@@ -29,9 +31,11 @@ from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.wire import (
     acls_api,
+    cluster_api,
     consumer_groups_api,
     groups_api,
     records_api,
+    replicas_api,
     session_api,
     share_fetch_api,
     share_groups_api,
@@ -63,6 +67,14 @@ _ANSWERS: dict[type[Any], Answer] = {
     topics_api.DescribeConfigsRequest: configs.describe_configs,
     topics_api.AlterConfigsRequest: configs.alter_configs,
     topics_api.ChangeConfigsRequest: configs.change_configs,
+    cluster_api.DescribeLogDirsRequest: cluster.describe_log_dirs,
+    replicas_api.ElectLeadersRequest: reassignments.elect_leaders,
+    replicas_api.AlterReassignmentsRequest: reassignments.alter,
+    replicas_api.ListReassignmentsRequest: reassignments.list_ongoing,
+    cluster_api.DescribeClientQuotasRequest: unsupported.describe_client_quotas,
+    cluster_api.AlterClientQuotasRequest: unsupported.alter_client_quotas,
+    cluster_api.DescribeClusterRequest: cluster.describe,
+    cluster_api.ListConfigResourcesRequest: unsupported.list_client_metrics,
     groups_api.FindCoordinatorRequest: membership.find_coordinator,
     groups_api.JoinGroupRequest: membership.join_group,
     groups_api.SyncGroupRequest: membership.sync_group,

@@ -137,12 +137,16 @@ class Topic:
     Attributes:
         settings: The settings that were given explicitly, by Kafka's names (``retention.ms``).
         active: The names of those that were activated (``topic_settings.NEED_ACTIVATION``).
+        inherited_retention_ms: The cluster's default, if the topic follows it.
+        replication_factor: The factor that it has declared (``replicas.py``).
     """
 
     name: str
     partitions: tuple[PartitionInfo, ...]
     settings: Mapping[str, str] = field(default_factory=dict)
     active: frozenset[str] = frozenset()
+    inherited_retention_ms: str | None = None
+    replication_factor: int = 1
 
 
 class Topics(Protocol):
@@ -164,7 +168,9 @@ class Topics(Protocol):
     async def partition_counts(self, prefix: str) -> Mapping[str, int]:
         """Return the partitions of every channel under a prefix, even if Kafka cannot name it."""
 
-    async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
+    async def create(
+        self, name: str, partitions: int, settings: Mapping[str, str], replication_factor: int = 1
+    ) -> Topic:
         """Create a topic, and return once all of its partitions have a leader that serves them.
 
         Unknown settings are stored and shown.
@@ -406,6 +412,9 @@ class Partition(Protocol):
         Raises:
             KafkaRefusal: CORRUPT_MESSAGE.
         """
+
+    async def find_newest(self, *, committed: bool = False) -> TimedOffset | None:
+        """Return the first retained record with the highest create time. See ``find_time``."""
 
     async def delete_records(self, before: int) -> int:
         """Hide all records below ``before`` and return the new log start offset.

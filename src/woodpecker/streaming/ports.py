@@ -12,6 +12,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from woodpecker.streaming import (
     frames,
     requests,
+    retention_requests,
     work_frames,
 )
 from woodpecker.streaming.requests import Request
@@ -157,6 +158,8 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Drain,
     requests.SetPolicy,
     requests.AddPchannels,
+    retention_requests.GetDefaultRetention,
+    retention_requests.SetDefaultRetention,
     requests.Broadcast,
     requests.GetBroadcast,
     requests.ListBroadcasts,

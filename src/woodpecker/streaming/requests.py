@@ -341,6 +341,7 @@ class CreateChannel(Request["Channel"]):
     own_log: bool = False
     compact: bool = False
     activate: tuple[str, ...] = ()  # topic settings among the attributes that shall apply [C65]
+    default_retention: bool = False  # follow the cluster's default instead of an age [C180]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -358,6 +359,7 @@ class ChangeChannel(Request["Channel"]):
     compact: bool | None = None
     retention_bytes: int | None = None  # 0 means no limit
     activate: tuple[str, ...] = ()  # as in CreateChannel
+    default_retention: bool = False  # as in CreateChannel
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -28,7 +28,12 @@ from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import forks
 from woodpecker.streaming.codec import records as stream_records
-from woodpecker.streaming.core.records import CatalogHead, CatalogPage, CheckpointsRecord
+from woodpecker.streaming.core.records import (
+    CatalogHead,
+    CatalogPage,
+    CheckpointsRecord,
+    TopicDefaults,
+)
 
 DECODERS: dict[str, Callable[..., Any]] = {
     "manifest": records.decode_manifest,
@@ -41,6 +46,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "proof": records.decode_tokens,
     "fork": forks.decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
+    "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
     "cataloghead": partial(stream_records.decode, type_=CatalogHead, where="record"),
     "catalogpage": partial(stream_records.decode, type_=CatalogPage, where="record"),
 }

@@ -159,7 +159,7 @@ class MemoryLog:
     async def find(self, names):
         return [self._topic(name) for name in names if name in self.by_name]
 
-    async def create(self, name, partitions, settings):
+    async def create(self, name, partitions, settings, replication_factor=1):
         if name in self.by_name:
             raise KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"topic {name} exists")
         self.by_name[name] = [MemoryPartition(next(self.vcids)) for _ in range(partitions)]

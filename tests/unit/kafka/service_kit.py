@@ -11,6 +11,7 @@ from dataclasses import replace
 from woodpecker.app import client
 from woodpecker.codec.kafka_records import Record, head_with, pack, read_head, unpack
 from woodpecker.kafka.api.configs import DELETE, SET, TOPIC
+from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.queues import ShareQueues
@@ -99,10 +100,10 @@ class Wire(asyncio.Transport):
         self.send(request, version)
         return await self.answer(type(request), version)
 
-    async def create(self, topic, settings=None, partitions=1, **more):
+    async def create(self, topic, settings=None, partitions=1, factor=1, **more):
         configs = [topics_api.TopicSetting(name=k, value=v) for k, v in (settings or {}).items()]
         new = topics_api.NewTopic(
-            name=topic, num_partitions=partitions, replication_factor=1, configs=configs
+            name=topic, num_partitions=partitions, replication_factor=factor, configs=configs
         )
         return (await self.ask(topics_api.CreateTopicsRequest(topics=[new], **more))).topics[0]
 
@@ -150,10 +151,12 @@ class Service:
         groups = LedGroups(self.node, self.records, env.routing.owner, ask)
         self.server = KafkaServer(self.runtime)
         partitions = LedPartitions(self.node)
+        topics = ChannelTopics(env, self.node.catalog.copy)
         self.context = RequestContext(
             session=KafkaConnectionState(listener="", host=""),
             runtime=self.runtime,
-            topics=ChannelTopics(env, self.node.catalog.copy),
+            topics=topics,
+            administration=ClusterAdministration(self.node, topics),
             partitions=partitions,
             transactions=LedTransactions(self.node, partitions),
             queues=ShareQueues(env, groups, partitions),

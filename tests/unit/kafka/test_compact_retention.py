@@ -118,7 +118,7 @@ async def test_the_coordinator_corrects_what_an_older_broker_asks_for():
         request = CreateChannel(
             name="t", request="r", retention_age_s=2, attributes=attributes, partitions=2
         )
-        made = await service.context.topics._ask(request, "create")
+        made = await service.context.topics.ask(request, "create")
         assert made.retention_age_s is None
         assert await service.connect().settings("t") == COMPACT
 
@@ -151,7 +151,7 @@ async def test_retention_is_described_exactly_as_it_was_given(value):
 async def test_the_longest_retention_that_the_release_stored_is_described_as_a_long():
     async with a_service() as service:
         request = CreateChannel(name="t", request="r", retention_age_s=9223372036854776)
-        await service.context.topics._ask(request, "create")
+        await service.context.topics.ask(request, "create")
         assert await service.connect().settings("t") == {"retention.ms": str(2**63 - 1)}
 
 

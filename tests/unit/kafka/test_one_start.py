@@ -179,6 +179,26 @@ async def expired_jobs():
 
 
 @on_virtual_time
+async def test_the_newest_timestamp_is_that_of_a_retained_record():
+    async def newest():
+        found = await topic.kafka.offset("t", -3)
+        return found.error_code, found.offset, found.timestamp
+
+    async with a_topic() as topic:
+        assert await newest() == (0, -1, -1)
+        for times in ([10, 900, 30], [700, 700, 20], [700], [40]):
+            records = [Record(at, time_ms, None, b"x") for at, time_ms in enumerate(times)]
+            await topic.kafka.produce("t", pack(records, base_offset=0))
+        assert await newest() == (0, 1, 900)
+        await topic.partition.delete_records(2)
+        assert await newest() == (0, 3, 700)
+        await asyncio.sleep(ARCHIVED_S)
+        for start, expected in [(4, (0, 4, 700)), (7, (0, 7, 40)), (8, (0, -1, -1))]:
+            await topic.partition.delete_records(start)
+            assert await newest() == expected
+
+
+@on_virtual_time
 async def test_a_trim_before_a_removed_position_removes_nothing():
     async with expired_jobs() as (topic, finished):
         assert (await topic.channel.trim(finished)).messages == 0

@@ -69,7 +69,7 @@ async def test_kafkas_requests_set_the_policy_of_every_partition():
         assert kept(service) == [(False, 7)] * 5
         await client.alter("t", {"retention.bytes": None})
         assert kept(service) == [(False, None)] * 5
-        assert (await record_of(service)).attributes == ()
+        assert (await record_of(service)).attributes == (("kafka-default.retention.ms", "-1"),)
 
 
 @on_virtual_time

@@ -24,7 +24,8 @@ RELEASED = {
     0: 8, 1: 11, 2: 5, 3: 8, 8: 7, 9: 5, 10: 2, 11: 5, 12: 3, 13: 3, 14: 3, 15: 4, 16: 2, 17: 1,
     18: 2, 19: 4, 20: 3, 21: 1, 22: 1, 23: 3, 29: 1, 32: 3, 33: 1, 36: 1, 37: 1, 42: 1, 44: 0, 47: 0,
 }  # fmt: skip
-ONLY_TO_REFUSE = {68: 1, 76: 1, 88: 0}
+ONLY_TO_REFUSE = {55: 2, 68: 1, 76: 1, 88: 0}
+FOR_TOOLS = {35: 4, 43: 2, 45: 1, 46: 0, 48: 1, 49: 1, 60: 2, 74: 0}
 
 
 async def offered(client):
@@ -47,7 +48,7 @@ async def test_new_versions_are_offered_once_the_level_is_raised_without_a_resta
         async with service_on(store) as service:
             client = service.connect()
             await client.create("t")
-            assert await offered(client) == RELEASED | ONLY_TO_REFUSE
+            assert await offered(client) == RELEASED | ONLY_TO_REFUSE | FOR_TOOLS
             assert (await Consumer(client, "a").send()).error_code == Error.UNSUPPORTED_VERSION
             assert "woodpecker cluster upgrade" in caplog.text
             await raise_level(records)
@@ -76,7 +77,7 @@ async def test_the_last_known_level_is_offered_while_the_store_hangs(monkeypatch
 
 @pytest.mark.parametrize("api", REFUSED.values(), ids=lambda api: api.name)
 @on_virtual_time
-async def test_other_kinds_of_groups_get_a_response_that_kio_reads(api, caplog):
+async def test_refused_requests_get_a_response_that_kio_reads(api, caplog):
     goldens = pytest.importorskip("tests.unit.kafka.wire.test_goldens")
     async with a_service() as service:
         client = service.connect()

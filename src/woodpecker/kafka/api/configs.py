@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from woodpecker.kafka import share_settings
+from woodpecker.kafka.api.broker_configs import LOG_RETENTION, broker_settings, configure_brokers
 from woodpecker.kafka.api.share_configs import configure_group, group_settings
 from woodpecker.kafka.api.topics import (
-    DEFAULT_PARTITIONS,
     TOPICS_AT_ONCE,
     managed_topic,
     warn_of_caveats,
 )
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.described_settings import OF_CLUSTER, OF_GROUP, described, described_topic
 from woodpecker.kafka.ports import KafkaRefusal, Topic
-from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type, caveats, check
+from woodpecker.kafka.topic_settings import SETTINGS, Type, check
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
     AlterConfigsRequest,
@@ -33,19 +34,12 @@ from woodpecker.kafka.wire.topics_api import (
 )
 from woodpecker.runtime.waves import in_waves
 
-TOPIC, BROKER, GROUP = 2, 4, 32
-OF_TOPIC, OF_BROKER, DEFAULT, OF_GROUP = 1, 4, 5, 8  # where a value comes from
+TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 SET, DELETE, APPEND, SUBTRACT = range(4)  # operations
 
-# Tools and Kafka Connect read these broker settings. They are read-only and describe how the
-# service behaves.
-OF_BROKERS = {
-    "auto.create.topics.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
-    "default.replication.factor": Setting(Effect.HARMLESS, Type.INT, "1"),
-    "log.cleanup.policy": SETTINGS["cleanup.policy"],
-    "log.retention.ms": SETTINGS["retention.ms"],
-    "message.max.bytes": SETTINGS["max.message.bytes"],
-    "num.partitions": Setting(Effect.APPLIED, Type.INT, str(DEFAULT_PARTITIONS)),
+_UNSUPPORTED = {
+    BROKER_LOGGER: "broker loggers are not supported: the server logs to stderr, at level INFO",
+    CLIENT_METRICS: "client metrics (KIP-714) are not supported: collect them from the clients",
 }
 
 
@@ -73,28 +67,26 @@ async def _settings(
     context: RequestContext, asked: AskedResource, *, synonyms: bool
 ) -> list[SettingResponse]:
     if asked.resource_type == TOPIC:
-        topic = await _topic(context, asked.resource_name)
-        shown = _shown(SETTINGS, topic.settings, OF_TOPIC)
-        reasons = caveats(topic.settings, topic.active)
-        for one in shown:
-            if one.name in reasons:
-                one.documentation = f"Not enforced: {reasons[one.name]}."
+        shown = described_topic(await _topic(context, asked.resource_name))
     elif asked.resource_type == BROKER:
-        given = {"auto.create.topics.enable": str(context.auto_create).lower()}
-        shown = _shown(OF_BROKERS, given, OF_BROKER)
-        for one in shown:
-            one.read_only = True
+        shown = await broker_settings(context)
     elif asked.resource_type == GROUP:
         given = await group_settings(context, asked.resource_name)
-        shown = _shown(share_settings.SETTINGS, given, OF_GROUP)
+        shown = described(share_settings.SETTINGS, given, OF_GROUP)
     else:
-        text = f"resources of type {asked.resource_type} have no settings"
-        raise KafkaRefusal(Error.INVALID_REQUEST, text)
+        raise _unsupported(context, asked.resource_type)
     keys = asked.configuration_keys
     chosen = [one for one in shown if keys is None or one.name in keys]
     for one in chosen if synonyms else ():
-        one.synonyms = [SettingSynonym(name=one.name, value=one.value, source=one.config_source)]
+        name = LOG_RETENTION if one.config_source == OF_CLUSTER else one.name
+        one.synonyms = [SettingSynonym(name=name, value=one.value, source=one.config_source)]
     return chosen
+
+
+def _unsupported(context: RequestContext, resource_type: int) -> KafkaRefusal:
+    text = _UNSUPPORTED.get(resource_type, f"resources of type {resource_type} have no settings")
+    context.warn_of("settings", Error.INVALID_REQUEST, text)
+    return KafkaRefusal(Error.INVALID_REQUEST, text)
 
 
 async def _topic(context: RequestContext, name: str) -> Topic:
@@ -102,22 +94,6 @@ async def _topic(context: RequestContext, name: str) -> Topic:
     if not found:
         raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
     return found[0]
-
-
-def _shown(
-    known: Mapping[str, Setting], given: Mapping[str, str], source: int
-) -> list[SettingResponse]:
-    """Return the settings that are given or have a default, ordered by name."""
-    values = {name: one.default for name, one in known.items() if one.default is not None}
-    return [
-        SettingResponse(
-            name=name,
-            value=value,
-            config_source=source if name in given else DEFAULT,
-            config_type=known[name].type if name in known else Type.STRING,
-        )
-        for name, value in sorted({**values, **given}.items())
-    ]
 
 
 async def change_configs(
@@ -167,9 +143,12 @@ async def _configure(
         if not validate_only:
             await configure_group(context, name, changes)
         return
+    if resource.resource_type == BROKER:
+        changes = _changes(resource, {LOG_RETENTION: ""})
+        await configure_brokers(context, name, changes, validate_only=validate_only)
+        return
     if resource.resource_type != TOPIC:
-        text = "only topics and share groups have settings to change; give the others to `up`"
-        raise KafkaRefusal(Error.INVALID_REQUEST, text)
+        raise _unsupported(context, resource.resource_type)
     topic = await managed_topic(context, name)
     changes = _changes(resource, topic.settings)
     check(changes, topic.settings)

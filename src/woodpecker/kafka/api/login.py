@@ -158,9 +158,11 @@ class SeenTopics:
         # Hidden topics count towards quotas too. The client never sees this result.
         return await self._topics.partition_counts(prefix)
 
-    async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
+    async def create(
+        self, name: str, partitions: int, settings: Mapping[str, str], replication_factor: int = 1
+    ) -> Topic:
         check(self._context, Right.MANAGE, name)
-        made = await self._topics.create(name, partitions, settings)
+        made = await self._topics.create(name, partitions, settings, replication_factor)
         note(self._context, "create topic", name)
         return made
 

@@ -29,7 +29,7 @@ from woodpecker.kafka.wire.records_api import (
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access import Right
 
-LATEST, EARLIEST = -1, -2
+LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
 # Partitions that are looked up together share a proof of ownership, and a write of their starts.
 AT_ONCE = 64
 # Finding an end reads no messages, so many more partitions can wait for the same proof.
@@ -37,7 +37,7 @@ ENDS_AT_ONCE = 1024
 
 
 async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse:
-    """Return each partition's latest offset, earliest offset, or first offset from a given time."""
+    """Return each partition's latest or earliest offset, or find an offset by its timestamp."""
     committed = request.isolation_level == READ_COMMITTED
     topics, opened = [], []
     for topic in request.topics:
@@ -76,13 +76,18 @@ async def _fill(
     answer: ListOffsetsPartitionResponse, partition: Partition, time_ms: int, *, committed: bool
 ) -> None:
     answer.leader_epoch = partition.leader_epoch
+    found = None
     if time_ms == LATEST:
         answer.offset = await partition.end_offset(committed=committed)
     elif time_ms == EARLIEST:
         answer.offset = await partition.start_offset()
+    elif time_ms == MAX_TIMESTAMP:
+        found = await partition.find_newest(committed=committed)
     elif time_ms < 0:
         answer.error_code = Error.UNSUPPORTED_VERSION
-    elif (found := await partition.find_time(time_ms, committed=committed)) is not None:
+    else:
+        found = await partition.find_time(time_ms, committed=committed)
+    if found is not None:
         answer.offset, answer.timestamp = found.offset, found.time_ms
         answer.leader_epoch = found.leader_epoch
 

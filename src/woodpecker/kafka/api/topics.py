@@ -7,12 +7,15 @@ from collections import Counter
 from collections.abc import Awaitable, Collection, Sequence
 
 from woodpecker.kafka import topic_settings
+from woodpecker.kafka.api.broker_configs import DEFAULT_PARTITIONS, default_retention
 from woodpecker.kafka.api.dry_run import DryRun
 from woodpecker.kafka.api.group_access import all_topics
 from woodpecker.kafka.api.login import check, refusal
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
+from woodpecker.kafka.described_settings import described_topic
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, Topic, is_name
+from woodpecker.kafka.replicas import Placement, bounded
 from woodpecker.kafka.topic_ids import FOREIGN, topic_id, vcid_in
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
@@ -33,11 +36,11 @@ from woodpecker.kafka.wire.topics_api import (
     MetadataTopicResponse,
     NewTopic,
     NewTopicResponse,
+    NewTopicSetting,
 )
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access import Right
 
-DEFAULT_PARTITIONS = 1
 NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
 TOPICS_AT_ONCE = 64
@@ -57,20 +60,22 @@ _log = logging.getLogger("woodpecker.kafka")
 async def describe(context: RequestContext, request: MetadataRequest) -> MetadataResponse:
     """Describe brokers and topics, creating missing topics if client and settings allow it."""
     brokers = await context.brokers.all(context.session.listener)
-    numbers = {broker.node: broker.number for broker in brokers}
+    placement = Placement(brokers)
     if request.topics is None:
         known = await _all(context)
-        topics = [_shown(context, topic, numbers) for topic in known]
+        topics = [_shown(context, topic, placement) for topic in known]
     else:
         # Some clients send an empty name beside an id, instead of none.
         ids = [one.topic_id for one in request.topics if one.topic_id != NO_UUID]
         names = list(dict.fromkeys(t.name or "" for t in request.topics if t.topic_id == NO_UUID))
-        topics = await _named(context, names, numbers, may_create=request.allow_auto_topic_creation)
-        topics += await _identified(context, ids, numbers) if ids else []
+        topics = await _named(
+            context, names, placement, may_create=request.allow_auto_topic_creation
+        )
+        topics += await _identified(context, ids, placement) if ids else []
     return MetadataResponse(
         brokers=[_broker(broker) for broker in brokers],
         cluster_id=context.brokers.cluster_id,
-        controller_id=min(numbers.values(), default=-1),
+        controller_id=placement.controller,
         topics=topics,
     )
 
@@ -88,13 +93,13 @@ async def _all(context: RequestContext) -> Sequence[Topic]:
 
 
 async def _named(
-    context: RequestContext, names: list[str], numbers: dict[str, int], *, may_create: bool
+    context: RequestContext, names: list[str], placement: Placement, *, may_create: bool
 ) -> list[MetadataTopicResponse]:
     try:
         found = {topic.name: topic for topic in await context.topics.find(names)} if names else {}
     except KafkaRefusal as error:
         return [MetadataTopicResponse(name=name, error_code=error.reason) for name in names]
-    shown = {name: _shown(context, topic, numbers) for name, topic in found.items()}
+    shown = {name: _shown(context, topic, placement) for name, topic in found.items()}
     missing = [name for name in names if name not in found]
 
     async def look(name: str) -> MetadataTopicResponse:
@@ -103,7 +108,7 @@ async def _named(
             code = Error.INVALID_TOPIC_EXCEPTION
             context.warn(name, code, NAME_RULE)
         elif may_create and context.auto_create and name not in INTERNAL:
-            return await _made(context, name, numbers)
+            return await _made(context, name, placement)
         return MetadataTopicResponse(name=name, error_code=code)
 
     shown.update(zip(missing, await in_waves(look, missing, TOPICS_AT_ONCE), strict=True))
@@ -111,7 +116,7 @@ async def _named(
 
 
 async def _identified(
-    context: RequestContext, ids: Sequence[bytes], numbers: dict[str, int]
+    context: RequestContext, ids: Sequence[bytes], placement: Placement
 ) -> list[MetadataTopicResponse]:
     """Describe topics by id. An id is unknown only according to stored metadata [C82]."""
     vcids = {vcid_in(context.brokers.cluster_id, one) for one in ids} - {FOREIGN}
@@ -122,7 +127,7 @@ async def _identified(
         found = await context.topics.find(names)
     except KafkaRefusal as refused:
         error = refused.reason
-    shown = {one.topic_id: one for one in (_shown(context, topic, numbers) for topic in found)}
+    shown = {one.topic_id: one for one in (_shown(context, topic, placement) for topic in found)}
     no_name = None if context.session.version >= NULL_NAME_VERSION else ""
     return [
         shown.get(one) or MetadataTopicResponse(name=no_name, topic_id=one, error_code=error)
@@ -130,12 +135,10 @@ async def _identified(
     ]
 
 
-async def _made(
-    context: RequestContext, name: str, numbers: dict[str, int]
-) -> MetadataTopicResponse:
+async def _made(context: RequestContext, name: str, placement: Placement) -> MetadataTopicResponse:
     """Create a topic automatically. Another client may have created it first."""
     try:
-        return _shown(context, await context.topics.create(name, DEFAULT_PARTITIONS, {}), numbers)
+        return _shown(context, await context.topics.create(name, DEFAULT_PARTITIONS, {}), placement)
     except KafkaRefusal as error:
         is_there = error.reason is Error.TOPIC_ALREADY_EXISTS
         # After LEADER_NOT_AVAILABLE the client asks again, and then finds the topic.
@@ -144,11 +147,11 @@ async def _made(
         return MetadataTopicResponse(name=name, error_code=code)
 
 
-def _shown(context: RequestContext, topic: Topic, numbers: dict[str, int]) -> MetadataTopicResponse:
+def _shown(context: RequestContext, topic: Topic, placement: Placement) -> MetadataTopicResponse:
     partitions = []
     for partition in topic.partitions:
-        leader = numbers.get(partition.leader, -1)
-        replicas = () if leader < 0 else (leader,)
+        leader = placement.numbers.get(partition.leader, -1)
+        replicas = placement.replicas(partition.leader, topic.replication_factor)
         partitions.append(
             MetadataPartition(
                 error_code=Error.LEADER_NOT_AVAILABLE if leader < 0 else Error.NONE,
@@ -156,7 +159,7 @@ def _shown(context: RequestContext, topic: Topic, numbers: dict[str, int]) -> Me
                 leader_id=leader,
                 leader_epoch=partition.leader_epoch,
                 replica_nodes=replicas,
-                isr_nodes=replicas,
+                isr_nodes=() if leader < 0 else replicas,
             )
         )
     identity = topic_id(context.brokers.cluster_id, topic.partitions[0].vcid)
@@ -174,14 +177,13 @@ async def create_topics(
     dry_run = DryRun(context) if request.validate_only else None
 
     async def create(topic: NewTopic) -> NewTopicResponse:
-        if named[topic.name] > 1:
-            refused: KafkaRefusal | None = KafkaRefusal(
-                Error.INVALID_REQUEST, f"{topic.name} is named twice"
-            )
-        else:
-            refused = await _refusal(_create(context, topic, dry_run))
-        if refused is None:
-            return NewTopicResponse(name=topic.name)
+        refused = KafkaRefusal(Error.INVALID_REQUEST, f"{topic.name} is named twice")
+        if named[topic.name] == 1:
+            try:
+                made = await _create(context, topic, dry_run)
+                return _created(context, made, _partitions_of(topic))
+            except KafkaRefusal as error:
+                refused = error
         if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and not _may_manage(context, topic):
             # The answer is the same whether or not a hidden topic has this name.
             text = f"this user may not create {topic.name!r}: that needs the manage permission"
@@ -206,7 +208,7 @@ def _partitions_of(topic: NewTopic) -> int:
     return DEFAULT_PARTITIONS if count == -1 else count
 
 
-async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | None) -> None:
+async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | None) -> Topic:
     if not is_name(topic.name):
         raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, f"{topic.name[:300]!r}: {NAME_RULE}")
     count = _partitions_of(topic)
@@ -214,6 +216,8 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
         raise KafkaRefusal(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
     settings = {one.name: one.value or "" for one in topic.configs}
     topic_settings.check(settings)
+    assigned = topic.assignments
+    factor = bounded(len(assigned[0].broker_ids) if assigned else topic.replication_factor)
     # Scripts look for this exact text.
     there = KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     if dry_run is not None:
@@ -221,15 +225,37 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
         if await context.topics.find([topic.name]):
             raise there
         await dry_run.admit(topic.name, count)
-        return
+        return Topic(
+            name=topic.name,
+            partitions=(),
+            settings=settings,
+            inherited_retention_ms=await default_retention(context),
+            replication_factor=factor,
+        )
     try:
-        made = await context.topics.create(topic.name, count, settings)
+        made = await context.topics.create(topic.name, count, settings, factor)
     except KafkaRefusal as refused:
         is_taken = refused.reason is Error.TOPIC_ALREADY_EXISTS
         is_topic = is_taken and await context.topics.find([topic.name])
         # If no such topic exists, it is the name of a partition's channel that is taken.
         raise (there if is_topic else refused) from None
     warn_of_caveats(made, settings)
+    return made
+
+
+def _created(context: RequestContext, topic: Topic, count: int) -> NewTopicResponse:
+    """Describe a new topic. After a dry run it has no partitions, and therefore no id."""
+    cluster, partitions = context.brokers.cluster_id, topic.partitions
+    return NewTopicResponse(
+        name=topic.name,
+        topic_id=topic_id(cluster, partitions[0].vcid) if partitions else NO_UUID,
+        num_partitions=count,
+        replication_factor=topic.replication_factor,
+        configs=[
+            NewTopicSetting(name=one.name, value=one.value, config_source=one.config_source)
+            for one in described_topic(topic)
+        ],
+    )
 
 
 def warn_of_caveats(topic: Topic, given: Collection[str]) -> None:

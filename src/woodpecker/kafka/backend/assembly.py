@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from contextlib import AsyncExitStack
 
+from woodpecker.kafka.backend.administration import ClusterAdministration
 from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.queues import ShareQueues
@@ -39,10 +40,12 @@ def start_backend(
     coordinator.start()
     parts.push_async_callback(coordinator.close)
     partitions = LedPartitions(node)
+    topics = ChannelTopics(env, node.catalog.copy)
     return RequestContext(
         session=KafkaConnectionState(listener="", host=""),
         runtime=node.runtime,
-        topics=ChannelTopics(env, node.catalog.copy),
+        topics=topics,
+        administration=ClusterAdministration(node, topics),
         partitions=partitions,
         transactions=LedTransactions(node, partitions),
         queues=ShareQueues(env, groups, partitions),

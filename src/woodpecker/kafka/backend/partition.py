@@ -26,12 +26,14 @@ from woodpecker.kafka.ports import (
 )
 from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.isolation import last_stable
+from woodpecker.streaming.core.offsets import Offsets, newest_of
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import apply_age, delete_below, exact_start
-from woodpecker.streaming.node.read.offset_reader import OffsetReader
+from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader
 from woodpecker.streaming.requests import Channel
 
 # A Fetch applies the retention age only this long after it was last applied. Otherwise the start
@@ -210,6 +212,10 @@ class LedPartition:
         """Return the first record with that create time or a later one. Raises: KafkaRefusal."""
         return await self._as_leader(lambda: self._find_time(time_ms, committed=committed))
 
+    async def find_newest(self, *, committed: bool = False) -> TimedOffset | None:
+        """Return the first record with the highest create time. Raises: KafkaRefusal."""
+        return await self._as_leader(lambda: self._find_newest(committed=committed))
+
     async def delete_records(self, before: int) -> int:
         """Remove the records below ``before`` and return the new log start. Raises: KafkaRefusal."""
         return await self._as_leader(lambda: self._delete_records(before))
@@ -237,11 +243,40 @@ class LedPartition:
             raise refused_by(error) from error
 
     async def _find_time(self, time_ms: int, *, committed: bool) -> TimedOffset | None:
-        leader, start = self._leader, await self._start()
+        start = await self._start()
         end = self._stable(start) if committed else self._view.end
+        found = await self._first_from(time_ms, start, end, committed=committed)
+        if found is None:
+            # A newer leader may have such a record, so prove ownership before denying it [C7].
+            await self._leader.prove()
+        return found
+
+    async def _find_newest(self, *, committed: bool) -> TimedOffset | None:
+        await self._leader.prove()
+        start = await self._start()
+        end = self._stable(start) if committed else self._view.end
+        # The fold knows the highest time ever written, so the first probe usually hits. If that
+        # record is deleted, aborted or not yet durable, a binary search finds the highest other one.
+        low_ms, newest = 0, None
+        probe_ms = high_ms = self._leader.sequencer.fold.offsets.get(self.vcid, Offsets()).newest_ms
+        while low_ms <= high_ms and start < end:
+            found = await self._first_from(probe_ms, start, end, committed=committed)
+            if found is None:
+                high_ms = probe_ms - 1
+            else:
+                newest, low_ms, start = found, found.time_ms + 1, found.offset + 1
+            probe_ms = (low_ms + high_ms) // 2
+        return newest
+
+    async def _first_from(
+        self, time_ms: int, start: int, end: int, *, committed: bool
+    ) -> TimedOffset | None:
+        leader = self._leader
         reader = OffsetReader(leader, self.vcid, start, end, committed=committed)
         while reader.next < end:
             for numbered in await reader.read(time_ms=time_ms):
+                if _newest_ms(numbered) < time_ms:
+                    continue
                 batch = await self._fetcher.stored(numbered)
                 start = (await exact_start(leader, self.vcid, batch.base_offset)).offset
                 for delta, created_ms in _times_in(batch):
@@ -250,8 +285,6 @@ class LedPartition:
                             offset=offset, time_ms=created_ms, leader_epoch=batch.leader_epoch
                         )
             await leader.runtime.sleep_ms(0)
-        # A newer leader may have such a record, so prove ownership before denying it [C7].
-        await self._leader.prove()
         return None
 
     async def _delete_records(self, before: int) -> int:
@@ -274,6 +307,11 @@ class LedPartition:
             await self._leader.prove()
         except refusals.Refused as error:
             raise refused(error.refusal) from error
+
+
+def _newest_ms(batch: NumberedBatch) -> int:
+    source = batch.source
+    return source.newest_ms if isinstance(source, Entry) else newest_of(source.meta)
 
 
 def _times_in(batch: StoredBatch) -> Iterable[tuple[int, int]]:

@@ -15,11 +15,13 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, PartitionInfo, Topic, is_name
+from woodpecker.kafka.replicas import FACTOR, factor_of
 from woodpecker.kafka.topic_settings import OWN_LOG, attributes_of
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.core.default_retention import inherited_ms
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.topic_attributes import (
     RETENTION,
@@ -97,12 +99,12 @@ class ChannelTopics:
                 # Below feature level 5, the coordinator may have found a topic without its partitions.
                 if len(found) == sum(name in self._copy.channels for name in wanted):
                     return found
-        heads = (await self._ask(Locate(names=wanted), "find topics")).channels
+        heads = (await self.ask(Locate(names=wanted), "find topics")).channels
         return await in_waves(self._located, heads, LOCATED_AT_ONCE, lambda head: head.partitions)
 
     async def channels(self, name: str) -> Sequence[Channel]:
         """Return the channels of a topic's partitions, or none if it is missing. Raises: KafkaRefusal."""
-        found = await self._ask(Locate(names=[name]), "find topics")
+        found = await self.ask(Locate(names=[name]), "find topics")
         heads = [channel for channel in found.channels if not channel.topic]
         return [heads[0], *await self._parts_of(heads[0])] if heads else []
 
@@ -111,13 +113,17 @@ class ChannelTopics:
         found = await self._listed(ListChannels(prefix=prefix))
         return {channel.name: channel.partitions for channel in found}
 
-    async def create(self, name: str, partitions: int, settings: Mapping[str, str]) -> Topic:
+    async def create(
+        self, name: str, partitions: int, settings: Mapping[str, str], replication_factor: int = 1
+    ) -> Topic:
         """Create a topic and wait until all its partitions are served. Raises: KafkaRefusal."""
         if not is_name(name):
             raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
         attributes, age_s = repaired(
             attributes_of(settings), _age_s(settings.get(RETENTION)) or None
         )
+        if replication_factor != 1:
+            attributes += ((FACTOR, str(replication_factor)),)
         request = CreateChannel(
             name=name,
             request=self._env.runtime.token(),
@@ -126,19 +132,20 @@ class ChannelTopics:
             retention_age_s=age_s,
             attributes=attributes,
             activate=_of_policy(settings),
+            default_retention=RETENTION not in settings,
         )
-        made = await self._ask(request, f"create topic {name!r}", changes=True)
+        made = await self.ask(request, f"create topic {name!r}", changes=True)
         return await self._served(made)
 
     async def delete(self, name: str) -> None:
         """Delete a topic with all its partitions. Raises: KafkaRefusal."""
         request = DeleteChannel(name=name, request=self._env.runtime.token())
-        await self._ask(request, f"delete topic {name!r}", changes=True)
+        await self.ask(request, f"delete topic {name!r}", changes=True)
 
     async def grow(self, name: str, partitions: int) -> Topic:
         """Raise the number of a topic's partitions to ``partitions``. Raises: KafkaRefusal."""
         request = ChangeChannel(name=name, partitions=partitions)
-        return await self._served(await self._ask(request, f"add partitions to {name!r}"))
+        return await self._served(await self.ask(request, f"add partitions to {name!r}"))
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
         """Change settings of a topic. None restores the default. Raises: KafkaRefusal."""
@@ -149,22 +156,24 @@ class ChannelTopics:
             attributes=attributes_of(given),
             without=tuple(dict(attributes_of({key: "" for key in settings if key not in given}))),
             activate=_of_policy(given),
+            default_retention=RETENTION in settings and RETENTION not in given,
         )
-        head = await self._ask(request, f"change topic {name!r}")
+        head = await self.ask(request, f"change topic {name!r}")
         if needs_repair(head.attributes, head.retention_age_s):
             # During an upgrade the coordinator may be too old to know the rule [C37].
             attributes, _ = repaired(head.attributes, head.retention_age_s)
             request = ChangeChannel(name=name, retention_age_s=0, attributes=attributes)
-            head = await self._ask(request, f"change topic {name!r}")
+            head = await self.ask(request, f"change topic {name!r}")
         return await self._served(head)
 
-    # --- internals ---
-
-    async def _ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+        """Send a request to the coordinator. Raises: KafkaRefusal."""
         try:
             return await ask_coordinator(self._env, request, what, changes=changes)
         except WoodpeckerError as error:
             raise _refused(error) from error
+
+    # --- internals ---
 
     async def _sync(self, *, confirm: bool = False, missing: Sequence[str] = ()) -> bool:
         """Bring the copy up to date, and return False if the coordinator has no catalog."""
@@ -183,7 +192,7 @@ class ChannelTopics:
     async def _listed(self, request: ListChannels) -> Sequence[Channel]:
         found: list[Channel] = []
         while True:
-            page = await self._ask(request, "list topics")
+            page = await self.ask(request, "list topics")
             found += page.channels
             if not page.more:
                 return found
@@ -194,7 +203,7 @@ class ChannelTopics:
         if head.partitions == 1:
             return ()
         names = _names_of_parts(head)
-        found = await self._ask(Locate(names=names), f"find partitions of {head.name!r}")
+        found = await self.ask(Locate(names=names), f"find partitions of {head.name!r}")
         named = {channel.name: channel for channel in found.channels}
         if len(named) < len(names):
             raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, f"topic {head.name!r} is being deleted")
@@ -230,6 +239,8 @@ class ChannelTopics:
             partitions=tuple(self._partition(at, one) for at, one in enumerate((head, *parts))),
             settings=settings_of(head.attributes, head.retention_age_s),
             active=frozenset(active_settings(head.attributes)),
+            inherited_retention_ms=inherited_ms(head.attributes),
+            replication_factor=factor_of(head.attributes),
         )
         self._described[head.name] = head, topic
         return topic

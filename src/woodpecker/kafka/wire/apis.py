@@ -7,9 +7,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from woodpecker.kafka.wire import acls_api as acls
+from woodpecker.kafka.wire import cluster_api as cluster
 from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
+from woodpecker.kafka.wire import replicas_api as replicas
 from woodpecker.kafka.wire import session_api as session
 from woodpecker.kafka.wire import share_fetch_api as share_fetch
 from woodpecker.kafka.wire import share_groups_api as shares
@@ -17,7 +19,12 @@ from woodpecker.kafka.wire import topics_api as topics
 from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire import unsupported_api as unsupported
-from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, KAFKA_TRANSACTIONS, QUEUES
+from woodpecker.streaming.core.features import (
+    CONSUMER_PROTOCOL,
+    KAFKA_ADMIN_VERSIONS,
+    KAFKA_TRANSACTIONS,
+    QUEUES,
+)
 
 NEVER = 0x7FFF
 
@@ -56,6 +63,7 @@ class Api:
 API_VERSIONS = 18
 SASL_HANDSHAKE = 17
 SASL_AUTHENTICATE = 36
+DESCRIBE_QUORUM = 55
 STREAMS_HEARTBEAT = 88
 
 # librdkafka before 2.11.1 looks for specific versions: Produce 3 and 7, Fetch 4 and 10, ListOffsets
@@ -64,7 +72,16 @@ STREAMS_HEARTBEAT = 88
 _ALL = (
     Api(0, "Produce", records.ProduceRequest, records.ProduceResponse, 3, 8, offered=0),
     Api(1, "Fetch", records.FetchRequest, records.FetchResponse, 4, 11),
-    Api(2, "ListOffsets", records.ListOffsetsRequest, records.ListOffsetsResponse, 1, 5),
+    Api(
+        2,
+        "ListOffsets",
+        records.ListOffsetsRequest,
+        records.ListOffsetsResponse,
+        1,
+        7,
+        flexible_from=6,
+        levels={6: KAFKA_ADMIN_VERSIONS},
+    ),
     Api(
         3,
         "Metadata",
@@ -113,7 +130,16 @@ _ALL = (
     ),
     Api(17, "SaslHandshake", session.SaslHandshakeRequest, session.SaslHandshakeResponse, 0, 1),
     Api(18, "ApiVersions", session.ApiVersionsRequest, session.ApiVersionsResponse, 0, 2),
-    Api(19, "CreateTopics", topics.CreateTopicsRequest, topics.CreateTopicsResponse, 2, 4),
+    Api(
+        19,
+        "CreateTopics",
+        topics.CreateTopicsRequest,
+        topics.CreateTopicsResponse,
+        2,
+        7,
+        flexible_from=5,
+        levels={5: KAFKA_ADMIN_VERSIONS},
+    ),
     Api(20, "DeleteTopics", topics.DeleteTopicsRequest, topics.DeleteTopicsResponse, 1, 3),
     Api(21, "DeleteRecords", records.DeleteRecordsRequest, records.DeleteRecordsResponse, 0, 1),
     Api(
@@ -315,12 +341,95 @@ _ALL = (
         flexible_from=0,
         levels={0: QUEUES},
     ),
+    # These are advertised at every level. Without the two for reassignments, Terraform's provider
+    # deletes and recreates a topic in order to change its replication factor.
+    Api(
+        35,
+        "DescribeLogDirs",
+        cluster.DescribeLogDirsRequest,
+        cluster.DescribeLogDirsResponse,
+        1,
+        4,
+        flexible_from=2,
+    ),
+    Api(
+        43,
+        "ElectLeaders",
+        replicas.ElectLeadersRequest,
+        replicas.ElectLeadersResponse,
+        0,
+        2,
+        flexible_from=2,
+    ),
+    Api(
+        45,
+        "AlterPartitionReassignments",
+        replicas.AlterReassignmentsRequest,
+        replicas.AlterReassignmentsResponse,
+        0,
+        1,
+        flexible_from=0,
+    ),
+    Api(
+        46,
+        "ListPartitionReassignments",
+        replicas.ListReassignmentsRequest,
+        replicas.ListReassignmentsResponse,
+        0,
+        0,
+        flexible_from=0,
+    ),
+    Api(
+        48,
+        "DescribeClientQuotas",
+        cluster.DescribeClientQuotasRequest,
+        cluster.DescribeClientQuotasResponse,
+        0,
+        1,
+        flexible_from=1,
+    ),
+    Api(
+        49,
+        "AlterClientQuotas",
+        cluster.AlterClientQuotasRequest,
+        cluster.AlterClientQuotasResponse,
+        0,
+        1,
+        flexible_from=1,
+    ),
+    Api(
+        60,
+        "DescribeCluster",
+        cluster.DescribeClusterRequest,
+        cluster.DescribeClusterResponse,
+        0,
+        2,
+        flexible_from=0,
+    ),
+    Api(
+        74,
+        "ListConfigResources",
+        cluster.ListConfigResourcesRequest,
+        cluster.ListConfigResourcesResponse,
+        0,
+        0,
+        flexible_from=0,
+    ),
 )
 APIS = {api.key: api for api in _ALL}
 
 # These are advertised only to be refused. Otherwise librdkafka would wait in silence for a broker
 # that has them, and no client would give the server a chance to log what it wanted.
 _REFUSED = (
+    Api(
+        DESCRIBE_QUORUM,
+        "DescribeQuorum",
+        unsupported.UnreadRequest,
+        unsupported.DescribeQuorumResponse,
+        2,
+        2,
+        flexible_from=0,
+    ),
     Api(
         STREAMS_HEARTBEAT,
         "StreamsGroupHeartbeat",

@@ -101,10 +101,23 @@ class CreateTopicsRequest:
 
 
 @message
+class NewTopicSetting:
+    name: Text
+    value: Text | None
+    read_only: Bool = False
+    config_source: Int8 = -1
+    is_sensitive: Bool = False
+
+
+@message
 class NewTopicResponse:
     name: Text
+    topic_id: Uuid = since(7, default=NO_UUID)
     error_code: Int16 = 0
     error_message: Text | None = None
+    num_partitions: Int32 = since(5, default=-1)
+    replication_factor: Int16 = since(5, default=-1)
+    configs: Sequence[NewTopicSetting] | None = since(5, default=())
 
 
 @message

@@ -1,4 +1,4 @@
-"""The messages with which requests for unsupported kinds of groups are refused."""
+"""The messages with which unsupported requests are refused."""
 
 from __future__ import annotations
 
@@ -30,3 +30,11 @@ class StreamsHeartbeatResponse:
     warmup_tasks: NoArray = None
     endpoint_information_epoch: Int32 = 0
     partitions_by_user_endpoint: NoArray = None
+
+
+@message
+class DescribeQuorumResponse:
+    error_code: Int16
+    error_message: Text | None
+    topics: NoArray = ()
+    nodes: NoArray = ()

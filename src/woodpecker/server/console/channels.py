@@ -16,7 +16,8 @@ from woodpecker.server.console.messages import place_text
 from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.queue_state import QueueState, total_of
-from woodpecker.streaming.core.topic_attributes import settings_of
+from woodpecker.streaming.core.default_retention import inherited_ms
+from woodpecker.streaming.core.topic_attributes import RETENTION, settings_of
 from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -72,6 +73,7 @@ def _settings(info: ChannelInfo) -> list[answers.Setting]:
         for name, setting in SETTINGS.items()
         if setting.effect is Effect.APPLIED and setting.default is not None
     }
+    defaults[RETENTION] = inherited_ms(info.attributes) or defaults[RETENTION]
     return [
         answers.Setting(name=name, value=value, is_default=defaults.get(name) == value)
         for name, value in sorted((defaults | own).items())

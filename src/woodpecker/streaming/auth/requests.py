@@ -19,6 +19,10 @@ from woodpecker.streaming.core.access import Grant, Right, patterns_seen
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.retention_requests import (
+    GetDefaultRetention,
+    SetDefaultRetention,
+)
 
 _OF_OPERATORS = (
     requests.DescribeCluster,
@@ -29,6 +33,8 @@ _OF_OPERATORS = (
     requests.AddPchannels,
     requests.ListBroadcasts,
     requests.ResumeBroadcast,
+    GetDefaultRetention,
+    SetDefaultRetention,
 )
 
 
@@ -51,6 +57,7 @@ ACTS: dict[type[Request[Any]], str] = {
     requests.SetPolicy: "set policy",
     requests.AddPchannels: "add pchannels",
     requests.ResumeBroadcast: "resume broadcast",
+    SetDefaultRetention: "set default retention",
 }
 """The requests that the audit log records when they succeed, and the words that it uses."""
 
@@ -90,7 +97,7 @@ async def _ask_as(
         return await ask(request)
     match request:
         case _ if isinstance(request, _OF_OPERATORS):
-            authorizer.check(Right.OPERATE)
+            _check_operator(authorizer, principal, request)
         case requests.Locate():
             found = await ask(request)
             return replace(found, channels=_seen(authorizer, found.channels))
@@ -113,6 +120,24 @@ async def _ask_as(
         case _ if type(request) not in JUDGED_THERE:
             raise members_only()
     return await ask(request)
+
+
+def _check_operator(authorizer: Authorizer, principal: Principal, request: Request[Any]) -> None:
+    if isinstance(request, SetDefaultRetention):
+        check_default_retention(authorizer, principal)
+    else:
+        authorizer.check(Right.OPERATE)
+
+
+def check_default_retention(authorizer: Authorizer, principal: Principal) -> None:
+    """Raise Refused unless the principal may set the default, which can empty any topic."""
+    needed = ((Right.OPERATE, ""), (Right.MANAGE, "*"))
+    if any(authorizer.refusal(right, name, principal) for right, name in needed):
+        text = (
+            f"{principal.who} may not set the default retention: that needs the permissions "
+            "operate, and manage on *"
+        )
+        raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
 def members_only() -> Refused:

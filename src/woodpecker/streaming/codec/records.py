@@ -29,6 +29,7 @@ from woodpecker.streaming.core.records import (
     NodeRecord,
     PchannelRecord,
     Policy,
+    TopicDefaults,
     VchannelRecord,
 )
 
@@ -49,6 +50,7 @@ _KINDS: dict[type[object], str] = {
     Counters: "scounters",
     Features: "sfeatures",
     Policy: "spolicy",
+    TopicDefaults: "sdefaults",
     CheckpointsRecord: "checkpoints",
     BroadcastRecord: "broadcast",
     BroadcastKey: "broadcastkey",
@@ -85,6 +87,7 @@ COUNTERS = Key(path=f"{ROOT}counters", type=Counters)
 KAFKA_BROKERS = Key(path=f"{ROOT}kafka", type=KafkaBrokers)
 FEATURES = Key(path=f"{ROOT}features", type=Features)
 POLICY = Key(path=f"{ROOT}policy", type=Policy)
+TOPIC_DEFAULTS = Key(path=f"{ROOT}defaults", type=TopicDefaults)
 CATALOG_HEAD = Key(path=f"{CATALOG}head", type=CatalogHead)
 ACCESS = Key(path=f"{ROOT}access", type=Rules)
 

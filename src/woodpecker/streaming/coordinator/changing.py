@@ -15,14 +15,15 @@ from weakref import WeakValueDictionary
 
 from woodpecker.core.ids import check_name
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
-from woodpecker.streaming.core import reconciling, topic_attributes
+from woodpecker.streaming.core import default_retention, reconciling, topic_attributes
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.inheritance import MOST_SINGLES, needs_cover, scoped
@@ -31,7 +32,6 @@ from woodpecker.streaming.core.records import Life, VchannelRecord, partition_na
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
 
 TURN_WAIT_S = 1.0
@@ -51,16 +51,17 @@ class Changes:
 
     def __init__(
         self,
-        records: StreamRecords,
-        runtime: Runtime,
+        context: CoordinatorContext,
         owners: Owners,
         partitions: Partitions,
         catalog: ChannelCatalog,
+        defaults: Defaults,
         announce: Callable[[int], None],
     ) -> None:
         self.to_repair: dict[str, None] = {}
-        self._records = records
-        self._runtime = runtime
+        self._records = context.records
+        self._runtime = context.runtime
+        self._defaults = defaults
         self._owners = owners
         self._partitions = partitions
         self._catalog = catalog
@@ -76,7 +77,12 @@ class Changes:
         """
         async with self._turns.setdefault(request.name, asyncio.Lock()):
             try:
-                return await self._cover(await self._apply(request))
+                record = await self._cover(await self._apply(request))
+                # The default may have changed meanwhile.
+                while self._defaults.is_outdated(record):
+                    self._unsettled.add(request.name)
+                    record = await self._apply(ChangeChannel(name=request.name))
+                return record
             except (Refused, WoodpeckerError, asyncio.CancelledError):
                 if request.name in self._unsettled or request.partitions is not None:
                     self.to_repair[request.name] = None
@@ -146,7 +152,8 @@ class Changes:
         if record.topic:
             raise is_partition(record)
         request = as_settings(request, record)
-        attributes, age_s = _changed(record, request)
+        default_ms = await self._defaults.load()
+        attributes, age_s = _changed(record, request, default_ms)
         check_lags(request, record.attributes, attributes)
         count = await self._grow(record, request.partitions)
         names = (*dict(request.attributes), *request.without)
@@ -174,7 +181,7 @@ class Changes:
                 partitions=max(before.partitions, count),
                 attributes=attributes
                 if before.attributes == attributes
-                else _changed(before, request)[0],
+                else _changed(before, request, default_ms)[0],
                 retention_age_s=age_s,
                 retention_bytes=wanted.retention_bytes,
                 is_policy_unsettled=False,
@@ -291,11 +298,12 @@ class Changes:
 
 
 def _changed(
-    record: VchannelRecord, request: ChangeChannel
+    record: VchannelRecord, request: ChangeChannel, default_ms: int
 ) -> tuple[topic_attributes.Attributes, int | None]:
-    attributes, age_s = topic_attributes.changed(
-        record.attributes,
-        record.retention_age_s,
+    attributes, age_s = default_retention.changed(
+        (record.attributes, record.retention_age_s),
+        default_ms,
+        follow=request.default_retention,
         given=request.attributes,
         without=request.without,
         new_age_s=request.retention_age_s,

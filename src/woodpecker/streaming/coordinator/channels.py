@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -17,6 +17,7 @@ from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
 from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
@@ -29,6 +30,7 @@ from woodpecker.streaming.coordinator.policies import (
 )
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.catalog import placeholder
+from woodpecker.streaming.core.default_retention import following, without_mark
 from woodpecker.streaming.core.inheritance import needs_cover
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
@@ -110,8 +112,9 @@ class ChannelManager:
             self._delete_partition,
             self._placing.spread,
         )
+        self.defaults = Defaults(context.records, self.catalog, self._repair)
         self._changes = Changes(
-            context.records, context.runtime, owners, self._partitions, self.catalog, announce
+            context, owners, self._partitions, self.catalog, self.defaults, announce
         )
 
     @property
@@ -169,7 +172,11 @@ class ChannelManager:
         """
         _check_retention(request)
         request = await allowed_by_level(self._records, request)
-        attributes, age_s = repaired(first_attributes(request), request.retention_age_s)
+        attributes, age_s = repaired(
+            without_mark(first_attributes(request)), request.retention_age_s
+        )
+        if (await self.defaults.allowed_by_level(request)).default_retention:
+            attributes, age_s = following(attributes, await self.defaults.load())
         request = replace(request, attributes=attributes, retention_age_s=age_s)
         if request.partitions != 1 or request.own_log or request.name.startswith("_"):
             await self._check_level()
@@ -304,6 +311,7 @@ class ChannelManager:
         Raises: Refused: NOT_FOUND, INVALID, EXISTS, or UNKNOWN if part of it was done. Unavailable.
         """
         await self._check_level()
+        request = await self.defaults.allowed_by_level(request)
         return as_channel(await self._changes.apply(await allowed_by_level(self._records, request)))
 
     async def scope(self, request: ScopeSubscription) -> Channel:
@@ -335,6 +343,8 @@ class ChannelManager:
                 policy = policy_of(record.attributes, record.policy_version)
                 await send_policy(self._owners, [record, *others], policy)
             seen = await self._advance(name, seen, Life.ACTIVE)
+            if self.defaults.is_outdated(record):
+                await self._repair([name], 0)
         elif record is not None and record.state is Life.DELETING:
             if not record.topic:
                 await self._partitions.delete(record)
@@ -409,8 +419,9 @@ class ChannelManager:
             self._survey()
             while True:
                 self._jobs.start("maintain the catalog", self.catalog.maintain())
-                for name in list(self._changes.to_repair):
-                    self._jobs.start(f"repair channel {name}", self._changes.repair(name))
+                if not self.defaults.is_loaded:
+                    self._jobs.start("load the default retention", self.defaults.load())
+                await self._repair(list(self._changes.to_repair), 0)
                 # An operation that has only just begun is still being finished by its caller.
                 waiting = list(self._unfinished)
                 await self._runtime.sleep_ms(FINISH_AGAIN_MS)
@@ -419,6 +430,16 @@ class ChannelManager:
         finally:
             await self._jobs.stop()
             await self._partitions.stop()
+
+    async def _repair(self, names: Sequence[str], wait_ms: float) -> None:
+        """Repair channels in the background until that succeeds, and wait for the first attempt."""
+        for name in names:
+            self._changes.to_repair[name] = None
+            self._jobs.start(f"repair channel {name}", self._changes.repair(name))
+        until_ms = self._runtime.monotonic_ms() + wait_ms
+        for name in names:
+            if (left_ms := until_ms - self._runtime.monotonic_ms()) > 0:
+                await self._jobs.wait(f"repair channel {name}", left_ms)
 
     def _survey(self) -> None:
         """Count the channels, and note those to finish or repair."""

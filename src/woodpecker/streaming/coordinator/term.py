@@ -28,6 +28,10 @@ from woodpecker.streaming.core.records import Assignment, Policy
 from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.retention_requests import (
+    GetDefaultRetention,
+    SetDefaultRetention,
+)
 
 GAUGES_MS = 5_000.0
 BROADCAST_STATES = ("waiting", "pending", "parked")
@@ -79,6 +83,8 @@ class CoordinatorTerm:
             requests.Drain: operations.drain,
             requests.SetPolicy: operations.set_policy,
             requests.AddPchannels: self._add_pchannels,
+            GetDefaultRetention: self.channels.defaults.get,
+            SetDefaultRetention: self.channels.defaults.set,
             requests.Broadcast: self.broadcasts.broadcast,
             requests.GetBroadcast: self.broadcasts.get,
             requests.ListBroadcasts: self.broadcasts.list,

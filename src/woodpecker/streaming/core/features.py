@@ -25,6 +25,7 @@ ANNOUNCED = 2  # from here on all know announcements, and records that say how l
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
 QUEUES = 4
+DEFAULT_RETENTION = KAFKA_ADMIN_VERSIONS = 5
 PRODUCER_NAMES_BY_CHANNEL = 5
 CATALOG_SNAPSHOT = EXACT_STARTS = SUBSCRIPTIONS_IN_LOG = 5
 EXACT_STARTS = SUBSCRIPTIONS_IN_LOG = 5

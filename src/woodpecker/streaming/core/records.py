@@ -8,6 +8,7 @@
 ``stream/counters``       Counters
 ``stream/features``       Features
 ``stream/policy``         Policy
+``stream/defaults``       TopicDefaults
 ``stream/ckpt/<log id>``  CheckpointsRecord
 ``stream/b/<id>``         BroadcastRecord
 ``stream/bkey/<key>``     BroadcastKey
@@ -202,6 +203,13 @@ class Policy:
 
     balance: bool = True
     expected_nodes: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicDefaults:
+    """The cluster's defaults for topics. None means that no default is set."""
+
+    retention_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

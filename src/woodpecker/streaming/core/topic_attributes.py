@@ -19,6 +19,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 PREFIX = "kafka."
 ACTIVE_PREFIX = "kafka-active."
 RETENTION = "retention.ms"
+INHERITED = "kafka-default.retention.ms"  # see default_retention.py
 POLICY = "cleanup.policy"
 LONG_MAX = (1 << 63) - 1
 
@@ -58,7 +59,7 @@ def settings_of(attributes: Attributes, age_s: int | None) -> dict[str, str]:
     settings = {
         name.removeprefix(PREFIX): value for name, value in attributes if name.startswith(PREFIX)
     }
-    if age_s is None and is_compact_only(attributes):
+    if INHERITED in dict(attributes) or (age_s is None and is_compact_only(attributes)):
         return settings
     # Older versions change the age without touching the attribute, so the age is what counts.
     if _stored_age(settings.get(RETENTION)) != age_s:

@@ -22,6 +22,7 @@ from woodpecker.core.moved import mover
 from woodpecker.streaming import (
     frames,
     requests,
+    retention_requests,
     work_frames,
 )
 from woodpecker.streaming.core import refusals, values
@@ -106,6 +107,7 @@ def _named() -> dict[str, type[Any]]:
             refusals,
             frames,
             requests,
+            retention_requests,
             work_frames,
         )
         for kind in vars(module).values()

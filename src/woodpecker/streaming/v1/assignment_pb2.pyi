@@ -186,7 +186,7 @@ class CatalogChanges(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., until: _Optional[int] = ..., latest: _Optional[int] = ..., starts_empty: bool = ..., channels: _Optional[_Iterable[_Union[Channel, _Mapping]]] = ..., removed: _Optional[_Iterable[str]] = ..., is_loading: bool = ...) -> None: ...
 
 class CreateChannelRequest(_message.Message):
-    __slots__ = ("name", "request", "exist_ok", "pchannel", "retention_age_s", "retention_bytes", "attributes", "partitions", "own_log", "compact", "activate")
+    __slots__ = ("name", "request", "exist_ok", "pchannel", "retention_age_s", "retention_bytes", "attributes", "partitions", "own_log", "compact", "activate", "default_retention")
     NAME_FIELD_NUMBER: _ClassVar[int]
     REQUEST_FIELD_NUMBER: _ClassVar[int]
     EXIST_OK_FIELD_NUMBER: _ClassVar[int]
@@ -198,6 +198,7 @@ class CreateChannelRequest(_message.Message):
     OWN_LOG_FIELD_NUMBER: _ClassVar[int]
     COMPACT_FIELD_NUMBER: _ClassVar[int]
     ACTIVATE_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_RETENTION_FIELD_NUMBER: _ClassVar[int]
     name: str
     request: str
     exist_ok: bool
@@ -209,10 +210,11 @@ class CreateChannelRequest(_message.Message):
     own_log: bool
     compact: bool
     activate: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., exist_ok: bool = ..., pchannel: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., own_log: bool = ..., compact: bool = ..., activate: _Optional[_Iterable[str]] = ...) -> None: ...
+    default_retention: bool
+    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., exist_ok: bool = ..., pchannel: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., own_log: bool = ..., compact: bool = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ...) -> None: ...
 
 class ChangeChannelRequest(_message.Message):
-    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without", "compact", "retention_bytes", "activate")
+    __slots__ = ("name", "partitions", "retention_age_s", "attributes", "without", "compact", "retention_bytes", "activate", "default_retention")
     NAME_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     RETENTION_AGE_S_FIELD_NUMBER: _ClassVar[int]
@@ -221,6 +223,7 @@ class ChangeChannelRequest(_message.Message):
     COMPACT_FIELD_NUMBER: _ClassVar[int]
     RETENTION_BYTES_FIELD_NUMBER: _ClassVar[int]
     ACTIVATE_FIELD_NUMBER: _ClassVar[int]
+    DEFAULT_RETENTION_FIELD_NUMBER: _ClassVar[int]
     name: str
     partitions: int
     retention_age_s: int
@@ -229,7 +232,8 @@ class ChangeChannelRequest(_message.Message):
     compact: bool
     retention_bytes: int
     activate: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ...) -> None: ...
+    default_retention: bool
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ...) -> None: ...
 
 class DeleteChannelRequest(_message.Message):
     __slots__ = ("name", "request")
@@ -356,6 +360,26 @@ class AddPchannelsRequest(_message.Message):
     COUNT_FIELD_NUMBER: _ClassVar[int]
     count: int
     def __init__(self, count: _Optional[int] = ...) -> None: ...
+
+class GetDefaultRetentionRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class SetDefaultRetentionRequest(_message.Message):
+    __slots__ = ("retention_ms",)
+    RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    retention_ms: int
+    def __init__(self, retention_ms: _Optional[int] = ...) -> None: ...
+
+class DefaultRetention(_message.Message):
+    __slots__ = ("retention_ms", "topics", "pending")
+    RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    TOPICS_FIELD_NUMBER: _ClassVar[int]
+    PENDING_FIELD_NUMBER: _ClassVar[int]
+    retention_ms: int
+    topics: int
+    pending: int
+    def __init__(self, retention_ms: _Optional[int] = ..., topics: _Optional[int] = ..., pending: _Optional[int] = ...) -> None: ...
 
 class ProveRequest(_message.Message):
     __slots__ = ()

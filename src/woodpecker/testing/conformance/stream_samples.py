@@ -18,6 +18,11 @@ from woodpecker.streaming.core.values import (
     Where,
 )
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.retention_requests import (
+    DefaultRetention,
+    GetDefaultRetention,
+    SetDefaultRetention,
+)
 from woodpecker.testing.conformance import work_samples
 from woodpecker.testing.conformance.queue_samples import QUEUE_EXCHANGES
 
@@ -406,6 +411,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             partitions=3,
             own_log=True,
             compact=True,
+            default_retention=True,
             activate=("delete.retention.ms",),
         ),
         _CHANNEL,
@@ -419,6 +425,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             without=("owner",),
             compact=False,
             retention_bytes=0,
+            default_retention=True,
             activate=("delete.retention.ms",),
         ),
         requests.Channel(
@@ -447,6 +454,8 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (requests.Drain(node="n1", draining=False), _NODE),
     (requests.SetPolicy(balance=False, expected_nodes=3), _DONE),
     (requests.AddPchannels(count=4), _DONE),
+    (GetDefaultRetention(), DefaultRetention()),
+    (SetDefaultRetention(retention_ms=0), DefaultRetention(retention_ms=0, topics=2, pending=1)),
     (
         requests.Broadcast(
             key="change-2", targets=["a", "b"], payload=b"p", type="t", resources=["schema"]

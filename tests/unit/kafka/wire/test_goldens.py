@@ -49,7 +49,9 @@ def _theirs(api, version, kind):
 def _plain(value):
     """A value of kio's as plain ones, members by name."""
     if is_dataclass(value):
-        return {f.name.removesuffix("_ms"): _plain(getattr(value, f.name)) for f in fields(value)}
+        # Tagged fields are optional, and we have none.
+        untagged = [f.name for f in fields(value) if "tag" not in f.metadata]
+        return {name.removesuffix("_ms"): _plain(getattr(value, name)) for name in untagged}
     if isinstance(value, uuid.UUID):
         return value.bytes
     if isinstance(value, dt.timedelta):

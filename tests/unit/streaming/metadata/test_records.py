@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE
+from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, TOPIC_DEFAULTS
 
 from woodpecker.core.passes import key_text
 from woodpecker.errors import Corrupt, InvalidRequest, OutcomeUnknown
@@ -90,6 +90,7 @@ SAMPLES = [
     users.with_quota(RULES, "a.*", Quota(bytes_s=5)),
     CATALOG_HEAD,
     CATALOG_PAGE,
+    TOPIC_DEFAULTS,
 ]
 
 
@@ -198,7 +199,7 @@ def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
     # The samples of the catalog are in tests/golden.
-    for line, record in zip(lines, SAMPLES[:-2], strict=True):
+    for line, record in zip(lines, SAMPLES[:-3], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 

@@ -7,6 +7,7 @@ from woodpecker.testing.internal.stream_model.catalog.cases import CATALOG
 from woodpecker.testing.internal.stream_model.compact import COMPACTED
 from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
 from woodpecker.testing.internal.stream_model.cursors import CURSORS
+from woodpecker.testing.internal.stream_model.defaults import TOPIC_DEFAULTS
 from woodpecker.testing.internal.stream_model.groups import GROUPS
 from woodpecker.testing.internal.stream_model.growth import GROWTH
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
@@ -31,6 +32,7 @@ PARTS = (
     CONSUMERS,
     RECORDS,
     COMPACTED,
+    TOPIC_DEFAULTS,
     GROWTH,
     CATALOG,
     RESTORES,

@@ -1,0 +1,84 @@
+"""Reads and changes the settings of brokers for the handlers in ``configs.py``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from woodpecker.kafka.api.login import note
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.described_settings import OF_BROKER, OF_CLUSTER, described
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.streaming.auth.authorizer import Principal
+from woodpecker.streaming.auth.requests import check_default_retention
+from woodpecker.streaming.core.refusals import Refused
+
+DEFAULT_PARTITIONS = 1
+LOG_RETENTION = "log.retention.ms"
+# Tools and Kafka Connect read these to learn how the service behaves.
+OF_BROKERS = {
+    "auto.create.topics.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
+    "default.replication.factor": Setting(Effect.HARMLESS, Type.INT, "1"),
+    "delete.topic.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
+    "log.cleanup.policy": SETTINGS["cleanup.policy"],
+    "log.retention.bytes": SETTINGS["retention.bytes"],
+    LOG_RETENTION: SETTINGS["retention.ms"],
+    "message.max.bytes": SETTINGS["max.message.bytes"],
+    "min.insync.replicas": SETTINGS["min.insync.replicas"],
+    "num.partitions": Setting(Effect.APPLIED, Type.INT, str(DEFAULT_PARTITIONS)),
+}
+
+
+async def default_retention(context: RequestContext) -> str | None:
+    """Return the cluster's ``log.retention.ms``, if it is set. Raises: KafkaRefusal."""
+    found = await context.admin.default_retention_ms() if context.administration else None
+    return None if found is None else str(found)
+
+
+async def broker_settings(context: RequestContext) -> list[SettingResponse]:
+    """Return the settings, which are the same for all brokers. Raises: KafkaRefusal."""
+    given = {"auto.create.topics.enable": str(context.auto_create).lower()}
+    shown, retention_ms = described(OF_BROKERS, given, OF_BROKER), await default_retention(context)
+    for one in shown:
+        one.read_only = one.name != LOG_RETENTION
+        if one.name == LOG_RETENTION and retention_ms is not None:
+            one.value, one.config_source = retention_ms, OF_CLUSTER
+    return shown
+
+
+async def configure_brokers(
+    context: RequestContext, broker: str, changes: Mapping[str, str | None], *, validate_only: bool
+) -> None:
+    """Change the default of all brokers, for which ``broker`` is "". Raises: KafkaRefusal.
+
+    Deleting any other setting succeeds, because none can have been set. ``kafka-reassign-partitions
+    --verify`` deletes the throttles of replication in this way.
+    """
+    for name, value in changes.items():
+        if value is not None and (problem := _problem(broker, name, value)):
+            raise KafkaRefusal(Error.INVALID_CONFIG, f"{name[:200]} {problem}")
+    if broker or LOG_RETENTION not in changes:
+        return
+    try:
+        check_default_retention(context.authorizer, context.session.principal or Principal())
+    except Refused as error:
+        note(context, "set default retention", "", refused=error.refusal.message)
+        raise KafkaRefusal(Error.CLUSTER_AUTHORIZATION_FAILED, error.refusal.message) from None
+    if not validate_only:
+        value = changes[LOG_RETENTION]
+        await context.admin.set_default_retention_ms(None if value is None else int(value.strip()))
+        note(context, "set default retention", "")
+
+
+def _problem(broker: str, name: str, value: str) -> str:
+    if name != LOG_RETENTION:
+        return (
+            f"cannot be changed: the only dynamic broker setting is {LOG_RETENTION}. Configure "
+            "each topic, or see `woodpecker up --help`"
+        )
+    if broker:
+        return "is the same for all brokers: set it with --entity-default"
+    expected = OF_BROKERS[name].expected(value)
+    return f"must be {expected}, not {value[:100]!r}" if expected else ""

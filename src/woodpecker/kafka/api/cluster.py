@@ -1,0 +1,84 @@
+"""Handles DescribeCluster and DescribeLogDirs."""
+
+from __future__ import annotations
+
+from woodpecker.kafka.api.login import note, refusal
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.replicas import Placement
+from woodpecker.kafka.wire.cluster_api import (
+    ClusterBroker,
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    LogDir,
+    LogDirPartition,
+    LogDirTopic,
+)
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.access import Right
+
+BROKERS = 1  # the type of endpoint that is not a KRaft controller
+LOG_DIR = "/woodpecker"
+
+
+def check_cluster(context: RequestContext, what: str) -> None:
+    """Raise KafkaRefusal unless the user may operate the cluster. ``what`` is for the audit log."""
+    found = refusal(context, Right.OPERATE, "")
+    if found is not None:
+        note(context, what, "", refused=found.message)
+        raise KafkaRefusal(Error.CLUSTER_AUTHORIZATION_FAILED, found.message)
+
+
+async def describe(
+    context: RequestContext, request: DescribeClusterRequest
+) -> DescribeClusterResponse:
+    """Return the cluster's id and its live brokers, as Metadata does."""
+    if request.endpoint_type != BROKERS:
+        text = "there are no KRaft controllers: use --bootstrap-server"
+        return DescribeClusterResponse(
+            error_code=Error.MISMATCHED_ENDPOINT_TYPE, error_message=text
+        )
+    brokers = await context.brokers.all(context.session.listener)
+    return DescribeClusterResponse(
+        cluster_id=context.brokers.cluster_id,
+        controller_id=Placement(brokers).controller,
+        brokers=[
+            ClusterBroker(broker_id=one.number, host=one.host, port=one.port, rack=one.zone)
+            for one in brokers
+        ],
+    )
+
+
+async def describe_log_dirs(
+    context: RequestContext, request: DescribeLogDirsRequest
+) -> DescribeLogDirsResponse:
+    """Return the sizes of the partitions that this broker leads, so that each counts only once."""
+    try:
+        check_cluster(context, "describe log directories")
+    except KafkaRefusal as refused:
+        return DescribeLogDirsResponse(error_code=refused.reason)
+    directory = LogDir(log_dir=LOG_DIR)
+    try:
+        directory.topics = await _sizes(context, request)
+    except KafkaRefusal as refused:
+        # Clients take a response without directories for a missing permission.
+        directory.error_code = refused.reason
+    return DescribeLogDirsResponse(results=[directory])
+
+
+async def _sizes(context: RequestContext, request: DescribeLogDirsRequest) -> list[LogDirTopic]:
+    wanted = {one.topic: set(one.partitions) for one in request.topics or ()}
+    is_all = request.topics is None
+    topics = await (context.topics.list() if is_all else context.topics.find(list(wanted)))
+    sizes, found = await context.admin.stored_bytes(), []
+    for topic in topics:
+        partitions = [
+            LogDirPartition(partition_index=one.index, partition_size=sizes[one.vcid])
+            for one in topic.partitions
+            if one.vcid in sizes and (is_all or one.index in wanted[topic.name])
+        ]
+        if partitions:
+            found.append(LogDirTopic(name=topic.name, partitions=partitions))
+    return found

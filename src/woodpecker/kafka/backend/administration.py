@@ -1,0 +1,57 @@
+"""Implements ``kafka.context.Administration``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from woodpecker.kafka.backend.topics import ChannelTopics
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.replicas import FACTOR
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.expiry import occupied_bytes
+from woodpecker.streaming.node.service import StreamingNode
+from woodpecker.streaming.requests import ChangeChannel
+from woodpecker.streaming.retention_requests import (
+    GetDefaultRetention,
+    SetDefaultRetention,
+)
+
+
+class ClusterAdministration:
+    """Passes changes to the coordinator, and measures the partitions of one node."""
+
+    def __init__(self, node: StreamingNode, topics: ChannelTopics) -> None:
+        self._node = node
+        self._ask = topics.ask
+
+    async def default_retention_ms(self) -> int | None:
+        """Return the cluster's default retention, or None if none is set."""
+        try:
+            found = await self._ask(GetDefaultRetention(), "read the default retention")
+        except KafkaRefusal as refused:
+            # A coordinator of an earlier version does not know the request.
+            if refused.reason is Error.INVALID_REQUEST:
+                return None
+            raise
+        return found.retention_ms
+
+    async def set_default_retention_ms(self, retention_ms: int | None) -> None:
+        """Set the default retention, or remove it with None."""
+        request = SetDefaultRetention(retention_ms=retention_ms)
+        await self._ask(request, "set the default retention", changes=True)
+
+    async def set_replication_factor(self, topic: str, factor: int) -> None:
+        """Change the replication factor that a topic reports."""
+        request = ChangeChannel(name=topic, attributes=((FACTOR, str(factor)),))
+        await self._ask(request, f"change topic {topic!r}")
+
+    async def stored_bytes(self) -> Mapping[int, int]:
+        """Return by vcid the size of each partition that this member leads."""
+        sizes = {}
+        for owner in list(self._node.owners.values()):
+            if (leader := owner.serving) is not None:
+                fold = leader.sequencer.fold
+                for vcid in fold.vchannels:
+                    sizes[vcid] = occupied_bytes(fold, vcid, earliest=leader.earliest)
+                await self._node.runtime.sleep_ms(0)
+        return sizes

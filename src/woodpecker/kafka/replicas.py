@@ -1,0 +1,60 @@
+"""Chooses the brokers that Metadata lists as the replicas of a partition.
+
+The store protects the data, so only the leader matters. But tools count the list and may recreate a
+topic whose count is wrong, so it always has as many entries as the topic has declared. Consumers
+take a partition to be local in the rack of every listed replica (KIP-881), so all entries are in
+the leader's zone. Where that zone has too few live brokers, they are repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import cycle, islice
+
+from woodpecker.kafka.context import BrokerAddress
+from woodpecker.streaming.core.topic_attributes import Attributes
+
+# This is no topic setting, because tools remove the settings that they have not declared.
+FACTOR = "kafka-replication-factor"
+# It bounds the size of Metadata responses.
+MAX_FACTOR = 32
+
+
+def bounded(factor: int) -> int:
+    """Return the factor that is reported for a declared one. -1 asks for the default, which is 1."""
+    return min(max(factor, 1), MAX_FACTOR)
+
+
+def factor_of(attributes: Attributes) -> int:
+    """Return the replication factor of a channel. Attributes are free text."""
+    try:
+        return bounded(int(dict(attributes).get(FACTOR, 1)))
+    except ValueError:
+        return 1
+
+
+class Placement:
+    """Lists replicas among the live brokers.
+
+    Attributes:
+        numbers: The broker id of each node.
+    """
+
+    def __init__(self, brokers: Sequence[BrokerAddress]) -> None:
+        self.numbers = {broker.node: broker.number for broker in brokers}
+        self._zones = {broker.number: broker.zone for broker in brokers}
+        self._lists: dict[tuple[str, int], tuple[int, ...]] = {}
+
+    @property
+    def controller(self) -> int:
+        """The broker to which clients send administrative requests. Any broker serves them."""
+        return min(self._zones, default=-1)
+
+    def replicas(self, leader: str, factor: int) -> tuple[int, ...]:
+        """Return ``factor`` broker ids, beginning with the leader's if that is a live broker."""
+        if (leader, factor) not in self._lists:
+            first = self.numbers.get(leader, self.controller)
+            peers = [number for number, zone in self._zones.items() if zone == self._zones[first]]
+            peers.sort(key=lambda number: (number < first, number))
+            self._lists[leader, factor] = tuple(islice(cycle(peers), factor))
+        return self._lists[leader, factor]

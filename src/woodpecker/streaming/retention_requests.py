@@ -1,0 +1,34 @@
+"""The requests that read and change the cluster's default retention."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from woodpecker.streaming.requests import Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DefaultRetention:
+    """Describes the default retention.
+
+    Attributes:
+        retention_ms: -1 means forever, and so does None, which says that no default is set.
+        topics: the number of topics that follow the default.
+        pending: how many of those the coordinator has yet to update.
+    """
+
+    retention_ms: int | None = None
+    topics: int = 0
+    pending: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GetDefaultRetention(Request["DefaultRetention"]):
+    """Asks for the default retention."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SetDefaultRetention(Request["DefaultRetention"]):
+    """Sets the default retention, or removes it with None. It is safe to repeat."""
+
+    retention_ms: int | None = None
