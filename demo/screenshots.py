@@ -59,6 +59,7 @@ PAGES = {
     "logs": "stream.p0",
     "logs/stream.p0": "Payload",
     "members": "member-3",
+    "users": "There are no ACLs",
     "doctor": "Test the store",
     "": "Write latency",
 }

@@ -6,10 +6,13 @@ import time
 from dataclasses import replace
 
 from tests.day.clients.base import Login, Reason, refused
+from tests.day.clients.kafka import KafkaClient
 from tests.day.feature import Feature
 from tests.day.topics import NEIGHBOUR, TOPIC, Topic
 
 from woodpecker.testing.servers.certificates import make_certificates
+
+PASSWORD = "chosen by the reader"
 
 
 class Secret(Feature):
@@ -27,7 +30,10 @@ class Secret(Feature):
 
 
 class UsersWithTls(Feature):
-    """The day's user has every permission on ``shop.*`` and none beyond."""
+    """The day's user has every permission on ``shop.*`` and none beyond.
+
+    The reader has ACLs instead of grants, and Kafka's tools have set them and a password.
+    """
 
     def prepare(self, day):
         files = make_certificates(day.directory / "certificates")
@@ -44,10 +50,17 @@ class UsersWithTls(Feature):
             return replace(day.operator, key=key)
 
         day.user = add("shop", "--read", "shop.*", "--write", "shop.*", "--manage", "shop.*")
-        self._reader = add("reader", "--read", TOPIC)
+        self._reader = add("reader")
         self._outsider = add("outsider", "--read", "hr.*", "--write", "hr.*", "--manage", "hr.*")
 
+    def configure(self, day):
+        admin = Login(secret=day.shell.run("cluster", "secret").strip(), tls=day.operator.tls)
+        # The reader's key keeps working, because the day's clients use it with SCRAM-SHA-256.
+        KafkaClient(day.service, admin).set_up_reader("reader", PASSWORD, "shop.", NEIGHBOUR)
+
     def check(self, day):
+        login = replace(day.operator, key=f"reader:{PASSWORD}")
+        assert KafkaClient(day.service, login, "SCRAM-SHA-512").topics() == [TOPIC]
         reader = day.client_of(self._reader)
         assert reader.topics() == [TOPIC]
         day.assert_topic_is_whole(reader)

@@ -19,6 +19,7 @@ from tests.golden import (
     subscription_samples,
     txn_samples,
 )
+from tests.golden.access_samples import ACCESS_RULES
 from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, TOPIC_DEFAULTS
 
 from woodpecker.codec import endmark, records
@@ -464,6 +465,11 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
+    Golden(
+        file="stream-access.v2.json",
+        make=lambda: stream_records.encode(ACCESS_RULES, nonce="5" * 32),
+        value=ACCESS_RULES,
+    ),
     Golden(
         file="stream-catalog-head.v1.json",
         make=lambda: stream_records.encode(CATALOG_HEAD, nonce="5" * 32),

@@ -28,6 +28,7 @@ from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
+from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.records import CatalogHead, CatalogPage
 
 HERE = Path(__file__).parent
@@ -40,6 +41,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "node.v1.json": records.decode_node,
     "disk.v1.json": records.decode_disk,
     "proof.v1.json": records.decode_tokens,
+    "stream-access.v2.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-catalog-head.v1.json": partial(
         stream_records.decode, type_=CatalogHead, where="golden"
     ),

@@ -172,6 +172,16 @@ def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters
         expect(page.get_by_role("alert")).to_contain_text("'failed' is compacted", timeout=20_000)
 
 
+def test_acls_are_shown_on_the_page_of_users(browser: Browser, service: Serving) -> None:
+    command(*service.argv[3:5], "acl", "add", "ann", "read", "topic", "pay.*", "--deny")
+    with watched(browser) as page:
+        page.goto(f"http://{service.http}/#/users")
+        cells = page.get_by_role("region", name="ACLs").get_by_role("cell")
+        expect(cells).to_have_text(
+            ["ann", "deny", "read", "topic", "pay.", "prefix", "*"], timeout=20_000
+        )
+
+
 def test_a_group_of_kafkas_consumers_is_reset_in_a_topic(
     browser: Browser, service: Serving
 ) -> None:

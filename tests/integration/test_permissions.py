@@ -9,18 +9,20 @@ from __future__ import annotations
 import asyncio
 from base64 import b64encode
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 import pytest_asyncio
 from tests.integration import access_kit as kit
 from tests.integration.access_kit import PAYLOAD, TOPIC, Secured
+from tests.unit.kafka.acl_kit import acls, creating
 from tests.unit.kafka.share_kit import reset_request
 from tests.unit.kafka.txn_kit import txn_batch
 
 from woodpecker.app.streaming import make_dialer
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
-from woodpecker.kafka.wire import acls_api, cluster_api, replicas_api, session_api
+from woodpecker.kafka.wire import acls_api, cluster_api, passwords_api, replicas_api, session_api
 from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
 from woodpecker.kafka.wire import records_api as records
@@ -555,6 +557,10 @@ CHANGED = topics.ChangedResource(
 ALL_ACLS = acls_api.DescribeAclsRequest(
     resource_type_filter=1, pattern_type_filter=1, operation=1, permission_type=1
 )
+DELETE_ACLS = acls_api.DeleteAclsRequest(filters=[replace(ALL_ACLS, principal_filter="User:none")])
+DELETE_PASSWORD = passwords_api.AlterPasswordsRequest(
+    deletions=[passwords_api.PasswordDeletion(name="none", mechanism=1)]
+)
 OUTSIDER = {"group_id": CLAIMED, "generation_id": 1, "member_id": "none"}
 NO_MEMBER = {"served_with": Error.UNKNOWN_MEMBER_ID}
 STRANGER = {"transactional_id": TXN_ID, "producer_id": 1, "producer_epoch": 0}
@@ -682,6 +688,10 @@ KAFKA = {
     "DescribeClientQuotas": (ANY_USER, kafka(cluster_api.DescribeClientQuotasRequest())),
     "AlterClientQuotas": (ANY_USER, kafka(cluster_api.AlterClientQuotasRequest(entries=[]))),
     "ListConfigResources": (ANY_USER, kafka(cluster_api.ListConfigResourcesRequest())),
+    "CreateAcls": (NO_USER, kafka(creating(acls("none", "allow all cluster")))),
+    "DeleteAcls": (NO_USER, kafka(DELETE_ACLS)),
+    "DescribeUserScramCredentials": (OPERATE, kafka(passwords_api.DescribePasswordsRequest())),
+    "AlterUserScramCredentials": (NO_USER, kafka(DELETE_PASSWORD)),
     "DescribeAcls": (OPERATE, kafka(ALL_ACLS)),
 }
 
@@ -743,6 +753,7 @@ HTTP = {
     "/overview": (OPERATE, http("/overview")),
     "/members": (OPERATE, http("/members")),
     "/members/{name}/drain": (OPERATE, http(f"/members/{NODE}/drain", "POST")),
+    "/users": (OPERATE, http("/users")),
     "/doctor": (OPERATE, http("/doctor", "POST")),
     "/logs": (OPERATE, http("/logs")),
     "/logs/{name}": (OPERATE, http("/logs/stream.p0")),

@@ -131,7 +131,7 @@ async def test_users_of_the_service(tmp_path):
         assert {
             ("TOPIC", "orders", "User:team", "WRITE"),
             ("GROUP", "pay.", "User:boss", "READ"),
-            ("BROKER", "kafka-cluster", "User:boss", "ALL"),
+            ("BROKER", "kafka-cluster", "User:boss", "DESCRIBE"),
         } < acls
         assert not await asyncio.to_thread(acls_of, team)  # this client passes over the error
         told = (await shell("audit")).decode()

@@ -108,6 +108,7 @@ SECTIONS = {
     ),
     "Access control": (
         Listed("user", "cluster.users", "Manage users and their permissions."),
+        Listed("acl", "cluster.acls", "Allow and deny single operations, as in Kafka."),
         Listed("quota", "cluster.quotas", "Limit throughput, storage, channels and consumers."),
         Listed("audit", "cluster.audit", "Show administrative changes and refused requests."),
     ),

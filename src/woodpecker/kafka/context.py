@@ -19,6 +19,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.metadata.access import AccessRecords
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +93,7 @@ class RequestContext:
     coordinator: GroupCoordinator
     brokers: Brokers
     authorizer: Authorizer
+    access: AccessRecords | None = None
     quotas: ConsumerQuotas | None = None
     transactions: Transactions | None = None
     queues: Queues | None = None

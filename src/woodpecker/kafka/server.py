@@ -144,6 +144,8 @@ class KafkaServer:
         """
         authorizer = self._context.authorizer
         for connection in list(self._connections):
+            if connection.session.is_changing_passwords:
+                continue
             principal = connection.session.principal
             if not (authorizer.is_open if principal is None else authorizer.is_current(principal)):
                 connection.close()

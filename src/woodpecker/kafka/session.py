@@ -29,6 +29,7 @@ class KafkaConnectionState:
         version: The version of the request that is starting. Requests start one at a time.
         too_large: Why the records of that request were discarded, or "" if they were not.
         principal: Who logged in, or None. No login is needed while the service has no users.
+        is_changing_passwords: Whether such a request is running. It checks the login at its end.
         is_private: Whether the connection uses TLS.
         mechanism, scram: The state of a login in progress.
         is_bare: Whether that login's messages have no header, as after SaslHandshake version 0.
@@ -55,6 +56,7 @@ class KafkaConnectionState:
     version: int = 0
     too_large: str = ""
     principal: Principal | None = None
+    is_changing_passwords: bool = False
     is_private: bool = False
     mechanism: str = ""
     scram: ScramLogin | None = None

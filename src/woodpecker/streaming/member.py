@@ -75,6 +75,7 @@ class Member:
 
     Attributes:
         authorizer: checks permissions in this process. It has its rules once ``start`` returns.
+        access: changes those rules.
     """
 
     def __init__(
@@ -99,7 +100,7 @@ class Member:
         self.authorizer = Authorizer(keyring or Keyring(runtime=env.runtime), env.runtime)
         self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
         self.authorizer.on_event = self._audit_log.add
-        self._access = AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)
+        self.access = AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)
         self.coordinator: Coordinator | None = None
         self.node: StreamingNode | None = None
         if roles.coordinator:
@@ -168,7 +169,7 @@ class Member:
             Unavailable, OutcomeUnknown: the metadata store is unreachable; try again.
             Conflict: this is a standalone service, and another one is running.
         """
-        await self._access.start(self.authorizer.follow)
+        await self.access.start(self.authorizer.follow)
         if self.node is not None and self._sole is not None:
             await self._sole.claim(self.node.register)
         elif self.node is not None:
@@ -190,7 +191,7 @@ class Member:
             if self._sole is not None:
                 self._sole.release()
         await self._dialer.end()
-        await self._access.stop()
+        await self.access.stop()
         await self._audit_log.close()
 
 

@@ -15,7 +15,17 @@ from confluent_kafka import (
     Producer,
     TopicPartition,
 )
-from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, NewTopic, OffsetSpec
+from confluent_kafka.admin import (
+    AclBinding,
+    AdminClient,
+    ConfigResource,
+    NewPartitions,
+    NewTopic,
+    OffsetSpec,
+    ScramCredentialInfo,
+    ScramMechanism,
+    UserScramCredentialUpsertion,
+)
 from tests.day.clients.base import TIMEOUT_S, Client, Reason, Refused
 
 REASONS = {
@@ -87,6 +97,26 @@ def _offsets(admin, name, position):
 
 
 class KafkaClient(Client):
+    def __init__(self, service, login, mechanism="SCRAM-SHA-256"):
+        super().__init__(service, login)
+        self._mechanism = mechanism
+
+    def set_up_reader(self, user, password, prefix, denied):
+        """Set a password for SCRAM-SHA-512, and allow reading all topics of a prefix but one."""
+        acls = [
+            AclBinding("TOPIC", prefix, "PREFIXED", f"User:{user}", "*", "READ", "ALLOW"),
+            AclBinding("GROUP", "*", "LITERAL", f"User:{user}", "*", "DESCRIBE", "ALLOW"),
+            AclBinding("TOPIC", denied, "LITERAL", f"User:{user}", "*", "ALL", "DENY"),
+        ]
+        info = ScramCredentialInfo(ScramMechanism.SCRAM_SHA_512, 4096)
+        change = UserScramCredentialUpsertion(user, info, password.encode())
+
+        def work(admin):
+            futures = admin.create_acls(acls) | admin.alter_user_scram_credentials([change])
+            return [future.result() for future in futures.values()]
+
+        self._ask(work)
+
     def _options(self):
         options = {"bootstrap.servers": ",".join(self.addresses("kafka")), "log_level": 0}
         protocol = "plaintext"
@@ -95,7 +125,7 @@ class KafkaClient(Client):
         if self.login.key or self.login.secret:
             credential = self.login.key or f"_cluster:{self.login.secret}"
             options["sasl.username"], options["sasl.password"] = credential.split(":", 1)
-            protocol, options["sasl.mechanism"] = f"sasl_{protocol}", "SCRAM-SHA-256"
+            protocol, options["sasl.mechanism"] = f"sasl_{protocol}", self._mechanism
         return options | {"security.protocol": protocol}
 
     def _change(self, work):

@@ -28,6 +28,7 @@ from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import forks
 from woodpecker.streaming.codec import records as stream_records
+from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
@@ -47,6 +48,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "fork": forks.decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
+    "saccess": partial(stream_records.decode, type_=Rules, where="record"),
     "cataloghead": partial(stream_records.decode, type_=CatalogHead, where="record"),
     "catalogpage": partial(stream_records.decode, type_=CatalogPage, where="record"),
 }

@@ -164,6 +164,7 @@ class Service:
             coordinator=GroupCoordinator(self.runtime, groups),
             brokers=self,
             authorizer=service._member.authorizer,
+            access=service._member.access,
             quotas=self.node.quotas,
             feature_level=KnownLevel(self.records, self.runtime).get,
         )

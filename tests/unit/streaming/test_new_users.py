@@ -6,7 +6,7 @@ from tests.unit.kafka.service_kit import a_service, a_store
 
 from woodpecker.app.streaming import access_of
 from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -19,11 +19,11 @@ async def test_a_running_member_knows_a_new_user_and_a_new_grant():
             service.context.authorizer,
         )
         ann = authorizer.plain(*(await access.add_key("ann", with_key=True)).split(":"))
-        assert authorizer.refusal(Right.READ, "orders", ann) is not None
+        assert authorizer.refusal(Action.READ, "orders", ann) is not None
         grants = [users.make_grant("read", "orders")]
         await access.change(lambda before: users.granted(before, "ann", grants))
         await access.wait_until_known()
-        assert authorizer.refusal(Right.READ, "orders", ann) is None
+        assert authorizer.refusal(Action.READ, "orders", ann) is None
 
 
 @on_virtual_time

@@ -60,7 +60,7 @@ async def test_an_exact_name_counts_only_that_channel():
 async def test_a_user_without_the_permission_learns_nothing_of_a_quota():
     async with limited("hidden.*", channels=1) as (ann, admin):
         await admin.create_channel("hidden.a")
-        with pytest.raises(InvalidRequest, match="needs the manage permission"):
+        with pytest.raises(InvalidRequest, match="may not create"):
             await ann.create_channel("hidden.b")
 
 

@@ -55,14 +55,17 @@ transaction.state.log.min.isr=1
 async def kafka_server(
     directory: Path, cache: Path, *, settings: str = "", jvm_flags: Sequence[str] = ()
 ) -> AsyncIterator[tuple[str, int]]:
-    """Address and process id of the broker. ``settings``: further lines of its properties. Raises: NotHere."""
+    """Address and process id of the broker. Raises: NotHere.
+
+    ``settings`` has further lines of its properties, which may use ``{port}`` and ``{controller}``.
+    """
     java = find_program("java", "give --kafka HOST:PORT, or install java 17 and mvn to start one")
     jars = await kafka_jars(cache)
     port, controller = free_port(), free_port()
     properties = directory / "kafka.properties"
     properties.write_text(
         PROPERTIES.format(host=HOST, port=port, controller=controller, data=directory / "kafka")
-        + settings
+        + settings.replace("{port}", str(port)).replace("{controller}", str(controller))
     )
     run = [java, HEAP, *jvm_flags, "-cp", f"{jars}/*"]
     setup = [*run, "kafka.tools.StorageTool", "format", "-t", CLUSTER_ID, "-c", str(properties)]

@@ -1,7 +1,9 @@
-"""``woodpecker user add|list|remove|grant|revoke``, which manage users and their permissions."""
+"""``woodpecker user``, which manages users, their keys and passwords, and their grants."""
 
 from __future__ import annotations
 
+import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -12,11 +14,13 @@ from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.exposure import warn_of_readable_secret
 from woodpecker.cli.common.output import print_json, print_table, time_text
 from woodpecker.cli.common.session import Session
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.streaming.core.access import Grant, Rules, User
+
+PASSWORD_MAX_BYTES = 1024
 
 UserName = Annotated[str, typer.Argument(metavar="USER", help="The name of the user.")]
 RightName = Annotated[
@@ -52,6 +56,7 @@ def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
     group = CommandGroup(help="Manage the users of the streaming service and their permissions.")
     group.command("add")(add)
+    group.command("password")(password)
     group.command("list")(list_users)
     group.command("remove")(remove)
     group.command("grant")(grant)
@@ -103,12 +108,72 @@ def add(
 
     key, rules = session.with_client(work)
     user = rules.users[name]
+    if key and any(one.salt != user.salt for one in user.passwords):
+        typer.echo(
+            "this key does not work with SCRAM, because Kafka's tools have set a password for the "
+            f"user: to use both, set it again with `woodpecker user password {name}`",
+            err=True,
+        )
     if session.is_json:
         print_json({**_facts(user), "credential": key or None})
         return
     if key:
         print(key)
     _tell(f"user {name} can now log in{' with this key' if key else ''}", rules)
+
+
+def password(
+    ctx: typer.Context,
+    name: UserName,
+    removes: Annotated[bool, typer.Option("--remove", help="Remove the password.")] = False,
+) -> None:
+    """Set a user's password for Kafka's clients and the console, and add the user if needed.
+
+    It asks for the password on a terminal, and otherwise reads it from standard input.
+    """
+    from woodpecker.streaming.core import users
+
+    session: Session = ctx.obj
+    if removes:
+        user = session.with_client(load_rules, reads=True).users.get(name)
+        if user is None or not user.passwords:
+            raise NotFound(f"there is no user {name!r} with a password; see `woodpecker user list`")
+        text = f"the password of user {name} is removed"
+        change(ctx, lambda before: users.without_passwords(before, name), text)
+        return
+    chosen = _read_password()
+
+    async def work(client: Client) -> Rules:
+        from woodpecker.app.streaming import access_of
+
+        rules = await access_of(client).set_password(name, chosen)
+        await note(client, f"user {name} has a new password")
+        await access_of(client).wait_until_known()
+        warn_of_readable_secret(client.environment.catalog.store.url)
+        return rules
+
+    rules = session.with_client(work)
+    if session.is_json:
+        print_json(_facts(rules.users[name]))
+    else:
+        _tell(f"user {name} can now log in with this password", rules)
+
+
+def _read_password() -> str:
+    if sys.stdin.isatty():
+        return str(typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
+    data = sys.stdin.buffer.read(PASSWORD_MAX_BYTES + 1)
+    # Windows PowerShell writes UTF-16, and some editors begin a file with a byte order mark.
+    encoding = "utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig"
+    try:
+        text = data.decode(encoding).rstrip("\r\n")
+    except UnicodeDecodeError:
+        raise InvalidRequest("the password on standard input is not UTF-8") from None
+    if not text or len(data) > PASSWORD_MAX_BYTES or any(char in text for char in "\0\r\n"):
+        raise InvalidRequest(
+            f"give the password on standard input, as one line of up to {PASSWORD_MAX_BYTES} bytes"
+        )
+    return text
 
 
 def _tell(text: str, rules: Rules) -> None:
@@ -129,6 +194,7 @@ def list_users(ctx: typer.Context) -> None:
     if session.is_json:
         print_json([_facts(user) for user in rules.users.values()])
         return
+    acls = Counter(acl.user for acl in rules.acls)
     rows = [
         (
             user.name,
@@ -137,10 +203,12 @@ def list_users(ctx: typer.Context) -> None:
             ),
             user.certificate,
             ", ".join(f"{grant.right} {grant.names}" for grant in user.grants),
+            ", ".join(one.mechanism for one in user.passwords),
+            str(acls[user.name] + acls["*"] or ""),
         )
         for user in rules.users.values()
     ]
-    print_table(("user", "keys", "certificate", "grants"), rows)
+    print_table(("user", "keys", "certificate", "grants", "passwords", "acls"), rows)
 
 
 async def load_rules(client: Client) -> Rules:
@@ -156,6 +224,9 @@ def _facts(user: User) -> dict[str, object]:
         "keys": [{"number": key.number, "created_us": key.created_us} for key in user.keys],
         "certificate": user.certificate or None,
         "grants": [{"right": grant.right, "names": grant.names} for grant in user.grants],
+        "passwords": [
+            {"mechanism": one.mechanism, "iterations": one.iterations} for one in user.passwords
+        ],
     }
 
 

@@ -1,128 +1,253 @@
-"""Handles DescribeAcls, which shows grants as ACLs (``kafka-acls --list``).
+"""Handles DescribeAcls, CreateAcls and DeleteAcls.
 
-Grants can only be changed with ``woodpecker user``.
+Grants are listed as ACLs too, but only ``woodpecker user`` can change them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from enum import IntEnum
+from collections.abc import Iterable, Iterator
 from itertools import groupby
 
-from woodpecker.kafka.api.login import note
+from woodpecker.errors import InvalidRequest
+from woodpecker.kafka.api.access_changes import change_rules, once_known
+from woodpecker.kafka.api.login import check, note
+from woodpecker.kafka.api.operations import OPERATION_CODES
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.wire.acls_api import (
-    Acl,
-    AclResource,
-    DescribeAclsRequest,
-    DescribeAclsResponse,
-)
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire import acls_api as wire
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.auth.authorizer import Principal
-from woodpecker.streaming.core.access import Grant, Right, Rules
+from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import Right, Rules
+from woodpecker.streaming.core.acls import (
+    CLUSTER_NAME,
+    WILDCARD,
+    Acl,
+    Operation,
+    Resource,
+    check_acl,
+)
+from woodpecker.streaming.core.permissions import Action
 
-ANY, ALLOW = 1, 3
-CLUSTER_NAME, EVERYWHERE = "kafka-cluster", "*"
-
-
-class Resource(IntEnum):
-    """Kafka's types of resources that an ACL can apply to."""
-
-    TOPIC = 2
-    GROUP = 3
-    CLUSTER = 4
-
-
-class Pattern(IntEnum):
-    """Kafka's pattern types. MATCH is only for filters, and selects all that fit a name."""
-
-    MATCH = 2
-    LITERAL = 3
-    PREFIXED = 4
-
-
-class Operation(IntEnum):
-    """Kafka's operations that an ACL can allow."""
-
-    ALL = 2
-    READ = 3
-    WRITE = 4
-    CREATE = 5
-    DELETE = 6
-    ALTER = 7
-
-
-_MEANING = {
+UNKNOWN, ANY = 0, 1
+DENY, ALLOW = 2, 3
+MATCH, LITERAL, PREFIXED = 2, 3, 4  # MATCH is for filters, and selects all that apply to a name
+USER = "User:"
+RESOURCE_CODES = {
+    Resource.TOPIC: 2,
+    Resource.GROUP: 3,
+    Resource.CLUSTER: 4,
+    Resource.TRANSACTIONAL_ID: 5,
+}
+_RESOURCES = {code: resource for resource, code in RESOURCE_CODES.items()}
+_OPERATIONS = {code: operation for operation, code in OPERATION_CODES.items()}
+_UNSUPPORTED_RESOURCES = {6: "DelegationToken", 7: "User"}
+_UNSUPPORTED_OPERATIONS = {13: "CreateTokens", 14: "DescribeTokens", 15: "TwoPhaseCommit"}
+# Tools copy what they list, so `operate` must not appear as Alter, which allows changing ACLs.
+_GRANTED = {
     Right.READ: ((Resource.TOPIC, Operation.READ), (Resource.GROUP, Operation.READ)),
     Right.WRITE: ((Resource.TOPIC, Operation.WRITE),),
     Right.MANAGE: tuple(
         (Resource.TOPIC, each) for each in (Operation.CREATE, Operation.DELETE, Operation.ALTER)
     ),
-    Right.OPERATE: ((Resource.CLUSTER, Operation.ALL),),
+    Right.OPERATE: ((Resource.CLUSTER, Operation.DESCRIBE),),
 }
-_Place = tuple[Resource, str, Pattern]
 
 
-async def describe(context: RequestContext, request: DescribeAclsRequest) -> DescribeAclsResponse:
-    """Return the ACLs that match the filter. The user needs the permission to operate."""
+def _rules_for(context: RequestContext, action: Action) -> Rules:
+    """Return the rules if the client may do this to them. Raises: KafkaRefusal."""
     authorizer = context.authorizer
     if authorizer.is_open or authorizer.rules is None:
-        text = "there are no users: see `woodpecker user`"
-        return DescribeAclsResponse(error_code=Error.SECURITY_DISABLED, error_message=text)
-    refusal = authorizer.refusal(Right.OPERATE, "", context.session.principal or Principal())
-    if refusal is not None:
-        note(context, "list grants", "", refused=refusal.message)
-        code = Error.CLUSTER_AUTHORIZATION_FAILED
-        return DescribeAclsResponse(error_code=code, error_message=refusal.message)
-    return DescribeAclsResponse(resources=list(found(authorizer.rules, request)))
+        raise KafkaRefusal(Error.SECURITY_DISABLED, "there are no users: see `woodpecker user`")
+    check(context, action)
+    return authorizer.rules
 
 
-def found(rules: Rules, asked: DescribeAclsRequest) -> Iterator[AclResource]:
-    """Yield each resource with those of its ACLs that match the filter."""
-    rights = sorted(
-        (place, user.name, operation)
-        for user in rules.users.values()
-        for grant in user.grants
-        for place, operation in _rights(grant)
-        if _fits(asked, place, user.name, operation)
-    )
-    for (kind, name, pattern), group in groupby(rights, key=lambda right: right[0]):
+# ------------------------------------------------------------------------------------ describing
+
+
+async def describe(
+    context: RequestContext, request: wire.DescribeAclsRequest
+) -> wire.DescribeAclsResponse:
+    """Return the ACLs that match the filter, grouped by resource."""
+    try:
+        rules = _rules_for(context, Action.DESCRIBE_CLUSTER)
+        _check_filter(request)
+    except KafkaRefusal as refused:
+        return wire.DescribeAclsResponse(error_code=refused.reason, error_message=refused.message)
+    found = sorted({acl for acl in (*rules.acls, *_of_grants(rules)) if _fits(request, acl)})
+    resources = []
+    for (kind, name, pattern), group in groupby(
+        map(creation_of, found),
+        key=lambda one: (one.resource_type, one.resource_name, one.resource_pattern_type),
+    ):
         acls = [
-            Acl(principal=f"User:{user}", host=EVERYWHERE, operation=what, permission_type=ALLOW)
-            for _, user, what in group
+            wire.Acl(
+                principal=one.principal,
+                host=one.host,
+                operation=one.operation,
+                permission_type=one.permission_type,
+            )
+            for one in group
         ]
-        yield AclResource(resource_type=kind, resource_name=name, pattern_type=pattern, acls=acls)
+        resources.append(
+            wire.AclResource(
+                resource_type=kind, resource_name=name, pattern_type=pattern, acls=acls
+            )
+        )
+    return wire.DescribeAclsResponse(resources=resources)
 
 
-def _rights(grant: Grant) -> Iterator[tuple[_Place, Operation]]:
-    for kind, operation in _MEANING[grant.right]:
-        if kind is Resource.CLUSTER:
-            yield (kind, CLUSTER_NAME, Pattern.LITERAL), operation
-        elif grant.names == EVERYWHERE or not grant.names.endswith("*"):
-            yield (kind, grant.names, Pattern.LITERAL), operation
-        else:
-            yield (kind, grant.names[:-1], Pattern.PREFIXED), operation
+def _of_grants(rules: Rules) -> Iterator[Acl]:
+    for user in rules.users.values():
+        for grant in user.grants:
+            is_prefix = grant.names != WILDCARD and grant.names.endswith(WILDCARD)
+            pattern = grant.names[:-1] if is_prefix else grant.names
+            for resource, operation in _GRANTED[grant.right]:
+                name = CLUSTER_NAME if resource is Resource.CLUSTER else pattern
+                yield Acl(resource, name, is_prefix, user.name, operation)
 
 
-def _fits(asked: DescribeAclsRequest, place: _Place, user: str, operation: Operation) -> bool:
+def _check_filter(asked: wire.AclFilter) -> None:
+    resource, pattern = asked.resource_type_filter, asked.pattern_type_filter
+    if min(resource, pattern, asked.operation, asked.permission_type) <= UNKNOWN:
+        raise KafkaRefusal(Error.INVALID_REQUEST, "a filter of ACLs has an UNKNOWN element")
+
+
+def _fits(asked: wire.AclFilter, acl: Acl) -> bool:
+    name, pattern = asked.resource_name_filter, asked.pattern_type_filter
     return (
-        asked.resource_type_filter in (ANY, place[0])
-        and _is_named(asked, place)
-        and asked.principal_filter in (None, f"User:{user}")
-        and asked.host_filter in (None, EVERYWHERE)
-        and asked.operation in (ANY, operation)
-        and asked.permission_type in (ANY, ALLOW)
+        (name is None or (acl.matches(name) if pattern == MATCH else acl.name == name))
+        and asked.principal_filter in (None, USER + acl.user)
+        and pattern in (ANY, MATCH, PREFIXED if acl.is_prefix else LITERAL)
+        and asked.resource_type_filter in (ANY, RESOURCE_CODES[acl.resource])
+        and asked.host_filter in (None, acl.host)
+        and asked.operation in (ANY, OPERATION_CODES[acl.operation])
+        and asked.permission_type in (ANY, DENY if acl.is_deny else ALLOW)
     )
 
 
-def _is_named(asked: DescribeAclsRequest, place: _Place) -> bool:
-    _, name, pattern = place
-    if asked.pattern_type_filter not in (ANY, Pattern.MATCH, pattern):
-        return False
-    if asked.resource_name_filter is None or asked.resource_name_filter == name:
-        return True
-    if asked.pattern_type_filter != Pattern.MATCH:
-        return False
-    return name == EVERYWHERE or (
-        pattern is Pattern.PREFIXED and asked.resource_name_filter.startswith(name)
+# -------------------------------------------------------------------------------------- creating
+
+
+def acl_of(given: wire.AclCreation) -> Acl:
+    """Convert an ACL from Kafka's codes. Raises: InvalidRequest: it cannot be enforced."""
+    if given.resource_type not in _RESOURCES:
+        kind = _UNSUPPORTED_RESOURCES.get(given.resource_type, given.resource_type)
+        raise InvalidRequest(f"ACLs on resources of type {kind} are not supported")
+    if given.operation not in _OPERATIONS:
+        operation = _UNSUPPORTED_OPERATIONS.get(given.operation, given.operation)
+        raise InvalidRequest(f"ACLs for the operation {operation} are not supported")
+    if given.resource_pattern_type not in (LITERAL, PREFIXED):
+        raise InvalidRequest("the pattern type of an ACL is LITERAL or PREFIXED")
+    if given.permission_type not in (ALLOW, DENY):
+        raise InvalidRequest("the permission type of an ACL is ALLOW or DENY")
+    if not given.principal.startswith(USER):
+        raise InvalidRequest(f"principal {given.principal[:300]!r} is not supported: use User:NAME")
+    acl = Acl(
+        resource=_RESOURCES[given.resource_type],
+        name=given.resource_name,
+        is_prefix=given.resource_pattern_type == PREFIXED,
+        user=given.principal.removeprefix(USER),
+        operation=_OPERATIONS[given.operation],
+        is_deny=given.permission_type == DENY,
+        host=given.host,
+    )
+    return check_acl(acl)
+
+
+def creation_of(acl: Acl) -> wire.AclCreation:
+    """Convert an ACL to Kafka's codes."""
+    return wire.AclCreation(
+        resource_type=RESOURCE_CODES[acl.resource],
+        resource_name=acl.name,
+        resource_pattern_type=PREFIXED if acl.is_prefix else LITERAL,
+        principal=USER + acl.user,
+        host=acl.host,
+        operation=OPERATION_CODES[acl.operation],
+        permission_type=DENY if acl.is_deny else ALLOW,
+    )
+
+
+async def create(context: RequestContext, request: wire.CreateAclsRequest) -> object:
+    """Store the ACLs that can be enforced in one write, and refuse the others."""
+    try:
+        _rules_for(context, Action.CHANGE_ACCESS)
+        outcomes = _validated(request.creations)
+        acls = [one for one in outcomes if isinstance(one, Acl)]
+        await change_rules(context, lambda before: users.with_acls(before, acls))
+    except KafkaRefusal as refused:
+        result = wire.AclCreationResult(error_code=refused.reason, error_message=refused.message)
+        return wire.CreateAclsResponse(results=[result] * len(request.creations))
+    for acl in acls:
+        note(context, "add ACL", str(acl))
+    results = [
+        wire.AclCreationResult()
+        if isinstance(one, Acl)
+        else wire.AclCreationResult(error_code=Error.INVALID_REQUEST, error_message=one)
+        for one in outcomes
+    ]
+    return once_known(context, wire.CreateAclsResponse(results=results))
+
+
+def _validated(creations: Iterable[wire.AclCreation]) -> list[Acl | str]:
+    """Return each ACL, or why it is refused."""
+    outcomes: list[Acl | str] = []
+    lost_denial = ""
+    for creation in creations:
+        try:
+            outcomes.append(acl_of(creation))
+        except InvalidRequest as error:
+            outcomes.append(str(error))
+            if creation.permission_type == DENY:
+                lost_denial = f"a DENY of the same request was refused: {error}"
+    # Without the DENY that limits it, an ALLOW would give more than was asked for.
+    return [
+        lost_denial if lost_denial and isinstance(one, Acl) and not one.is_deny else one
+        for one in outcomes
+    ]
+
+
+# -------------------------------------------------------------------------------------- deleting
+
+
+async def delete(context: RequestContext, request: wire.DeleteAclsRequest) -> object:
+    """Delete the ACLs that match the filters in one write. A matching grant gets an error."""
+    try:
+        _rules_for(context, Action.CHANGE_ACCESS)
+        # The rules in memory may lack an ACL that another member has just stored.
+        rules = await change_rules(context, lambda before: before)
+        granted = set(_of_grants(rules))
+        listed, matches = sorted({*rules.acls, *granted}), []
+        for asked in request.filters:
+            _check_filter(asked)
+            matches.append([acl for acl in listed if _fits(asked, acl)])
+            # Thousands of filters on thousands of ACLs must not hold up other clients.
+            await context.runtime.sleep_ms(0)
+        deleted = {acl for found in matches for acl in found}.intersection(rules.acls)
+        await change_rules(context, lambda before: users.without_acls(before, deleted))
+    except KafkaRefusal as refused:
+        result = wire.AclFilterResult(error_code=refused.reason, error_message=refused.message)
+        return wire.DeleteAclsResponse(filter_results=[result] * len(request.filters))
+    for acl in sorted(deleted):
+        note(context, "remove ACL", str(acl))
+    results = [
+        wire.AclFilterResult(matching_acls=[_deleted(a, is_grant=a in granted) for a in found])
+        for found in matches
+    ]
+    return once_known(context, wire.DeleteAclsResponse(filter_results=results))
+
+
+def _deleted(acl: Acl, *, is_grant: bool) -> wire.DeletedAcl:
+    one = creation_of(acl)
+    advice = f"a grant still gives this ({acl}): remove it with `woodpecker user revoke`"
+    return wire.DeletedAcl(
+        error_code=Error.INVALID_REQUEST if is_grant else Error.NONE,
+        error_message=advice if is_grant else None,
+        resource_type=one.resource_type,
+        resource_name=one.resource_name,
+        pattern_type=one.resource_pattern_type,
+        principal=one.principal,
+        host=one.host,
+        operation=one.operation,
+        permission_type=one.permission_type,
     )

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from woodpecker.kafka.api.login import note
+from woodpecker.kafka.api.login import check, note, permissions_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.described_settings import OF_BROKER, OF_CLUSTER, described
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import SettingResponse
-from woodpecker.streaming.auth.authorizer import Principal
-from woodpecker.streaming.auth.requests import check_default_retention
-from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.permissions import Action
 
 DEFAULT_PARTITIONS = 1
 LOG_RETENTION = "log.retention.ms"
@@ -39,6 +37,7 @@ async def default_retention(context: RequestContext) -> str | None:
 
 async def broker_settings(context: RequestContext) -> list[SettingResponse]:
     """Return the settings, which are the same for all brokers. Raises: KafkaRefusal."""
+    check(context, Action.SEE_CLUSTER_SETTINGS)
     given = {"auto.create.topics.enable": str(context.auto_create).lower()}
     shown, retention_ms = described(OF_BROKERS, given, OF_BROKER), await default_retention(context)
     for one in shown:
@@ -59,14 +58,10 @@ async def configure_brokers(
     for name, value in changes.items():
         if value is not None and (problem := _problem(broker, name, value)):
             raise KafkaRefusal(Error.INVALID_CONFIG, f"{name[:200]} {problem}")
-    if broker or LOG_RETENTION not in changes:
-        return
-    try:
-        check_default_retention(context.authorizer, context.session.principal or Principal())
-    except Refused as error:
-        note(context, "set default retention", "", refused=error.refusal.message)
-        raise KafkaRefusal(Error.CLUSTER_AUTHORIZATION_FAILED, error.refusal.message) from None
-    if not validate_only:
+    is_change = not broker and LOG_RETENTION in changes
+    if is_change or permissions_of(context).has_only_acls:
+        check(context, Action.CONFIGURE_CLUSTER)
+    if is_change and not validate_only:
         value = changes[LOG_RETENTION]
         await context.admin.set_default_retention_ms(None if value is None else int(value.strip()))
         note(context, "set default retention", "")

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from woodpecker.kafka.api.login import note, refusal
+from woodpecker.kafka.api.login import check
+from woodpecker.kafka.api.operations import cluster_operations
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.replicas import Placement
@@ -17,18 +18,10 @@ from woodpecker.kafka.wire.cluster_api import (
     LogDirTopic,
 )
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 
 BROKERS = 1  # the type of endpoint that is not a KRaft controller
 LOG_DIR = "/woodpecker"
-
-
-def check_cluster(context: RequestContext, what: str) -> None:
-    """Raise KafkaRefusal unless the user may operate the cluster. ``what`` is for the audit log."""
-    found = refusal(context, Right.OPERATE, "")
-    if found is not None:
-        note(context, what, "", refused=found.message)
-        raise KafkaRefusal(Error.CLUSTER_AUTHORIZATION_FAILED, found.message)
 
 
 async def describe(
@@ -41,7 +34,7 @@ async def describe(
             error_code=Error.MISMATCHED_ENDPOINT_TYPE, error_message=text
         )
     brokers = await context.brokers.all(context.session.listener)
-    return DescribeClusterResponse(
+    response = DescribeClusterResponse(
         cluster_id=context.brokers.cluster_id,
         controller_id=Placement(brokers).controller,
         brokers=[
@@ -49,6 +42,9 @@ async def describe(
             for one in brokers
         ],
     )
+    if request.include_cluster_authorized_operations:
+        response.cluster_authorized_operations = cluster_operations(context)
+    return response
 
 
 async def describe_log_dirs(
@@ -56,7 +52,7 @@ async def describe_log_dirs(
 ) -> DescribeLogDirsResponse:
     """Return the sizes of the partitions that this broker leads, so that each counts only once."""
     try:
-        check_cluster(context, "describe log directories")
+        check(context, Action.DESCRIBE_CLUSTER)
     except KafkaRefusal as refused:
         return DescribeLogDirsResponse(error_code=refused.reason)
     directory = LogDir(log_dir=LOG_DIR)

@@ -9,12 +9,12 @@ from woodpecker.kafka.api.broker_configs import LOG_RETENTION, broker_settings, 
 from woodpecker.kafka.api.share_configs import configure_group, group_settings
 from woodpecker.kafka.api.topics import (
     TOPICS_AT_ONCE,
-    managed_topic,
+    permitted_topic,
     warn_of_caveats,
 )
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.described_settings import OF_CLUSTER, OF_GROUP, described, described_topic
-from woodpecker.kafka.ports import KafkaRefusal, Topic
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import SETTINGS, Type, check
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import (
@@ -33,6 +33,7 @@ from woodpecker.kafka.wire.topics_api import (
     SettingSynonym,
 )
 from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.core.permissions import Action
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 SET, DELETE, APPEND, SUBTRACT = range(4)  # operations
@@ -67,11 +68,13 @@ async def _settings(
     context: RequestContext, asked: AskedResource, *, synonyms: bool
 ) -> list[SettingResponse]:
     if asked.resource_type == TOPIC:
-        shown = described_topic(await _topic(context, asked.resource_name))
+        shown = described_topic(
+            await permitted_topic(context, Action.SEE_SETTINGS, asked.resource_name)
+        )
     elif asked.resource_type == BROKER:
         shown = await broker_settings(context)
     elif asked.resource_type == GROUP:
-        given = await group_settings(context, asked.resource_name)
+        given = await group_settings(context, asked.resource_name, Action.SEE_GROUP_SETTINGS)
         shown = described(share_settings.SETTINGS, given, OF_GROUP)
     else:
         raise _unsupported(context, asked.resource_type)
@@ -87,13 +90,6 @@ def _unsupported(context: RequestContext, resource_type: int) -> KafkaRefusal:
     text = _UNSUPPORTED.get(resource_type, f"resources of type {resource_type} have no settings")
     context.warn_of("settings", Error.INVALID_REQUEST, text)
     return KafkaRefusal(Error.INVALID_REQUEST, text)
-
-
-async def _topic(context: RequestContext, name: str) -> Topic:
-    found = await context.topics.find([name])
-    if not found:
-        raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
-    return found[0]
 
 
 async def change_configs(
@@ -137,7 +133,7 @@ async def _configure(
 ) -> None:
     name = resource.resource_name
     if resource.resource_type == GROUP:
-        stored = await group_settings(context, name)
+        stored = await group_settings(context, name, Action.CONFIGURE_GROUP)
         changes = _changes(resource, stored)
         share_settings.check(changes, stored)
         if not validate_only:
@@ -149,7 +145,7 @@ async def _configure(
         return
     if resource.resource_type != TOPIC:
         raise _unsupported(context, resource.resource_type)
-    topic = await managed_topic(context, name)
+    topic = await permitted_topic(context, Action.CONFIGURE, name)
     changes = _changes(resource, topic.settings)
     check(changes, topic.settings)
     if not validate_only:

@@ -9,6 +9,7 @@ from typing import Any
 from woodpecker.kafka.api.group_access import GroupAccess, all_topics, check_newcomer, may_subscribe
 from woodpecker.kafka.api.group_admin import proven_group
 from woodpecker.kafka.api.login import check_group
+from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import IS_SHARE_GROUP
@@ -34,6 +35,7 @@ from woodpecker.kafka.wire.consumer_groups_api import (
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
 from woodpecker.streaming.core.group_members import AWAY, GroupMember, MatchedTopic, Partition
+from woodpecker.streaming.core.permissions import Action
 
 SUBSCRIBED_MAX_COUNT = 10_000
 # Together these fit into every record of a member.
@@ -212,6 +214,8 @@ async def describe(
     for name in request.group_ids:
         try:
             groups.append(await _described(context, name, access))
+            if request.include_authorized_operations:
+                groups[-1].authorized_operations = group_operations(context, name)
         except KafkaRefusal as refused:
             error, text = group_error_of(refused), refused.message
             groups.append(
@@ -224,11 +228,12 @@ async def _described(
     context: RequestContext, name: str, access: GroupAccess
 ) -> DescribedConsumerGroup:
     """Raises: KafkaRefusal."""
-    running = await proven_group(context, name, access)
+    running = await proven_group(context, name, access, Action.SEE_GROUP)
     group, stored = running.consumers, running.log.groups.get(name)
     if not running.uses_consumer_protocol or access.is_hidden(running.group, stored):
         text = f"there is no group {name[:300]!r} with group.protocol=consumer"
         raise KafkaRefusal(Error.GROUP_ID_NOT_FOUND, text)
+    access.check_sees_topics(running.group)
     shown = access.shown_members(running.group, stored)
     return DescribedConsumerGroup(
         group_id=name,

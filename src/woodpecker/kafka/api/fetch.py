@@ -31,7 +31,7 @@ from woodpecker.kafka.wire.records_api import (
     FetchTopicResponse,
 )
 from woodpecker.kafka.wire.tables import encode
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 
 ANSWER_MAX_BYTES = 50 << 20
 WAIT_MAX_MS = 60_000
@@ -159,7 +159,7 @@ class _FetchPoll:
     async def _update(self, topic: _Topic) -> None:
         earlier, topic.reads = topic.reads, {}
         try:
-            check(self._context, Right.READ, topic.name)
+            check(self._context, Action.READ, topic.name)
             count_consumer(self._context, topic.name)
         except KafkaRefusal as refusal:
             self._size -= sum(read.size_bytes for read in earlier.values())

@@ -2,22 +2,23 @@
 
 A group's topics are those in which it has offsets and those to which its members subscribe. To a
 user who may read none of them, the group does not exist. These checks come on top of the check of
-the group's name (``login.check_group``).
+the group's name (``login.check_group``). They do not apply to users who have only ACLs, which name
+the groups themselves.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from woodpecker.kafka.api.login import SeenTopics, check, note, refusal
+from woodpecker.kafka.api.login import SeenTopics, check, note, permissions_of, refusal
 from woodpecker.kafka.api.refusals import LoggedRefusal
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember
 from woodpecker.kafka.ports import KafkaRefusal, Topics
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.groups import Group as StoredGroup
+from woodpecker.streaming.core.permissions import Action
 
 
 def all_topics(context: RequestContext) -> Topics:
@@ -28,13 +29,18 @@ def all_topics(context: RequestContext) -> Topics:
 
 def is_readable(context: RequestContext, topic: str) -> bool:
     """Return whether the client may read the topic."""
-    return refusal(context, Right.READ, topic) is None
+    return refusal(context, Action.READ, topic) is None
 
 
-def topic_error(context: RequestContext, topic: str) -> Error:
-    """Return the error code if the client may not read the topic, and audit the refusal."""
+def sees_offsets(context: RequestContext, topic: str) -> bool:
+    """Return whether the client may see how far groups have read in the topic."""
+    return refusal(context, Action.READ_OFFSETS, topic) is None
+
+
+def topic_error(context: RequestContext, topic: str, action: Action = Action.READ) -> Error:
+    """Return the error code if the client may not do this to the topic, and audit the refusal."""
     try:
-        check(context, Right.READ, topic)
+        check(context, action, topic)
     except KafkaRefusal as refused:
         return refused.reason
     return Error.NONE
@@ -46,13 +52,13 @@ def may_subscribe(context: RequestContext, topic: str, names: Sequence[str]) -> 
     Raises:
         KafkaRefusal: The user names a topic that they see but may not read, or nothing is known yet.
     """
-    refused = refusal(context, Right.READ, topic)
+    refused = refusal(context, Action.READ, topic)
     if refused is None:
         return True
     if refused.reason is Error.LEADER_NOT_AVAILABLE:
         raise refused
     if refused.reason is Error.TOPIC_AUTHORIZATION_FAILED and topic in names:
-        note(context, Right.READ, topic, refused=refused.message)
+        note(context, Action.READ, topic, refused=refused.message)
         raise LoggedRefusal(refused.reason, refused.message)
     return False
 
@@ -62,9 +68,7 @@ class GroupAccess:
 
     def __init__(self, context: RequestContext) -> None:
         self._context = context
-        # Only the grant "*" fits the name "*". Cluster members pass too, and so do all clients of a
-        # service without users.
-        self.is_unlimited = is_readable(context, "*")
+        self.is_unlimited = _is_unlimited(context)
         self._names: dict[int, str] | None = None
 
     async def load(self) -> None:
@@ -96,6 +100,14 @@ class GroupAccess:
             and self._reads(topics)
         ]
 
+    def check_sees_topics(self, group: LiveGroup) -> None:
+        """Raise KafkaRefusal if ACLs hide a topic that the server has assigned to a member."""
+        permissions = permissions_of(self._context)
+        is_checked = self.is_unlimited and not permissions.is_unlimited
+        if is_checked and not all(permissions.allow(Action.SEE, t) for t in _subscribed(group)):
+            text = "the group reads topics that this user may not describe"
+            raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, text)
+
     def _reads(self, topics: set[str] | frozenset[str]) -> bool:
         return all(is_readable(self._context, topic) for topic in topics)
 
@@ -117,7 +129,7 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
     """
     running = context.coordinator.find(name)
     consumers = running.consumers.members
-    if member_id in consumers or is_readable(context, "*"):
+    if member_id in consumers or _is_unlimited(context):
         return
     # Showing such a group as a classic one would take a pass over all members for each join.
     if any(is_readable(context, topic[0]) for one in consumers.values() for topic in one.topics):
@@ -135,6 +147,11 @@ async def check_newcomer(context: RequestContext, name: str, member_id: str) -> 
         text = "its members read only topics that this user may not read: choose another group.id"
         note(context, "use group", name, refused=text)
         raise KafkaRefusal(Error.TOPIC_AUTHORIZATION_FAILED, text)
+
+
+def _is_unlimited(context: RequestContext) -> bool:
+    permissions = permissions_of(context)
+    return permissions.has_only_acls or permissions.reads_everything
 
 
 def _subscribed(group: LiveGroup) -> Iterator[str]:

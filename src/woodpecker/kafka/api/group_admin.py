@@ -7,7 +7,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from woodpecker.kafka.api import share_admin
 from woodpecker.kafka.api.commits import all_vcids, topic_errors
 from woodpecker.kafka.api.group_access import GroupAccess, topic_error
-from woodpecker.kafka.api.login import check_group, note
+from woodpecker.kafka.api.login import check, note, permissions_of, refusal
+from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import RunningGroup
@@ -31,14 +32,16 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
 )
-from woodpecker.streaming.auth.authorizer import Principal
+from woodpecker.streaming.core.permissions import Action
 
 CLASSIC = "classic"
 
 
 async def list_groups(context: RequestContext, request: ListGroupsRequest) -> ListGroupsResponse:
     """List the groups that this broker coordinates. Clients ask every broker."""
-    groups, principal = [], context.session.principal or Principal()
+    groups, permissions = [], permissions_of(context)
+    # As in Kafka, an ACL to describe the cluster lists all groups.
+    lists_all = permissions.has_only_acls and permissions.allow(Action.DESCRIBE_CLUSTER)
     access = GroupAccess(context)
     try:
         await access.load()
@@ -51,7 +54,7 @@ async def list_groups(context: RequestContext, request: ListGroupsRequest) -> Li
     for one in (before | _local_groups(context, access)).values():
         is_wanted = not states or one.group_state.lower() in states
         is_wanted = is_wanted and (not types or one.group_type in types)
-        if is_wanted and context.authorizer.group_refusal(one.group_id, principal) is None:
+        if is_wanted and (lists_all or refusal(context, Action.SEE_GROUP, one.group_id) is None):
             groups.append(one)
     return ListGroupsResponse(groups=groups)
 
@@ -103,11 +106,13 @@ async def describe_groups(
     groups, access = [], GroupAccess(context)
     for name in request.groups:
         try:
-            check_group(context, name)
+            check(context, Action.SEE_GROUP, name)
             await access.load()
             running = context.coordinator.find(name)
             await running.log.prove()
             groups.append(_described(name, running, access))
+            if request.include_authorized_operations:
+                groups[-1].authorized_operations = group_operations(context, name)
         except KafkaRefusal as refused:
             groups.append(DescribedGroup(group_id=name, error_code=group_error_of(refused)))
     return DescribeGroupsResponse(groups=groups)
@@ -155,7 +160,7 @@ async def delete_groups(
 
 
 async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Error:
-    running = await proven_group(context, name, access)
+    running = await proven_group(context, name, access, Action.DELETE_GROUP)
     if running.is_share_group:
         await share_admin.delete_group(context, name, access)
         return Error.NONE
@@ -174,12 +179,14 @@ async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Er
     return Error.NONE
 
 
-async def proven_group(context: RequestContext, name: str, access: GroupAccess) -> RunningGroup:
+async def proven_group(
+    context: RequestContext, name: str, access: GroupAccess, action: Action
+) -> RunningGroup:
     """Return the group after a proof of ownership. Raises: KafkaRefusal.
 
     The caller must await nothing between inspecting the group and changing it.
     """
-    check_group(context, name)
+    check(context, action, name)
     await access.load()
     await context.coordinator.find(name).log.prove()
     return context.coordinator.find(name)
@@ -192,7 +199,7 @@ async def delete_offsets(
     name, access = request.group_id, GroupAccess(context)
     try:
         known = all_vcids(await context.topics.find([topic.name for topic in request.topics]))
-        running = await proven_group(context, name, access)
+        running = await proven_group(context, name, access, Action.DELETE_GROUP)
         group, stored = running.group, running.log.groups.get(name)
         if (stored is None and not group.members) or access.is_hidden(group, stored):
             return OffsetDeleteResponse(error_code=Error.GROUP_ID_NOT_FOUND)
@@ -221,5 +228,6 @@ def _deletion_errors(
             error = Error.GROUP_SUBSCRIBED_TO_TOPIC
         for one in topic.partitions:
             key = topic.name, one.partition_index
-            errors[key] = error if key in known else Error.UNKNOWN_TOPIC_OR_PARTITION
+            is_final = key in known or error is Error.TOPIC_AUTHORIZATION_FAILED
+            errors[key] = error if is_final else Error.UNKNOWN_TOPIC_OR_PARTITION
     return errors

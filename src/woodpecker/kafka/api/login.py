@@ -2,7 +2,8 @@
 
 Users, keys and permissions are those of the streaming service. SCRAM proves a key without sending
 it. PLAIN sends the key, so it is only offered over TLS. A missing permission is reported with
-Kafka's own error codes, and a topic that the client may not see is reported as unknown.
+Kafka's own error codes. A topic that the client may not see is reported as unknown, except to users
+who have only ACLs: as in Kafka, they are told that it is forbidden, whether or not it exists.
 """
 
 from __future__ import annotations
@@ -23,14 +24,22 @@ from woodpecker.kafka.wire.session_api import (
     SaslHandshakeResponse,
 )
 from woodpecker.streaming.auth.authorizer import Principal
+from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.acls import Resource
+from woodpecker.streaming.core.permissions import NEEDS, Action, Permissions
 
 if TYPE_CHECKING:
     from woodpecker.kafka.context import RequestContext
 
 PLAIN = "PLAIN"
 _ANYBODY = Principal()
+_DENIED = {
+    Resource.TOPIC: Error.TOPIC_AUTHORIZATION_FAILED,
+    Resource.GROUP: Error.GROUP_AUTHORIZATION_FAILED,
+    Resource.CLUSTER: Error.CLUSTER_AUTHORIZATION_FAILED,
+    Resource.TRANSACTIONAL_ID: Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+}
 
 
 # ----------------------------------------------------------------------------------------- login
@@ -70,9 +79,7 @@ async def authenticate(
 def by_certificate(context: RequestContext) -> bool:
     """Log the client in as the user that its certificate names, and return whether one exists."""
     with suppress(refusals.Refused):
-        context.session.principal = context.authorizer.admit(
-            "", "", names=context.session.certified
-        )
+        _admit(context, context.authorizer.admit("", "", names=context.session.certified))
     return context.session.principal is not None
 
 
@@ -81,45 +88,60 @@ def _answer(context: RequestContext, text: str) -> str:
     session, authorizer = context.session, context.authorizer
     if session.mechanism == PLAIN:
         name, key = [*text.split("\0"), "", "", ""][1:3]
-        session.principal = authorizer.plain(name, key)
+        _admit(context, authorizer.plain(name, key))
         return ""
     if session.scram is None:
         session.scram = authorizer.scram(session.mechanism, text)
         return session.scram.text
     login, session.scram = session.scram, None
-    session.principal, last = login.finish(text)
+    principal, last = login.finish(text)
+    _admit(context, principal)
     return last
+
+
+def _admit(context: RequestContext, principal: Principal) -> None:
+    session = context.session
+    session.principal = principal if principal.is_proxied else replace(principal, host=session.host)
 
 
 # ----------------------------------------------------------------------------------- permissions
 
 
-def refusal(context: RequestContext, right: Right, topic: str) -> KafkaRefusal | None:
-    """Return why the client lacks this permission on the topic, or None if it has it."""
-    found = context.authorizer.refusal(right, topic, context.session.principal or _ANYBODY)
+def permissions_of(context: RequestContext) -> Permissions:
+    """Return what the client may do now."""
+    return context.authorizer.permissions(context.session.principal or _ANYBODY)
+
+
+def refusal(context: RequestContext, action: Action, name: str = "") -> KafkaRefusal | None:
+    """Return why the client may not do this to the topic, group or id, or None if it may."""
+    found = context.authorizer.refusal(action, name, context.session.principal or _ANYBODY)
     if found is None:
         return None
-    reasons = {
-        refusals.ErrorCode.NOT_FOUND: Error.UNKNOWN_TOPIC_OR_PARTITION,
-        refusals.ErrorCode.DENIED: Error.TOPIC_AUTHORIZATION_FAILED,
-    }
-    return KafkaRefusal(reasons.get(found.kind, Error.LEADER_NOT_AVAILABLE), found.message)
+    if found.kind is refusals.ErrorCode.UNAVAILABLE:
+        return KafkaRefusal(Error.LEADER_NOT_AVAILABLE, found.message)
+    if found.kind is refusals.ErrorCode.NOT_FOUND and not permissions_of(context).has_only_acls:
+        return KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, found.message)
+    return forbidden(context, action, name)
 
 
-def check(context: RequestContext, right: Right, topic: str) -> None:
-    """Raise KafkaRefusal if the user lacks the permission. A topic hidden from them is unknown."""
-    found = refusal(context, right, topic)
+def forbidden(context: RequestContext, action: Action, name: str) -> KafkaRefusal:
+    """Return the authorization error for a refused action, whether or not ``name`` exists."""
+    who = (context.session.principal or _ANYBODY).who
+    text = explain(permissions_of(context), who, action, name)
+    return KafkaRefusal(_DENIED[NEEDS[action].resource], text)
+
+
+def check(context: RequestContext, action: Action, name: str = "") -> None:
+    """Raise and audit the KafkaRefusal that ``refusal`` finds, if any."""
+    found = refusal(context, action, name)
     if found is not None:
-        note(context, right, topic, refused=found.message)
+        note(context, action, name, refused=found.message)
         raise found
 
 
 def check_group(context: RequestContext, group: str) -> None:
-    """Raise KafkaRefusal if the user may not use this consumer group."""
-    found = context.authorizer.group_refusal(group, context.session.principal or Principal())
-    if found is not None:
-        note(context, "use group", group, refused=found.message)
-        raise KafkaRefusal(Error.TOPIC_AUTHORIZATION_FAILED, found.message)
+    """Raise KafkaRefusal if the user may not join this group or commit its offsets."""
+    check(context, Action.USE_GROUP, group)
 
 
 def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -> None:
@@ -129,10 +151,10 @@ def note(context: RequestContext, what: str, topic: str, *, refused: str = "") -
 
 
 async def open_partition(
-    context: RequestContext, right: Right, topic: str, index: int
+    context: RequestContext, action: Action, topic: str, index: int
 ) -> Partition:
     """Check the client's permission and open the partition. Raises: KafkaRefusal."""
-    check(context, right, topic)
+    check(context, action, topic)
     return await context.partitions.open(topic, index)
 
 
@@ -161,29 +183,28 @@ class SeenTopics:
     async def create(
         self, name: str, partitions: int, settings: Mapping[str, str], replication_factor: int = 1
     ) -> Topic:
-        check(self._context, Right.MANAGE, name)
+        check(self._context, Action.CREATE, name)
         made = await self._topics.create(name, partitions, settings, replication_factor)
         note(self._context, "create topic", name)
         return made
 
     async def delete(self, name: str) -> None:
-        check(self._context, Right.MANAGE, name)
+        check(self._context, Action.DELETE, name)
         await self._topics.delete(name)
         note(self._context, "delete topic", name)
 
     async def grow(self, name: str, partitions: int) -> Topic:
-        check(self._context, Right.MANAGE, name)
+        check(self._context, Action.ADD_PARTITIONS, name)
         grown = await self._topics.grow(name, partitions)
         note(self._context, "change topic", name)
         return grown
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
-        check(self._context, Right.MANAGE, name)
+        check(self._context, Action.CONFIGURE, name)
         changed = await self._topics.configure(name, settings)
         note(self._context, "change topic", name)
         return changed
 
     def _seen(self, topics: Iterable[Topic]) -> Sequence[Topic]:
-        why = ((topic, refusal(self._context, Right.READ, topic.name)) for topic in topics)
-        hidden = Error.UNKNOWN_TOPIC_OR_PARTITION
-        return [topic for topic, no in why if no is None or no.reason is not hidden]
+        permissions = permissions_of(self._context)
+        return [topic for topic in topics if permissions.allow(Action.SEE, topic.name)]

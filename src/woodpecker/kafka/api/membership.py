@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from woodpecker.kafka.api.group_access import check_newcomer
-from woodpecker.kafka.api.login import check_group
+from woodpecker.kafka.api.login import check, check_group
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
@@ -28,6 +28,7 @@ from woodpecker.kafka.wire.groups_api import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from woodpecker.streaming.core.permissions import Action
 
 GROUP, TRANSACTION = 0, 1
 # FindCoordinator waits for a moving coordinator, because some clients would pass the error on to
@@ -64,9 +65,9 @@ async def _find_home(
     key, is_group = request.key, request.key_type == GROUP
     try:
         if is_group:
-            check_group(context, key)
+            check(context, Action.SEE_GROUP, key)
         else:
-            await transactions_for(context, key)
+            await transactions_for(context, key, Action.SEE_TRANSACTIONAL_ID)
         # A transactional id has the same coordinator as a group of that name would.
         node = await context.groups.coordinator(key)
     except KafkaRefusal as error:

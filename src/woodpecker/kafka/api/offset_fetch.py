@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from woodpecker.kafka.api.commits import all_vcids
-from woodpecker.kafka.api.group_access import all_topics, is_readable, topic_error
-from woodpecker.kafka.api.login import check_group
+from woodpecker.kafka.api.group_access import all_topics, sees_offsets, topic_error
+from woodpecker.kafka.api.login import check, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import Later
 from woodpecker.kafka.context import RequestContext
@@ -24,6 +24,7 @@ from woodpecker.kafka.wire.groups_api import (
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.permissions import Action
 
 GROUPS_AT_ONCE = 64
 MANY_GROUPS_VERSION = 8
@@ -79,7 +80,7 @@ async def _look_up(
     context: RequestContext, request: OffsetFetchGroup, *, is_stable: bool
 ) -> FetchedGroup:
     """Build the response in one attempt. Raises: KafkaRefusal."""
-    check_group(context, request.group_id)
+    check(context, Action.SEE_GROUP, request.group_id)
     asked = {topic.name: list(topic.partition_indexes) for topic in request.topics or ()}
     groups = context.groups
     offsets = await (groups.stable if is_stable else groups.committed)(request.group_id)
@@ -89,10 +90,11 @@ async def _look_up(
         )
     else:
         topics = await context.topics.find(list(asked))
-    vcids = all_vcids([topic for topic in topics if is_readable(context, topic.name)])
-    # A topic that is hidden from the client has no offset, like one that does not exist.
+    vcids = all_vcids([topic for topic in topics if sees_offsets(context, topic.name)])
+    # A topic that grants hide from the client has no offset, like one that does not exist.
+    checked = asked if permissions_of(context).has_only_acls else [topic.name for topic in topics]
     errors = {
-        topic.name: topic_error(context, topic.name) for topic in topics if topic.name in asked
+        name: topic_error(context, name, Action.READ_OFFSETS) for name in checked if name in asked
     }
     if request.topics is None:
         for (name, index), vcid in vcids.items():

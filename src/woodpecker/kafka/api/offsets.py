@@ -27,7 +27,7 @@ from woodpecker.kafka.wire.records_api import (
     ListOffsetsTopicResponse,
 )
 from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 
 LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
 # Partitions that are looked up together share a proof of ownership, and a write of their starts.
@@ -46,7 +46,7 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
             answers.append(ListOffsetsPartitionResponse(partition_index=one.partition_index))
             with _reporting(context, topic.name, answers[-1]):
                 partition = await open_partition(
-                    context, Right.READ, topic.name, one.partition_index
+                    context, Action.READ_OFFSETS, topic.name, one.partition_index
                 )
                 opened.append((topic.name, partition, one.timestamp, answers[-1]))
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=answers))
@@ -110,7 +110,7 @@ async def _epoch_end(
 ) -> EpochEndOffset:
     answer = EpochEndOffset(partition=asked.partition)
     try:
-        partition = await open_partition(context, Right.READ, topic, asked.partition)
+        partition = await open_partition(context, Action.READ_OFFSETS, topic, asked.partition)
         if asked.leader_epoch > partition.leader_epoch:
             answer.error_code = Error.UNKNOWN_LEADER_EPOCH
         else:
@@ -140,7 +140,7 @@ async def _delete_below(
 ) -> DeleteRecordsPartitionResponse:
     answer = DeleteRecordsPartitionResponse(partition_index=asked.partition_index)
     try:
-        partition = await open_partition(context, Right.MANAGE, topic, asked.partition_index)
+        partition = await open_partition(context, Action.TRIM, topic, asked.partition_index)
         answer.low_watermark = await partition.delete_records(asked.offset)
         note(context, "delete records of", f"{topic}:{asked.partition_index}")
     except KafkaRefusal as error:

@@ -46,8 +46,8 @@ from woodpecker.kafka.wire.records_api import (
     ProduceResponse,
     ProduceTopicResponse,
 )
-from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.offsets import comes_after
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn_coordinator import Holder
 from woodpecker.streaming.core.txn_participant import Verified
@@ -116,7 +116,7 @@ async def _verify(context: RequestContext, request: ProduceRequest) -> _Transact
         return refused
     written: dict[Holder, list[tuple[str, int]]] = {}
     for topic in request.topic_data:
-        if refusal(context, Right.WRITE, topic.name) is None:
+        if refusal(context, Action.WRITE, topic.name) is None:
             for sent in topic.partition_data:
                 # The batch gets the same refusal later, and the response reports it then.
                 with suppress(BadBatch):
@@ -147,7 +147,7 @@ async def _limited(context: RequestContext, request: ProduceRequest) -> list[Par
     """Return the partitions of the request that a quota may apply to."""
     found = []
     for topic in request.topic_data:
-        if refusal(context, Right.WRITE, topic.name) is None:
+        if refusal(context, Action.WRITE, topic.name) is None:
             for sent in topic.partition_data:
                 # The batch gets the same refusal later, and the response reports it then.
                 with suppress(KafkaRefusal):
@@ -258,7 +258,7 @@ async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) ->
         if epoch == head.producer_epoch and context.runtime.monotonic_ms() < until_ms:
             first = sequence
     try:
-        partition = await open_partition(context, Right.WRITE, one.topic, one.index)
+        partition = await open_partition(context, Action.WRITE, one.topic, one.index)
     except KafkaRefusal:
         if head.producer_id >= 0 and is_name(one.topic):
             early[key] = head.producer_epoch, first, context.runtime.monotonic_ms() + EARLY_MS

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.kafka.api.cluster import check_cluster
-from woodpecker.kafka.api.login import note
+from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.topics import TOPICS_AT_ONCE
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, Topic
@@ -31,6 +30,7 @@ from woodpecker.kafka.wire.replicas_api import (
     TopicElections,
 )
 from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.core.permissions import Action
 
 PREFERRED = 0  # a type of election
 CANNOT_MOVE = (
@@ -52,7 +52,7 @@ async def alter(
     """Change replication factors. The partitions of one topic succeed or fail together."""
     may_change = request.allow_replication_factor_change
     try:
-        check_cluster(context, "reassign partitions")
+        check(context, Action.OPERATE)
         found = await context.topics.find([one.name for one in request.topics])
     except KafkaRefusal as refused:
         return AlterReassignmentsResponse(error_code=refused.reason, error_message=refused.message)
@@ -125,7 +125,7 @@ async def elect_leaders(
     """Report which partitions have no leader. All others are led by their preferred replica."""
     asked = request.topic_partitions
     try:
-        check_cluster(context, "elect leaders")
+        check(context, Action.OPERATE)
         topics = {topic.name: topic for topic in await context.topics.list()}
     except KafkaRefusal as refused:
         # Version 0 has no error code for the whole request.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from woodpecker.kafka.api import share_groups
-from woodpecker.kafka.api.group_access import GroupAccess, is_readable, topic_error
+from woodpecker.kafka.api.group_access import GroupAccess, sees_offsets, topic_error
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
@@ -16,6 +16,7 @@ from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.share_groups import DeleteShareGroup
 
 TOPICS_AT_ONCE = 64
@@ -79,14 +80,14 @@ async def describe_offsets(
 async def _offsets(
     context: RequestContext, asked: api.AskedShareGroup, access: GroupAccess
 ) -> list[api.ShareTopicOffsets]:
-    group = await share_groups.proven(context, asked.group_id, access)
+    group = await share_groups.proven(context, asked.group_id, access, Action.SEE_GROUP)
     wanted: Mapping[str, Sequence[int] | None]
     if asked.topics is None:
-        wanted = {name: None for name in group.stored.topics if is_readable(context, name)}
+        wanted = {name: None for name in group.stored.topics if sees_offsets(context, name)}
     else:
         wanted = {one.topic_name: one.partitions for one in asked.topics}
     topics, answers = await _topics(context, list(wanted)), []
-    errors = {name: topic_error(context, name) for name in wanted}
+    errors = {name: topic_error(context, name, Action.READ_OFFSETS) for name in wanted}
 
     async def progress_in(name: str) -> Mapping[int, QueueProgress]:
         if name not in topics or errors[name]:
@@ -119,7 +120,7 @@ async def alter_offsets(
     """Let a group without members begin again at the given offsets. A missing one is created."""
     access = GroupAccess(context)
     try:
-        group = await share_groups.proven(context, request.group_id, access)
+        group = await share_groups.proven(context, request.group_id, access, Action.USE_GROUP)
         topics = await _topics(context, [one.topic_name for one in request.topics])
         async with group.state.lock:
             if group.stored.is_created:
@@ -174,7 +175,7 @@ async def delete_offsets(
     """Delete the queues that a group without members has in the named topics."""
     access, responses = GroupAccess(context), []
     try:
-        group = await share_groups.proven(context, request.group_id, access)
+        group = await share_groups.proven(context, request.group_id, access, Action.DELETE_GROUP)
         topics = await _topics(context, [one.topic_name for one in request.topics])
         async with group.state.lock:
             share_groups.check_exists(group, access)
@@ -198,7 +199,7 @@ async def delete_offsets(
 
 async def delete_group(context: RequestContext, name: str, access: GroupAccess) -> None:
     """Delete a share group with its queues and settings, after a proof. Raises: KafkaRefusal."""
-    group = await share_groups.find(context, name)
+    group = await share_groups.find(context, name, Action.DELETE_GROUP)
     async with group.state.lock:
         share_groups.check_exists(group, access)
         if not access.reads_all(*group.as_consumers()):

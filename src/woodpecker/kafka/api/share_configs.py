@@ -11,20 +11,16 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.share import as_consumers
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.permissions import Action
 
 
-async def group_settings(context: RequestContext, name: str) -> dict[str, str]:
+async def group_settings(context: RequestContext, name: str, action: Action) -> dict[str, str]:
     """Return the settings that a group was given, if the client may read all its topics.
 
     Raises:
         KafkaRefusal: GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION or LEADER_NOT_AVAILABLE.
     """
-    try:
-        queues = await queues_for(context, name)
-    except KafkaRefusal as refused:
-        if refused.reason is Error.TOPIC_AUTHORIZATION_FAILED:
-            raise KafkaRefusal(Error.GROUP_AUTHORIZATION_FAILED, refused.message) from None
-        raise
+    queues = await queues_for(context, name, action)
     found, access = await queues.configure(name, {}), GroupAccess(context)
     await access.load()
     if not access.reads_all(*as_consumers({}, found.vcids)):
@@ -38,5 +34,5 @@ async def configure_group(
     context: RequestContext, name: str, changes: Mapping[str, str | None]
 ) -> None:
     """Store valid changes after ``group_settings``. The group's next heartbeat applies them."""
-    await (await queues_for(context, name)).configure(name, changes)
+    await (await queues_for(context, name, Action.CONFIGURE_GROUP)).configure(name, changes)
     note(context, "change group", name)

@@ -17,7 +17,7 @@ from woodpecker.kafka.share_session import Key, dispositions_of
 from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 
 PARTITIONS_MAX = 100_000  # in one session
 # Clients repeat a fetch at once if a partition has an error, so such a response is delayed a little.
@@ -93,7 +93,8 @@ def _lock_ms(context: RequestContext) -> int:
 async def _begin(context: RequestContext, request: Request) -> Queues:
     """Check a request, and open or continue its session. Raises: KafkaRefusal."""
     group, member, epoch = request.group_id or "", request.member_id, request.share_session_epoch
-    queues, session = await queues_for(context, group), context.session.share_session
+    queues = await queues_for(context, group, Action.USE_GROUP)
+    session = context.session.share_session
     if not member:
         raise KafkaRefusal(Error.INVALID_REQUEST, "the member id is empty")
     if isinstance(request, api.ShareAcknowledgeRequest):
@@ -134,7 +135,7 @@ class _Acknowledgements:
                 if partition is None:
                     text = "this session holds no messages of the partition"
                     raise KafkaRefusal(Error.INVALID_RECORD_STATE, text)
-                check(context, Right.READ, partition.topic)
+                check(context, Action.READ, partition.topic)
                 self._writes.append((key, partition.settle(dispositions)))
             except KafkaRefusal as refused:
                 self._refusals[key] = refused
@@ -242,7 +243,7 @@ class _SharePoll:
                 if partition.ended is not None:
                     raise partition.ended
                 if partition.topic not in allowed:
-                    check(self._context, Right.READ, partition.topic)
+                    check(self._context, Action.READ, partition.topic)
                     count_consumer(self._context, partition.topic)
                     allowed.add(partition.topic)
                 usable[key] = partition
@@ -258,7 +259,7 @@ class _SharePoll:
         try:
             topic = await self._topic(key[0])
             name = topic.name
-            check(self._context, Right.READ, name)
+            check(self._context, Action.READ, name)
             if not 0 <= index < len(topic.partitions):
                 raise KafkaRefusal(
                     Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no partition {index}"

@@ -7,7 +7,8 @@ import asyncio
 from msgspec import structs
 
 from woodpecker.kafka.api.group_access import GroupAccess, all_topics, may_subscribe
-from woodpecker.kafka.api.login import check_group, note
+from woodpecker.kafka.api.login import check, note
+from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE, WAITING_HEARTBEAT_MS
@@ -35,6 +36,7 @@ from woodpecker.kafka.wire.share_groups_api import (
 )
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.queue_records import NAME_MAX_BYTES
 from woodpecker.streaming.core.share_groups import CreateShareGroup, room_problem
 
@@ -51,31 +53,33 @@ _PASSING = (
 )
 
 
-async def queues_for(context: RequestContext, name: str) -> Queues:
-    """Return the port for share groups if the client may use this one. Raises: KafkaRefusal."""
+async def queues_for(context: RequestContext, name: str, action: Action) -> Queues:
+    """Return the port for share groups if the client may do this to one. Raises: KafkaRefusal."""
     if context.queues is None or await context.feature_level() < QUEUES:
         raise LoggedRefusal(Error.UNSUPPORTED_VERSION, NEEDS_UPGRADE)
     if not 0 < len(name.encode()) <= NAME_MAX_BYTES:
         text = f"the id of a share group takes 1 to {NAME_MAX_BYTES} bytes"
         raise LoggedRefusal(Error.INVALID_REQUEST, text)
-    check_group(context, name)
+    check(context, action, name)
     return context.queues
 
 
-async def find(context: RequestContext, name: str) -> RunningShareGroup:
+async def find(context: RequestContext, name: str, action: Action) -> RunningShareGroup:
     """Return the group, which may not be created yet, if it is coordinated here. Raises: KafkaRefusal."""
-    queues = await queues_for(context, name)
+    queues = await queues_for(context, name, action)
     log = context.groups.log_of(name)
     context.share_states.expire(context.runtime.monotonic_ms())
     return RunningShareGroup(name, log, context.share_states.of(log, name), queues, context.runtime)
 
 
-async def proven(context: RequestContext, name: str, access: GroupAccess) -> RunningShareGroup:
+async def proven(
+    context: RequestContext, name: str, access: GroupAccess, action: Action
+) -> RunningShareGroup:
     """Return the group after a proof of ownership. Raises: KafkaRefusal."""
-    await queues_for(context, name)
+    await queues_for(context, name, action)
     await access.load()
     await context.groups.log_of(name).prove()
-    return await find(context, name)
+    return await find(context, name, action)
 
 
 async def create(context: RequestContext, group: RunningShareGroup, *, has_topics: bool) -> None:
@@ -125,7 +129,7 @@ async def _heartbeat(
     context: RequestContext, request: ShareHeartbeatRequest
 ) -> ShareHeartbeatResponse:
     """Raises: KafkaRefusal."""
-    group = await find(context, request.group_id)
+    group = await find(context, request.group_id, Action.USE_GROUP)
     if problem := _problem(request):
         raise LoggedRefusal(Error.INVALID_REQUEST, problem)
     group.log.check_ownership()
@@ -245,6 +249,8 @@ async def describe(context: RequestContext, request: ShareDescribeRequest) -> Sh
     for name in request.group_ids:
         try:
             groups.append(await _described(context, name, access))
+            if request.include_authorized_operations:
+                groups[-1].authorized_operations = group_operations(context, name)
         except KafkaRefusal as refused:
             error, text = group_error_of(refused), refused.message
             groups.append(DescribedShareGroup(group_id=name, error_code=error, error_message=text))
@@ -261,8 +267,9 @@ async def _described(
     context: RequestContext, name: str, access: GroupAccess
 ) -> DescribedShareGroup:
     """Raises: KafkaRefusal."""
-    group = await proven(context, name, access)
+    group = await proven(context, name, access, Action.SEE_GROUP)
     check_exists(group, access)
+    access.check_sees_topics(group.as_consumers()[0])
     members = group.state.members
     epoch = max((one.epoch for one in members.values()), default=0)
     return DescribedShareGroup(

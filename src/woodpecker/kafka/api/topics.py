@@ -9,8 +9,9 @@ from collections.abc import Awaitable, Collection, Sequence
 from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.broker_configs import DEFAULT_PARTITIONS, default_retention
 from woodpecker.kafka.api.dry_run import DryRun
-from woodpecker.kafka.api.group_access import all_topics
-from woodpecker.kafka.api.login import check, refusal
+from woodpecker.kafka.api.group_access import all_topics, topic_error
+from woodpecker.kafka.api.login import check, forbidden, permissions_of, refusal
+from woodpecker.kafka.api.operations import cluster_operations, topic_operations
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.described_settings import described_topic
@@ -39,7 +40,7 @@ from woodpecker.kafka.wire.topics_api import (
     NewTopicSetting,
 )
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 
 NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
@@ -72,12 +73,19 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
             context, names, placement, may_create=request.allow_auto_topic_creation
         )
         topics += await _identified(context, ids, placement) if ids else []
-    return MetadataResponse(
+    response = MetadataResponse(
         brokers=[_broker(broker) for broker in brokers],
         cluster_id=context.brokers.cluster_id,
         controller_id=placement.controller,
         topics=topics,
     )
+    if request.include_cluster_authorized_operations:
+        response.cluster_authorized_operations = cluster_operations(context)
+    if request.include_topic_authorized_operations:
+        for topic in topics:
+            if not topic.error_code:
+                topic.topic_authorized_operations = topic_operations(context, topic.name or "")
+    return response
 
 
 def _broker(broker: BrokerAddress) -> Broker:
@@ -107,6 +115,10 @@ async def _named(
         if not is_name(name):
             code = Error.INVALID_TOPIC_EXCEPTION
             context.warn(name, code, NAME_RULE)
+        elif permissions_of(context).has_only_acls and (
+            denied := topic_error(context, name, Action.SEE)
+        ):
+            code = denied
         elif may_create and context.auto_create and name not in INTERNAL:
             return await _made(context, name, placement)
         return MetadataTopicResponse(name=name, error_code=code)
@@ -184,10 +196,11 @@ async def create_topics(
                 return _created(context, made, _partitions_of(topic))
             except KafkaRefusal as error:
                 refused = error
-        if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and not _may_manage(context, topic):
+        if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and refusal(
+            context, Action.CREATE, topic.name
+        ):
             # The answer is the same whether or not a hidden topic has this name.
-            text = f"this user may not create {topic.name!r}: that needs the manage permission"
-            refused = KafkaRefusal(Error.TOPIC_AUTHORIZATION_FAILED, text)
+            refused = forbidden(context, Action.CREATE, topic.name)
         context.warn(topic.name, refused.reason, refused.message)
         return NewTopicResponse(
             name=topic.name, error_code=refused.reason, error_message=refused.message
@@ -197,10 +210,6 @@ async def create_topics(
         create, request.topics, PARTITIONS_AT_ONCE, lambda topic: max(_partitions_of(topic), 1)
     )
     return CreateTopicsResponse(topics=topics)
-
-
-def _may_manage(context: RequestContext, topic: NewTopic) -> bool:
-    return refusal(context, Right.MANAGE, topic.name) is None
 
 
 def _partitions_of(topic: NewTopic) -> int:
@@ -221,8 +230,8 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     # Scripts look for this exact text.
     there = KafkaRefusal(Error.TOPIC_ALREADY_EXISTS, f"Topic '{topic.name}' already exists.")
     if dry_run is not None:
-        check(context, Right.MANAGE, topic.name)
-        if await context.topics.find([topic.name]):
+        check(context, Action.CREATE, topic.name)
+        if await all_topics(context).find([topic.name]):
             raise there
         await dry_run.admit(topic.name, count)
         return Topic(
@@ -236,7 +245,7 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
         made = await context.topics.create(topic.name, count, settings, factor)
     except KafkaRefusal as refused:
         is_taken = refused.reason is Error.TOPIC_ALREADY_EXISTS
-        is_topic = is_taken and await context.topics.find([topic.name])
+        is_topic = is_taken and await all_topics(context).find([topic.name])
         # If no such topic exists, it is the name of a partition's channel that is taken.
         raise (there if is_topic else refused) from None
     warn_of_caveats(made, settings)
@@ -254,6 +263,7 @@ def _created(context: RequestContext, topic: Topic, count: int) -> NewTopicRespo
         configs=[
             NewTopicSetting(name=one.name, value=one.value, config_source=one.config_source)
             for one in described_topic(topic)
+            if permissions_of(context).allow(Action.SEE_SETTINGS, topic.name)
         ],
     )
 
@@ -279,17 +289,19 @@ async def delete_topics(
 
 
 async def _delete(context: RequestContext, name: str) -> None:
-    await managed_topic(context, name)
+    check(context, Action.DELETE, name)
+    await permitted_topic(context, Action.SEE, name)
     await context.topics.delete(name)
 
 
-async def managed_topic(context: RequestContext, name: str) -> Topic:
-    """Return a topic that the client wants to change. Raises: KafkaRefusal.
+async def permitted_topic(context: RequestContext, action: Action, name: str) -> Topic:
+    """Return a topic if the client may do this to it. Raises: KafkaRefusal.
 
     The permission is checked first, so that an attempt on a hidden topic is audited as well.
     """
-    check(context, Right.MANAGE, name)
-    found = await context.topics.find([name])
+    check(context, action, name)
+    # ACLs can allow an action on a topic without allowing to describe it.
+    found = await all_topics(context).find([name])
     if not found:
         raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"there is no channel {name!r}")
     return found[0]
@@ -317,7 +329,7 @@ async def create_partitions(
 
 
 async def _grow(context: RequestContext, topic: GrownTopic, dry_run: DryRun | None) -> None:
-    count = len((await managed_topic(context, topic.name)).partitions)
+    count = len((await permitted_topic(context, Action.ADD_PARTITIONS, topic.name)).partitions)
     if topic.count <= count:
         text = f"topic {topic.name} has {count} partitions; the number can only be increased"
         raise KafkaRefusal(Error.INVALID_PARTITIONS, text)

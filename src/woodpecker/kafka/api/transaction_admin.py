@@ -15,7 +15,8 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState, Transactions
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import Right, possible_topic
+from woodpecker.streaming.core.access import possible_topic
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 
 # The states by phase, and by whether the outcome is a commit.
@@ -61,7 +62,7 @@ async def list_transactions(
         if (not states or _state_of(row) in states)
         and (not producers or row.producer in producers)
         and (request.duration_filter < 0 or (row.is_unfinished and row.number < begun_us))
-        and refusal(context, Right.WRITE, name) is None
+        and refusal(context, Action.SEE_TRANSACTIONAL_ID, name) is None
     ]
     unknown = sorted(states.difference(wire.STATES))
     return wire.ListTransactionsResponse(unknown_state_filters=unknown, transaction_states=listed)
@@ -75,7 +76,7 @@ async def describe_transactions(
     allowed = []
     for name in dict.fromkeys(request.transactional_ids):
         try:
-            await transactions_for(context, name)
+            await transactions_for(context, name, Action.SEE_TRANSACTIONAL_ID)
         except KafkaRefusal as refused:
             found[name] = refused
         else:
@@ -97,7 +98,7 @@ def _described(
     for participant in row.participants:
         # A native channel can have a colon in its name without being a partition.
         topic = possible_topic(participant.name) or participant.name
-        if participant.vcid and _sees(context, topic):
+        if participant.vcid and refusal(context, Action.SEE, topic) is None:
             index = int(participant.name[len(topic) + 1 :] or 0)
             topics.setdefault(topic, []).append(index)
     return wire.DescribedTransaction(
@@ -114,11 +115,6 @@ def _described(
     )
 
 
-def _sees(context: RequestContext, topic: str) -> bool:
-    found = refusal(context, Right.READ, topic)
-    return found is None or found.reason is Error.TOPIC_AUTHORIZATION_FAILED
-
-
 async def describe_producers(
     context: RequestContext, request: wire.DescribeProducersRequest
 ) -> wire.DescribeProducersResponse:
@@ -132,7 +128,7 @@ async def describe_producers(
     for name, indexes in asked.items():
         keys = [(name, index) for index in indexes]
         try:
-            check(context, Right.READ, name)
+            check(context, Action.READ, name)
             _back_end(context)
         except KafkaRefusal as refused:
             found |= dict.fromkeys(keys, refused)
@@ -196,13 +192,14 @@ async def write_markers(
 
 async def _abort(context: RequestContext, marker: wire.TxnMarker, topic: str, index: int) -> Error:
     def guard(transactional_id: str) -> None:
-        if found := refusal(context, Right.WRITE, transactional_id):
+        if found := refusal(context, Action.USE_TRANSACTIONAL_ID, transactional_id):
             note(context, "abort transaction", transactional_id, refused=found.message)
             text = "aborting needs the permission to write to the transactional id"
             raise KafkaRefusal(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
+        check(context, Action.ABORT_TRANSACTION, transactional_id)
 
     try:
-        check(context, Right.WRITE, topic)
+        check(context, Action.WRITE, topic)
         if marker.transaction_result:
             raise KafkaRefusal(Error.INVALID_REQUEST, "only its producer can commit a transaction")
         producer = marker.producer_id, marker.producer_epoch

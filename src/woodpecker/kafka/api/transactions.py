@@ -7,7 +7,7 @@ from functools import partial
 
 from woodpecker.kafka.api.commits import offsets_to_commit, topic_errors
 from woodpecker.kafka.api.group_access import check_newcomer
-from woodpecker.kafka.api.login import check, check_group, note, refusal
+from woodpecker.kafka.api.login import check, check_group, note, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
@@ -16,9 +16,9 @@ from woodpecker.kafka.wire import transactions_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
 from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.txn_coordinator import (
     ID_MAX_BYTES,
     NEEDS_UPGRADE,
@@ -40,26 +40,18 @@ _RETRIED = (
 )
 
 
-async def transactions_for(context: RequestContext, transactional_id: str) -> Transactions:
+async def transactions_for(
+    context: RequestContext, transactional_id: str, action: Action = Action.USE_TRANSACTIONAL_ID
+) -> Transactions:
     """Return the back end, if the client may use this transactional id. Raises: KafkaRefusal.
 
-    An id needs the permission to write to a topic of the same name, so one grant on a prefix covers
+    A grant to write to a topic also covers the id of the same name, so one grant on a prefix covers
     the topics of an application and the ids that it derives.
     """
-    denied = Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
-    found = refusal(context, Right.WRITE, transactional_id)
-    if found is not None and found.reason is Error.LEADER_NOT_AVAILABLE:
-        raise found
-    if found is not None:
-        text = (
-            f"transactional id {transactional_id!r} needs the permission to write to that name: "
-            "see `woodpecker user grant`"
-        )
-        note(context, "use transactional id", transactional_id, refused=text)
-        raise KafkaRefusal(denied, text)
+    check(context, action, transactional_id)
     # This is the only error that every client reports at once instead of trying again.
     if context.transactions is None or await context.feature_level() < KAFKA_TRANSACTIONS:
-        raise KafkaRefusal(denied, NEEDS_UPGRADE)
+        raise KafkaRefusal(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, NEEDS_UPGRADE)
     if not 0 < len(transactional_id.encode()) <= ID_MAX_BYTES:
         raise KafkaRefusal(
             Error.INVALID_REQUEST, f"a transactional id has 1 to {ID_MAX_BYTES} bytes"
@@ -104,6 +96,9 @@ async def init_producer_id(
     """
     name, timeout_ms = request.transactional_id, request.transaction_timeout_ms
     if name is None:
+        if not permissions_of(context).may_get_producer_id:
+            note(context, "get a producer id", "", refused="no ACL allows writing to any topic")
+            return InitProducerIdResponse(error_code=Error.CLUSTER_AUTHORIZATION_FAILED)
         producer = int(context.runtime.token()[:16], 16) >> 1
         return InitProducerIdResponse(producer_id=producer, producer_epoch=0)
     who = Holder(name, request.producer_id, request.producer_epoch)
@@ -164,7 +159,7 @@ async def _locate(
 ) -> Participant | Error:
     """Return the partition as a participant, or why it cannot be one."""
     try:
-        check(context, Right.WRITE, key[0])
+        check(context, Action.WRITE, key[0])
         return await transactions.locate(*key)
     except KafkaRefusal as refused:
         if refused.reason is Error.INVALID_TOPIC_EXCEPTION:

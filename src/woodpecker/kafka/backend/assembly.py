@@ -53,5 +53,6 @@ def start_backend(
         coordinator=coordinator,
         brokers=brokers,
         authorizer=member.authorizer,
+        access=member.access,
         quotas=node.quotas,
     )

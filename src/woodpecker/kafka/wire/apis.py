@@ -10,6 +10,7 @@ from woodpecker.kafka.wire import acls_api as acls
 from woodpecker.kafka.wire import cluster_api as cluster
 from woodpecker.kafka.wire import consumer_groups_api as consumers
 from woodpecker.kafka.wire import groups_api as groups
+from woodpecker.kafka.wire import passwords_api as passwords
 from woodpecker.kafka.wire import records_api as records
 from woodpecker.kafka.wire import replicas_api as replicas
 from woodpecker.kafka.wire import session_api as session
@@ -183,6 +184,26 @@ _ALL = (
         levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(29, "DescribeAcls", acls.DescribeAclsRequest, acls.DescribeAclsResponse, 1, 1),
+    Api(30, "CreateAcls", acls.CreateAclsRequest, acls.CreateAclsResponse, 1, 1),
+    Api(31, "DeleteAcls", acls.DeleteAclsRequest, acls.DeleteAclsResponse, 1, 1),
+    Api(
+        50,
+        "DescribeUserScramCredentials",
+        passwords.DescribePasswordsRequest,
+        passwords.DescribePasswordsResponse,
+        0,
+        0,
+        flexible_from=0,
+    ),
+    Api(
+        51,
+        "AlterUserScramCredentials",
+        passwords.AlterPasswordsRequest,
+        passwords.AlterPasswordsResponse,
+        0,
+        0,
+        flexible_from=0,
+    ),
     Api(32, "DescribeConfigs", topics.DescribeConfigsRequest, topics.DescribeConfigsResponse, 1, 3),
     Api(33, "AlterConfigs", topics.AlterConfigsRequest, topics.AlterConfigsResponse, 0, 1),
     Api(

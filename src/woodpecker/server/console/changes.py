@@ -19,7 +19,7 @@ from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.subscription_admin import SubscriptionState
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.values import Position
 
 COUNT_MS = 2_000.0  # for what a reset repeats or skips
@@ -28,6 +28,7 @@ COUNT_MS = 2_000.0  # for what a reset repeats or skips
 async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
     """Move a subscription to another position, and disconnect its consumer"""
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
+    backend.reception.check(Action.USE_GROUP, cursor, VISITOR.get(), name)
     start_of(asked.to, "to")
     words = ["subscription", "reset", name, cursor, asked.to]
     if asked.confirm:
@@ -94,14 +95,15 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
     is_odd = any(text.startswith("-") for text in place)  # Kafka's names may be anything
     words = ["group", "reset", *(["--"] if is_odd else []), *place]
     topic, partition = partition_of(asked.topic)
-    backend.reception.check(Right.READ, topic, VISITOR.get())
+    backend.reception.check(Action.READ, topic, VISITOR.get())
     admin = await admin_of(backend)
     if admin is None:
         raise NotFound("this service has no Kafka port")
     async with admin:
         if asked.confirm:
-            # The command runs with the cluster's secret. This raises if the visitor may not use the group.
+            # The command runs with the cluster's secret, so the visitor must see and use the group.
             await admin.exists(asked.name)
+            backend.reception.check(Action.USE_GROUP, asked.name, VISITOR.get())
             return await _do(backend, words, asked.name, asked.confirm)
         group = await admin.describe(asked.name)
         wanted = await admin.places(topic, time_ms, offset, partition)

@@ -17,6 +17,7 @@ from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, r
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.queue_state import QueueState, total_of
 from woodpecker.streaming.core.default_retention import inherited_ms
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.topic_attributes import RETENTION, settings_of
 from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.core.values import Where
@@ -31,7 +32,7 @@ async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
     while more and len(seen) < asked.limit:
         request = ListChannels(prefix=asked.prefix, start_after=after, limit=asked.limit)
         found = await backend.ask(request, "list channels")
-        seen += [info for info in found.channels if backend.reception.sees(info.name)]
+        seen += [info for info in found.channels if backend.reception.allows(Action.SEE, info.name)]
         after, more = found.channels[-1].name if found.channels else "", found.more
     shown = seen[: asked.limit]
     return answers.Channels(
@@ -84,7 +85,11 @@ async def list_subscriptions(backend: Backend, asked: Counting) -> answers.Subsc
     """List the subscriptions and queues of a channel, with their lag"""
     async with backend.service() as client:
         channel = await client.open_channel(asked.name)
-        found = await channel.subscriptions()
+        found = [
+            state
+            for state in await channel.subscriptions()
+            if backend.reception.allows(Action.SEE_GROUP, state.name, asked.name)
+        ]
         count_for_s = asked.count_for_ms / 1000 / max(1, ceil(len(found) / AT_ONCE))
 
         async def count(at: int) -> tuple[answers.Lag | None, str]:

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 LIFE_MS = 12 * 3_600_000.0
@@ -75,8 +75,13 @@ class AccessPolicy(Protocol):
     def is_current(self, visitor: Visitor) -> bool:
         """Return whether the visitor's credential is still valid."""
 
-    def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
+    def refusal(
+        self, action: Action, name: str, visitor: Visitor, topic: str = ""
+    ) -> Refusal | None:
         """Return why the visitor lacks this permission on ``name``, or None if they have it."""
+
+    def reads_everything(self, visitor: Visitor) -> bool:
+        """Return whether the visitor may read every channel."""
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         """Record in the audit log what the visitor did or was refused."""
@@ -100,14 +105,19 @@ class UsersOnly:
     def admit(self, user: str, key: str) -> Visitor:
         """Check a key sent in clear text, which must arrive over loopback or a trusted proxy."""
         if user:
-            return self._authorizer.plain(user, key)
+            return self._authorizer.basic(f"{user}:{key}")
         return self._authorizer.admit(BEARER + token_of(key.encode()), "")
 
     def is_current(self, visitor: Visitor) -> bool:
         return self._authorizer.is_current(visitor)
 
-    def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
-        return self._authorizer.refusal(right, name, visitor or Principal(), topic)
+    def refusal(
+        self, action: Action, name: str, visitor: Visitor, topic: str = ""
+    ) -> Refusal | None:
+        return self._authorizer.refusal(action, name, visitor or Principal(), topic)
+
+    def reads_everything(self, visitor: Visitor) -> bool:
+        return self._authorizer.permissions(visitor or Principal()).reads_everything
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         what = f"{what} {'to' if what == LOG_IN else 'in'} the console"
@@ -134,9 +144,14 @@ class OwnerOnly:
         """The link stays valid until the command exits."""
         return bool(visitor == OWNER)
 
-    def refusal(self, right: Right, name: str, visitor: Visitor, topic: str = "") -> Refusal | None:
+    def refusal(
+        self, action: Action, name: str, visitor: Visitor, topic: str = ""
+    ) -> Refusal | None:
         """The owner may see everything."""
         return None
+
+    def reads_everything(self, visitor: Visitor) -> bool:
+        return True
 
     def note(self, what: str, name: str, visitor: Visitor, refused: str = "") -> None:
         """Do nothing, because access to one's own store is not audited."""
@@ -195,7 +210,7 @@ class Authenticator:
     async def _admit(self, gate: AccessPolicy, shown: str) -> Visitor:
         try:
             text = b64decode(shown, validate=True).decode()
-            # A user's name and a secret may contain colons; a key never does.
+            # Names, passwords and secrets may contain colons. Only a secret comes without a name.
             user, _, key = text.partition(":") if text.startswith(":") else text.rpartition(":")
             return gate.admit(user, key) if ":" in text else gate.admit(text, "")
         except ValueError:
@@ -205,8 +220,8 @@ class Authenticator:
             await self._runtime.sleep_ms(WRONG_KEY_MS)
             raise AccessDenied(LOGIN, error.refusal.message) from None
 
-    def check(self, right: Right | None, name: str, visitor: Visitor, topic: str = "") -> None:
-        """Check that the visitor is still logged in and has ``right`` on the channel ``name``.
+    def check(self, action: Action | None, name: str, visitor: Visitor, topic: str = "") -> None:
+        """Check that the visitor is still logged in and has the permission for ``action``.
 
         Raises: AccessDenied.
         """
@@ -215,9 +230,9 @@ class Authenticator:
             return
         if visitor is None or not gate.is_current(visitor):
             raise AccessDenied(LOGIN, gate.how)
-        refusal = None if right is None else gate.refusal(right, name, visitor, topic)
+        refusal = None if action is None else gate.refusal(action, name, visitor, topic)
         if refusal is not None:
-            gate.note(str(right), name, visitor, refusal.message)
+            gate.note(str(action), name, visitor, refusal.message)
             raise AccessDenied(str(refusal.kind), refusal.message)
 
     def check_reads_everything(self, log: str) -> None:
@@ -226,8 +241,7 @@ class Authenticator:
         Raises: AccessDenied.
         """
         gate, visitor = self._find_gate(), VISITOR.get()
-        # Only the grant "*" matches the name "*".
-        if not gate.is_open and gate.refusal(Right.READ, "*", visitor) is not None:
+        if not gate.is_open and not gate.reads_everything(visitor):
             text = (
                 f"log {log!r} contains data of all channels, so it needs the permission to read '*'"
             )
@@ -238,10 +252,7 @@ class Authenticator:
         """Record the visitor's action in the audit log."""
         self._find_gate().note(what, name, visitor)
 
-    def sees(self, name: str) -> bool:
-        """Return whether ``VISITOR`` may know that a channel exists."""
-        gate, visitor = self._find_gate(), VISITOR.get()
-        if gate.is_open:
-            return True
-        refusal = gate.refusal(Right.READ, name, visitor)
-        return refusal is None or refusal.kind is not ErrorCode.NOT_FOUND
+    def allows(self, action: Action, name: str, topic: str = "") -> bool:
+        """Return whether ``VISITOR`` has a permission. Listings filter by it, without an audit."""
+        gate = self._find_gate()
+        return gate.is_open or gate.refusal(action, name, VISITOR.get(), topic) is None

@@ -24,10 +24,11 @@ from woodpecker.server.console import (
     search,
     sending,
     transactions,
+    users,
 )
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.login import VISITOR
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 
 ROOT = "/api/v1"
 BODY = "body"
@@ -43,7 +44,7 @@ class Route:
     Attributes:
         work: the handler. Its docstring is the route's summary in the OpenAPI document.
         is_stream: whether the response is a stream of events.
-        right: the permission that is needed. With None, any user passes and the handler filters.
+        action: the permission that is needed. With None, any user passes and the handler filters.
     """
 
     path: str
@@ -52,7 +53,7 @@ class Route:
     gives: type[msgspec.Struct]
     method: str = "GET"
     is_stream: bool = False
-    right: Right | None = Right.OPERATE
+    action: Action | None = Action.OPERATE
 
     @property
     def body(self) -> type[msgspec.Struct] | None:
@@ -69,13 +70,13 @@ class Route:
 def _route(
     path: str,
     work: Callable[[Backend, Any], Awaitable[Any]],
-    right: Right | None = Right.OPERATE,
+    action: Action | None = Action.OPERATE,
     method: str = "GET",
 ) -> Route:
     hints = get_type_hints(work)
     gives = hints.pop("return")
     takes = list(hints.values())[1]
-    return Route(path=path, work=work, takes=takes, gives=gives, method=method, right=right)
+    return Route(path=path, work=work, takes=takes, gives=gives, method=method, action=action)
 
 
 async def login(backend: Backend, _: asked.Asked) -> answers.Login:
@@ -89,29 +90,30 @@ ROUTES = (
     _route("/history", overview.history),
     _route("/members", overview.members),
     _route("/channels", channels.list_channels, None),
-    _route("/channels/{name}", channels.describe_channel, Right.READ),
-    _route("/channels/{name}/partitions", partitions.list_partitions, Right.READ),
-    _route("/channels/{name}/messages", search.read_messages, Right.READ),
-    _route("/channels/{name}/messages", sending.send_message, Right.WRITE, "POST"),
+    _route("/channels/{name}", channels.describe_channel, Action.READ),
+    _route("/channels/{name}/partitions", partitions.list_partitions, Action.READ),
+    _route("/channels/{name}/messages", search.read_messages, Action.READ),
+    _route("/channels/{name}/messages", sending.send_message, Action.WRITE, "POST"),
     Route(
         path="/channels/{name}/tail",
         work=messages.tail,
         takes=asked.Tailing,
         gives=answers.Tail,
         is_stream=True,
-        right=Right.READ,
+        action=Action.READ,
     ),
-    _route("/channels/{name}/subscriptions", channels.list_subscriptions, Right.READ),
+    _route("/channels/{name}/subscriptions", channels.list_subscriptions, Action.READ),
     _route("/groups", groups.list_groups, None),
     _route("/groups/{name}/reset", changes.reset_group, None, "POST"),
     _route("/transactions", transactions.list_transactions, None),
+    _route("/users", users.list_users, Action.DESCRIBE_CLUSTER),
     _route("/logs", logs.list_logs),
     _route("/logs/{name}", logs.describe_log),
     _route("/logs/{name}/entries", logs.read_entries),
     _route(
         "/channels/{name}/subscriptions/{subscription}/reset",
         changes.reset_subscription,
-        Right.READ,
+        Action.READ,
         "POST",
     ),
     _route("/members/{name}/drain", changes.drain_member, method="POST"),

@@ -33,7 +33,8 @@ from woodpecker.server.console.messages import LiveTail
 from woodpecker.server.console.overview import record_history
 from woodpecker.server.console.routes import BODY, ROOT, ROUTES, STREAM_TYPE, Route, document
 from woodpecker.server.http import Page, Request, Stream
-from woodpecker.streaming.core.access import Right, possible_topic
+from woodpecker.streaming.core.access import possible_topic
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.requests import Locate
 
 ANSWER_S = 30.0
@@ -171,7 +172,7 @@ class Visit:
         self._shown = shown
         self._visitor: Visitor = None
         self._channel = (
-            getattr(wanted, "name", "") if route.right not in (None, Right.OPERATE) else ""
+            getattr(wanted, "name", "") if route.action not in (None, Action.OPERATE) else ""
         )
         self._topic = ""
         self._context: AbstractAsyncContextManager[LiveTail] | None = None
@@ -214,7 +215,7 @@ class Visit:
             self._channel = name.removesuffix(":0")  # the first partition has the topic's name
 
     def _check(self) -> None:
-        self._backend.reception.check(self._route.right, self._channel, self._visitor, self._topic)
+        self._backend.reception.check(self._route.action, self._channel, self._visitor, self._topic)
 
 
 class _Events:

@@ -1,6 +1,6 @@
 """Authentication and authorization for every listener of a streaming process.
 
-The decisions are made in ``core/access.py``. The rules are kept in the metadata store
+The decisions are made in ``core/permissions.py``. The rules are kept in the metadata store
 (``streaming/metadata/access.py``) and reloaded every few seconds. While the store is unreachable,
 the rules that were last read stay in force.
 """
@@ -9,17 +9,17 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-import shlex
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 
 from woodpecker.core import passes
-from woodpecker.core.ids import check_name
+from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.core.passes import BadPass, SigningKey
 from woodpecker.core.scram import (
     HASHES,
+    ITERATIONS,
     Challenge,
     ScramError,
     StoredKey,
@@ -28,31 +28,30 @@ from woodpecker.core.scram import (
     salted,
     stored_of,
 )
-from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
+from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access import (
     ANYBODY,
     CLUSTER_USER,
     MEMBER,
-    AccessVerdict,
-    Right,
     Rules,
     User,
     Who,
-    depends_on_topic,
     known_by_certificate,
-    may,
-    may_use_group,
 )
+from woodpecker.streaming.core.acls import Resource
 from woodpecker.streaming.core.events import Event
+from woodpecker.streaming.core.permissions import NEEDS, Action, Permissions
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 BEARER, BASIC = "Bearer ", "Basic "
 _OLD_PURPOSE = b"woodpecker.streaming.v1"
 _CLUSTER_SALT = b"woodpecker cluster"
-_KNOWN_GROUPS = 10_000
+_KNOWN_CALLERS = 2_000
+_KNOWN_DECISIONS = 50_000
+_CLOSED = Rules(demands_secret=True)
 _KNOWN_PASSWORDS = 1_000  # cached, because each takes a millisecond to check
 
 HOW_TO_SHOW = (
@@ -70,6 +69,7 @@ class Principal:
     Attributes:
         host: the host that the request came from, or "" if it is unknown.
         is_inner: whether this is a process of the service that has already checked its own caller.
+        is_proxied: whether the console is asking for a visitor, whose host is unknown.
     """
 
     who: Who = ANYBODY
@@ -77,6 +77,7 @@ class Principal:
     certificate: str = ""
     host: str = ""
     is_inner: bool = False
+    is_proxied: bool = False
 
 
 INSIDE = Principal(who=MEMBER, is_inner=True)
@@ -113,7 +114,8 @@ class Authorizer:
         self._members: dict[bytes, tuple[StoredKey, str]] = {}
         self._passwords: dict[bytes, Principal] = {}
         self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
-        self._groups: dict[tuple[str, str], bool] = {}  # by principal and group name
+        self._permissions: dict[tuple[Who, str], Permissions] = {}  # by caller and host
+        self._decisions: dict[tuple[str, str, Action, str, str], Refusal | None] = {}
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = 0
 
@@ -126,7 +128,8 @@ class Authorizer:
         self.rules = rules
         self._keyring.keep(rules.secrets)
         self._passwords.clear()
-        self._groups.clear()
+        self._permissions.clear()
+        self._decisions.clear()
         self.tell()
 
     def tell(self) -> None:
@@ -150,6 +153,9 @@ class Authorizer:
         Nothing is recorded while the service is open to everyone, or for an inner principal.
         """
         if not self.is_open and not principal.is_inner:
+            # Programs that read the trail know the refusals on channels by the names of grants.
+            if isinstance(what, Action) and NEEDS[what].resource is Resource.TOPIC:
+                what = NEEDS[what].right or what
             who = str(principal.who)
             self.on_event(
                 Event(who=who, what=what, name=name, host=principal.host, refused=refused)
@@ -162,63 +168,70 @@ class Authorizer:
         """Whether everyone is admitted and may do everything."""
         return self.rules is not None and self.rules.is_open and not self._keyring.given
 
+    def permissions(self, principal: Principal) -> Permissions:
+        """Return what ``principal`` may do now. Until the rules are read, only members may act."""
+        key = principal.who, principal.host
+        if key not in self._permissions:
+            if len(self._permissions) >= _KNOWN_CALLERS:
+                self._permissions.clear()
+            self._permissions[key] = Permissions(self.rules or _CLOSED, *key)
+        return self._permissions[key]
+
     def refusal(
-        self, right: Right, name: str, principal: Principal, topic: str = ""
+        self, action: Action, name: str, principal: Principal, topic: str = ""
     ) -> Refusal | None:
-        """Return why ``principal`` lacks ``right`` on the channel ``name``, or None if allowed.
+        """Return why ``principal`` may not do this to ``name``, or None if they may.
 
         The code is NOT_FOUND if the principal may not know that the channel exists, DENIED if they
-        only lack this permission, and UNAVAILABLE if the rules were never read.
+        only lack this permission, and UNAVAILABLE if the rules were never read. The decision is
+        cached, because every batch and heartbeat needs one.
 
         Args:
-            topic: the topic of which the channel is a partition, according to its record.
+            topic: as for ``Permissions.allow``.
         """
         who = principal.who
         if who.is_member:
             return None
         if self.rules is None:
             return unread()
-        verdict = may(self.rules, who, right, name, topic)
-        if verdict is AccessVerdict.YES:
+        if self.rules.is_open:
             return None
-        if verdict is AccessVerdict.UNSEEN:
+        key = who.user, principal.host, action, name, topic
+        try:
+            return self._decisions[key]
+        except KeyError:
+            found = self._decide(action, name, principal, topic)
+        if len(self._decisions) >= _KNOWN_DECISIONS:
+            self._decisions.clear()
+        if len(name) <= MAX_NAME_CHARS:
+            self._decisions[key] = found
+        return found
+
+    def _decide(
+        self, action: Action, name: str, principal: Principal, topic: str
+    ) -> Refusal | None:
+        permissions = self.permissions(principal)
+        if permissions.allow(action, name, topic):
+            return None
+        is_channel = NEEDS[action].resource is Resource.TOPIC
+        if is_channel and not permissions.allow(Action.SEE, name, topic):
             return Refusal(kind=ErrorCode.NOT_FOUND, message=f"there is no channel {name!r}")
-        what = f"{right} {name!r}" if name else "operate this service"
-        text = f"{who} may not {what}: {_advice(who, right, name)}"
+        text = explain(permissions, principal.who, action, name)
         return Refusal(kind=ErrorCode.DENIED, message=text)
 
-    def check(self, right: Right, name: str = "", topic: str = "") -> None:
+    def check(self, action: Action, name: str = "", topic: str = "") -> None:
         """Raise ``Refused`` if ``refusal`` finds a reason to refuse the current principal."""
-        refusal = self.refusal(right, name, PRINCIPAL.get(), topic)
+        refusal = self.refusal(action, name, PRINCIPAL.get(), topic)
         if refusal is not None:
             raise Refused(refusal)
 
     def sees(self, name: str, topic: str = "") -> bool:
         """Return whether the current principal may know that the channel ``name`` exists."""
-        refusal = self.refusal(Right.READ, name, PRINCIPAL.get(), topic)
-        return refusal is None or refusal.kind is ErrorCode.DENIED
+        return self.permissions(PRINCIPAL.get()).allow(Action.SEE, name, topic)
 
     def needs_topic(self, name: str, principal: Principal) -> bool:
         """Return whether ``refusal`` needs the topic of ``name``, which costs a record lookup."""
-        return self.rules is not None and depends_on_topic(self.rules, principal.who, name)
-
-    def group_refusal(self, group: str, principal: Principal) -> Refusal | None:
-        """Return why ``principal`` may not use a Kafka consumer group, or None if they may.
-
-        The decision is cached, because it is needed for every heartbeat.
-        """
-        who = principal.who
-        if self.rules is None:
-            return None if who.is_member else unread()
-        if len(self._groups) > _KNOWN_GROUPS:
-            self._groups.clear()
-        key = str(who), group
-        if key not in self._groups:
-            self._groups[key] = may_use_group(self.rules, who, group)
-        if self._groups[key]:
-            return None
-        text = f"{who} may not use group {group!r}: {_advice(who, Right.READ, group)}"
-        return Refusal(kind=ErrorCode.DENIED, message=text)
+        return self.permissions(principal).depends_on_topic(name)
 
     def is_current(self, principal: Principal) -> bool:
         """Return whether the credential that authenticated ``principal`` is still valid."""
@@ -232,7 +245,7 @@ class Authorizer:
             return self.is_open
         if principal.certificate:
             return user.certificate == principal.certificate
-        return any(principal.key in (key.sha256.stored, key.sha512.stored) for key in user.keys)
+        return principal.key in user.credentials
 
     # --- authentication ---
 
@@ -302,11 +315,11 @@ class Authorizer:
                 "a plain key is accepted only over TLS; without TLS, send a proof of the key",
             )
         try:
-            name, _, key = b64decode(text, validate=True).decode().rpartition(":")
+            credential = b64decode(text, validate=True).decode()
         except ValueError:
             return None, "the authorization header cannot be read"
         try:
-            return self.plain(name, key), ""
+            return self.basic(credential), ""
         except Refused as error:
             return None, str(error)
 
@@ -319,8 +332,19 @@ class Authorizer:
 
     # --- protocols with their own login ---
 
+    def basic(self, credential: str) -> Principal:
+        """Authenticate ``USER:KEY`` or ``USER:PASSWORD``, as ``plain`` does.
+
+        Both parts may contain colons, but no user's name continues another's after a colon.
+        """
+        head = credential[: MAX_NAME_CHARS + 1]
+        names = [head[:at] for at, char in enumerate(head) if char == ":"] or [""]
+        # The refusal repeats the name, so it must not include a part of the password.
+        name = next((one for one in names if self._user(one) is not None), names[0])
+        return self.plain(name, credential[len(name) + 1 :])
+
     def plain(self, name: str, key: str) -> Principal:
-        """Authenticate a user by a plain key. Use this only on private connections.
+        """Authenticate a user by a plain key or password. Use this only on private connections.
 
         Raises: Refused: DENIED.
         """
@@ -328,15 +352,13 @@ class Authorizer:
         if remembered in self._passwords:
             return self._passwords[remembered]
         user = self._user(name)
-        if user is not None:
-            made = stored_of(salted(key.encode(), user.salt, "sha256"), "sha256").stored
-            if any(hmac.compare_digest(made, known.sha256.stored) for known in user.keys):
-                found = Principal(who=Who(user=name), key=made)
-                if len(self._passwords) >= _KNOWN_PASSWORDS:
-                    self._passwords.pop(next(iter(self._passwords)))
-                self._passwords[remembered] = found
-                return found
-        raise _denied(name)
+        made = None if user is None else _matching_credential(user, key.encode())
+        if made is None:
+            raise _denied(name)
+        if len(self._passwords) >= _KNOWN_PASSWORDS:
+            self._passwords.pop(next(iter(self._passwords)))
+        found = self._passwords[remembered] = Principal(who=Who(user=name), key=made)
+        return found
 
     def scram(self, mechanism: str, first: str) -> ScramLogin:
         """Begin a SCRAM login with the client's first message.
@@ -354,7 +376,10 @@ class Authorizer:
         # An unknown user gets a salt too, so that the response does not reveal who exists.
         salt = hashlib.sha256(self._secret_salt + start.user.encode()).digest()[: passes.SALT_BYTES]
         salt = user.salt if user is not None and user.keys else salt
-        asked = challenge(start, salt, self._runtime.token())
+        iterations = ITERATIONS
+        if user is not None and (password := user.password(mechanism)) is not None:
+            salt, iterations = password.salt, password.iterations
+        asked = challenge(start, salt, self._runtime.token(), iterations)
         return ScramLogin(authorizer=self, asked=asked, hash_name=HASHES[mechanism])
 
     def scram_keys(self, name: str, hash_name: str) -> Iterator[tuple[StoredKey, Principal]]:
@@ -365,6 +390,9 @@ class Authorizer:
             for key in () if user is None else user.keys:
                 stored = getattr(key, hash_name)
                 yield stored, Principal(who=Who(user=name), key=stored.stored)
+            for password in () if user is None else user.passwords:
+                if HASHES[password.mechanism] == hash_name:
+                    yield password.key, Principal(who=Who(user=name), key=password.key.stored)
             return
         user = self._user(acting_as)
         for secret in self._keyring.all:
@@ -372,8 +400,9 @@ class Authorizer:
             if not acting_as:
                 member = passes.stored_pass(passes.member_pass(secret))
                 yield stored, Principal(who=MEMBER, key=member.stored)
-            elif user is not None and user.keys:
-                yield stored, Principal(who=Who(user=user.name), key=user.keys[0].sha256.stored)
+            elif user is not None and user.credentials:
+                who = Who(user=user.name)
+                yield stored, Principal(who=who, key=user.credentials[0], is_proxied=True)
 
     def _scram_key_of(self, secret: bytes, hash_name: str) -> StoredKey:
         """Derive and cache a secret's SCRAM key, so that login attempts cannot stall the loop."""
@@ -442,25 +471,21 @@ def passes_of(keyring: Keyring) -> list[SigningKey]:
     return [passes.member_pass(secret) for secret in keyring.all]
 
 
-def _advice(who: Who, right: Right, name: str) -> str:
-    """Return advice on how to get a missing permission.
-
-    The name is validated and quoted, because it comes from a client and an administrator may paste
-    the command into a shell.
-    """
-    words = ["woodpecker", "user", "grant", who.user or "USER", right]
-    if name:
-        try:
-            words.append(check_name(name, "channel"))
-        except InvalidRequest:
-            return f"ask for a grant to {right} a prefix of that name"
-    return f"ask for `{shlex.join(words)}`"
+def _matching_credential(user: User, text: bytes) -> bytes | None:
+    """Return the stored hash of the user's key or password that equals ``text``, if one does."""
+    ways = [(user.salt, "sha256", ITERATIONS)] if user.keys else []
+    ways += [(one.salt, HASHES[one.mechanism], one.iterations) for one in user.passwords]
+    for salt, hash_name, iterations in dict.fromkeys(ways):
+        made = stored_of(salted(text, salt, hash_name, iterations), hash_name).stored
+        if any(hmac.compare_digest(made, known) for known in user.credentials):
+            return made
+    return None
 
 
 def _wrong_key(name: str) -> str:
     if name == CLUSTER_USER:
         return "that is not a secret of this cluster; `woodpecker cluster secret` prints one"
-    return f"there is no user {name!r} with that key; `woodpecker user list` lists the users and their keys"
+    return f"there is no user {name!r} with that key or password; `woodpecker user list` lists the users"
 
 
 def _denied(name: str) -> Refused:

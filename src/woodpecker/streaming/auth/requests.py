@@ -15,7 +15,9 @@ from typing import Any, cast
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, unread
 from woodpecker.streaming.auth.channel_quotas import Ask
-from woodpecker.streaming.core.access import Grant, Right, patterns_seen
+from woodpecker.streaming.auth.denials import explain
+from woodpecker.streaming.core.access import Grant, Right
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
@@ -97,7 +99,11 @@ async def _ask_as(
         return await ask(request)
     match request:
         case _ if isinstance(request, _OF_OPERATORS):
-            _check_operator(authorizer, principal, request)
+            authorizer.check(
+                Action.CONFIGURE_CLUSTER
+                if isinstance(request, SetDefaultRetention)
+                else Action.OPERATE
+            )
         case requests.Locate():
             found = await ask(request)
             return replace(found, channels=_seen(authorizer, found.channels))
@@ -106,11 +112,10 @@ async def _ask_as(
         case requests.CreateChannel():
             return await _create(authorizer, request, ask)
         case requests.ChangeChannel() | requests.DeleteChannel() | requests.ScopeSubscription():
-            right = Right.READ if isinstance(request, requests.ScopeSubscription) else Right.MANAGE
-            await _check(authorizer, right, request.name, ask)
+            await _check_change(authorizer, request, ask)
         case requests.Broadcast(targets=targets):
             for name in targets:
-                await _check(authorizer, Right.WRITE, name, ask)
+                await _check(authorizer, Action.WRITE, name, ask)
             return await _of_own_broadcast(principal, request, ask)
         case requests.GetBroadcast():
             return await _of_own_broadcast(principal, request, ask)
@@ -120,24 +125,6 @@ async def _ask_as(
         case _ if type(request) not in JUDGED_THERE:
             raise members_only()
     return await ask(request)
-
-
-def _check_operator(authorizer: Authorizer, principal: Principal, request: Request[Any]) -> None:
-    if isinstance(request, SetDefaultRetention):
-        check_default_retention(authorizer, principal)
-    else:
-        authorizer.check(Right.OPERATE)
-
-
-def check_default_retention(authorizer: Authorizer, principal: Principal) -> None:
-    """Raise Refused unless the principal may set the default, which can empty any topic."""
-    needed = ((Right.OPERATE, ""), (Right.MANAGE, "*"))
-    if any(authorizer.refusal(right, name, principal) for right, name in needed):
-        text = (
-            f"{principal.who} may not set the default retention: that needs the permissions "
-            "operate, and manage on *"
-        )
-        raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
 def members_only() -> Refused:
@@ -164,19 +151,38 @@ async def _within_quotas(authorizer: Authorizer, ask: Ask, request: Request[Any]
     return await ask(request)
 
 
-async def _check(authorizer: Authorizer, right: Right, name: str, ask: Ask) -> None:
+async def _check_change(
+    authorizer: Authorizer,
+    request: requests.ChangeChannel | requests.DeleteChannel | requests.ScopeSubscription,
+    ask: Ask,
+) -> None:
+    name = request.name
+    match request:
+        case requests.DeleteChannel():
+            await _check(authorizer, Action.DELETE, name, ask)
+        case requests.ScopeSubscription():
+            await _check(authorizer, Action.READ, name, ask)
+            authorizer.check(Action.USE_GROUP, request.subscription, name)
+        case requests.ChangeChannel(partitions=count):
+            if count is not None:
+                await _check(authorizer, Action.ADD_PARTITIONS, name, ask)
+            if count is None or request != requests.ChangeChannel(name=name, partitions=count):
+                await _check(authorizer, Action.CONFIGURE, name, ask)
+
+
+async def _check(authorizer: Authorizer, action: Action, name: str, ask: Ask) -> None:
     """Call ``Authorizer.check``, after looking up the topic if ``name`` may be a partition."""
     topic = ""
     if authorizer.needs_topic(name, PRINCIPAL.get()):
         found = await ask(requests.Locate(names=(name,)))
         topic = next((channel.topic for channel in found.channels), "")
-    authorizer.check(right, name, topic)
+    authorizer.check(action, name, topic)
 
 
 async def _create(
     authorizer: Authorizer, request: requests.CreateChannel, ask: Ask
 ) -> requests.Channel:
-    refusal = authorizer.refusal(Right.MANAGE, request.name, PRINCIPAL.get())
+    refusal = authorizer.refusal(Action.CREATE, request.name, PRINCIPAL.get())
     if refusal is None:
         return cast("requests.Channel", await ask(request))
     # Opening an existing channel does not need the permission to manage it.
@@ -184,9 +190,8 @@ async def _create(
         found = await ask(requests.Locate(names=(request.name,)))
         if seen := _seen(authorizer, found.channels):
             return seen[0]
-    text = (
-        f"{PRINCIPAL.get().who} may not create {request.name!r}: that needs the manage permission"
-    )
+    principal = PRINCIPAL.get()
+    text = explain(authorizer.permissions(principal), principal.who, Action.CREATE, request.name)
     raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 
@@ -194,23 +199,26 @@ async def _list(
     authorizer: Authorizer, principal: Principal, request: requests.ListChannels, ask: Ask
 ) -> requests.Channels:
     """List one page of channels, reading only the name prefixes that the principal may see."""
-    # Without rules, ``ask_as`` has already refused the request.
-    assert authorizer.rules is not None
     found: list[requests.Channel] = []
-    for names in patterns_seen(authorizer.rules, principal.who):
+    for names in authorizer.permissions(principal).patterns_seen():
         begin = names.removesuffix("*")
         if not (
             begin.startswith(request.prefix)
             or Grant(right=Right.READ, names=names).fits(request.prefix)
         ):
             continue
-        prefix = max(begin, request.prefix, key=len)
-        left = request.limit - len(found)
-        page = await ask(replace(request, prefix=prefix, limit=max(left, 1)))
+        asked = replace(request, prefix=max(begin, request.prefix, key=len))
         grant = Grant(right=Right.READ, names=names)
-        found += [one for one in _seen(authorizer, page.channels) if grant.fits(one.name)]
-        if (page.more and names.endswith("*")) or len(found) > request.limit:
-            return requests.Channels(channels=found[: request.limit], more=True)
+        # ACLs can hide a whole page, and a client could not continue after an empty one.
+        while True:
+            page = await ask(asked)
+            found += [one for one in _seen(authorizer, page.channels) if grant.fits(one.name)]
+            has_more = page.more and names.endswith("*")
+            if len(found) > request.limit or (has_more and (found or not page.channels)):
+                return requests.Channels(channels=found[: request.limit], more=True)
+            if not has_more:
+                break
+            asked = replace(asked, start_after=page.channels[-1].name)
     return requests.Channels(channels=found)
 
 

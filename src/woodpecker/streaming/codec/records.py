@@ -35,6 +35,7 @@ from woodpecker.streaming.core.records import (
 
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
 ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive
+ACLS_FORMAT = 2  # of access rules with ACLs or passwords, which older commands would drop
 ROOT = "stream/"
 ALIVE = f"{ROOT}alive/"
 # This is outside ROOT, so that no backup copies it. A restore changes the channels' records.
@@ -57,6 +58,7 @@ _KINDS: dict[type[object], str] = {
     KafkaBrokers: "skafka",
     Rules: "saccess",
 }
+_NEWEST_FORMATS: dict[type[object], int] = {CheckpointsRecord: ARCHIVE_FORMAT, Rules: ACLS_FORMAT}
 
 R = TypeVar("R")
 
@@ -131,6 +133,8 @@ def encode(record: object, *, nonce: str) -> bytes:
     """
     body = _Body(nonce=nonce, record=record)
     number = ARCHIVE_FORMAT if isinstance(record, CheckpointsRecord) and record.has_archive else 1
+    if isinstance(record, Rules) and record.has_acls_or_passwords:
+        number = ACLS_FORMAT
     return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES, format_number=number)
 
 
@@ -141,7 +145,7 @@ def size_of(record: object) -> int:
 
 def decode(data: bytes, type_: type[R], *, where: str) -> R:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    newest = ARCHIVE_FORMAT if type_ is CheckpointsRecord else 1
+    newest = _NEWEST_FORMATS.get(type_, 1)
     body: _Body[R] = envelope.decode(
         _KINDS[type_], data, _DECODERS[type_], MAX_RECORD_BYTES, where, newest=newest
     )

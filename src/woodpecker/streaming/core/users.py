@@ -2,28 +2,34 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import hashlib
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
 from woodpecker.core.ids import check_name
 from woodpecker.core.passes import salt_of
-from woodpecker.core.scram import salted, stored_of
+from woodpecker.core.scram import HASHES, ITERATIONS, salted, stored_of
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.core.access import (
+    MOST_ACLS,
     MOST_GRANTS,
     MOST_KEYS,
     MOST_SECRETS,
     MOST_USERS,
     Grant,
     Key,
+    Password,
     Quota,
     Right,
     Rules,
     User,
 )
+from woodpecker.streaming.core.acls import Acl
 
 NO_QUOTA = Quota()
+MOST_ITERATIONS = 16_384  # as in Kafka
+SALT_MAX_BYTES = 256
 
 T = TypeVar("T")
 
@@ -91,6 +97,67 @@ def without_key(rules: Rules, name: str, number: int) -> Rules:
     if left == user.keys:
         raise NotFound(f"user {name} has no key {number}; `woodpecker user list` shows them")
     return _with(rules, replace(user, keys=left))
+
+
+def make_password(mechanism: str, salt: bytes, salted_password: bytes, iterations: int) -> Password:
+    """Return the stored form of a password that is already salted. Raises: InvalidRequest."""
+    hash_name = HASHES[mechanism]
+    if not ITERATIONS <= iterations <= MOST_ITERATIONS:
+        raise InvalidRequest(f"{iterations} iterations: use {ITERATIONS} to {MOST_ITERATIONS}")
+    if not 0 < len(salt) <= SALT_MAX_BYTES:
+        raise InvalidRequest(f"a salt has 1 to {SALT_MAX_BYTES} bytes")
+    if len(salted_password) != hashlib.new(hash_name).digest_size:
+        raise InvalidRequest(f"the salted password has the wrong length for {mechanism}")
+    key = stored_of(salted_password, hash_name)
+    return Password(mechanism=mechanism, salt=salt, iterations=iterations, key=key)
+
+
+def with_password(rules: Rules, name: str, password: Password) -> Rules:
+    """Set the password of one mechanism, and create the user if needed. Raises: InvalidRequest."""
+    rules = with_user(rules, name)
+    user = rules.users[name]
+    passwords = _sorted({one.mechanism: one for one in (*user.passwords, password)})
+    return _with(rules, replace(user, passwords=tuple(passwords.values())))
+
+
+def with_plain_password(rules: Rules, name: str, text: str, new_salt: bytes) -> Rules:
+    """Set a password for all mechanisms. Raises: InvalidRequest.
+
+    SCRAM offers one salt for each user, so the password shares that of the user's keys.
+    """
+    rules = with_user(rules, name)
+    salt = rules.users[name].salt or new_salt
+    rules = _with(rules, replace(rules.users[name], salt=salt))
+    for mechanism, hash_name in HASHES.items():
+        made = make_password(mechanism, salt, salted(text.encode(), salt, hash_name), ITERATIONS)
+        rules = with_password(rules, name, made)
+    return rules
+
+
+def without_passwords(rules: Rules, name: str, mechanisms: Collection[str] = HASHES) -> Rules:
+    """Remove passwords if they exist. A user who had nothing else is removed with the last one."""
+    user = rules.users.get(name)
+    if user is None or not user.passwords:
+        return rules
+    left = tuple(one for one in user.passwords if one.mechanism not in mechanisms)
+    if not (left or user.keys or user.certificate or user.grants):
+        return without_user(rules, name)
+    return _with(rules, replace(user, passwords=left))
+
+
+def with_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
+    """Add the ACLs that are missing. Their users need not exist. Raises: InvalidRequest."""
+    found = tuple(sorted({*rules.acls, *acls}))
+    if len(found) > MOST_ACLS:
+        raise InvalidRequest(
+            f"there would be {len(found)} ACLs, and {MOST_ACLS} are allowed: use prefixes"
+        )
+    return replace(rules, acls=found)
+
+
+def without_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
+    """Remove those of the ACLs that exist."""
+    return replace(rules, acls=tuple(acl for acl in rules.acls if acl not in acls))
 
 
 def without_user(rules: Rules, name: str) -> Rules:

@@ -1,4 +1,4 @@
-"""Stores the access rules: users, grants, quotas and the secrets that the cluster generates."""
+"""Stores the access rules: users, grants, ACLs, quotas and the secrets that the cluster generates."""
 
 from __future__ import annotations
 
@@ -8,18 +8,21 @@ from base64 import urlsafe_b64encode
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from woodpecker.core.passes import KEY_BYTES, key_text
-from woodpecker.errors import WoodpeckerError
+from woodpecker.core.passes import KEY_BYTES, SALT_BYTES, key_text
+from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS, NODES
 from woodpecker.streaming.core import users
 from woodpecker.streaming.core.access import Grant, Rules
+from woodpecker.streaming.core.features import ACLS_AND_PASSWORDS
+from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 
 FOLLOW_MS = 2_000.0  # a change counts everywhere within this, and the time of a read
 KNOWN_MS = 3_000.0  # by then a change counts everywhere, unless a member cannot read the store
 RENEW_MS = 15_000.0  # both secrets count for so long
+NEEDS_UPGRADE = "ACLs and passwords need feature level 5: run `woodpecker cluster upgrade`"
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -34,15 +37,42 @@ class AccessRecords:
         self._records = records
         self._runtime = runtime
         self._following: asyncio.Task[None] | None = None
+        self._on_rules: Callable[[Rules], None] | None = None
+        # Without it, a slow poll could bring back the rules from before this member's own change.
+        self._applying = asyncio.Lock()
 
     async def load(self) -> Rules:
         """As they are. Raises: Unavailable, Corrupt, InvalidRequest."""
         return (await self._records.load(ACCESS)).record or Rules()
 
     async def change(self, decide: Callable[[Rules], Rules]) -> Rules:
-        """Make them what ``decide`` gives. Raises: what it raises; as ``StreamRecords.change``."""
-        stored = await self._records.change(ACCESS, lambda before: decide(before or Rules()))
+        """Store the rules that ``decide`` returns. On a member they take effect at once.
+
+        Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
+            higher feature level.
+        """
+        needs_level = False
+
+        def decided(before: Rules | None) -> Rules:
+            nonlocal needs_level
+            after = decide(before or Rules())
+            needs_level = after.has_acls_or_passwords
+            return after
+
+        async def check_level(_version: str | None) -> None:
+            if needs_level and await find_level(self._records) < ACLS_AND_PASSWORDS:
+                raise InvalidRequest(NEEDS_UPGRADE)
+
+        async with self._applying:
+            stored = await self._records.change(ACCESS, decided, before_write=check_level)
+            if self._on_rules is not None:
+                self._on_rules(stored.record)
         return stored.record
+
+    async def set_password(self, name: str, text: str) -> Rules:
+        """Create the user if needed, and give them this password. Raises: as ``change``."""
+        salt = self._random(SALT_BYTES)
+        return await self.change(lambda before: users.with_plain_password(before, name, text, salt))
 
     async def add_key(
         self, name: str, *, certificate: str = "", grants: Sequence[Grant] = (), with_key: bool
@@ -73,7 +103,9 @@ class AccessRecords:
         """Wait until every running member that can reach the store has read the rules again."""
         # The change is already stored, so an error here must not cost the caller a new key.
         with suppress(WoodpeckerError):
-            if not any(node.record.is_up for node in (await self._records.all(NODES)).values()):
+            running = sum(node.record.is_up for node in (await self._records.all(NODES)).values())
+            # A member already knows the changes that it made itself.
+            if running <= (0 if self._on_rules is None else 1):
                 return
         await self._runtime.sleep_ms(KNOWN_MS)
 
@@ -107,6 +139,7 @@ class AccessRecords:
                 lambda before: before if before.secrets else users.with_secret(before, secret)
             )
         on_rules(rules)
+        self._on_rules = on_rules
         self._following = self._runtime.spawn(self._follow(on_rules), "follow who may do what")
 
     async def stop(self) -> None:
@@ -119,7 +152,8 @@ class AccessRecords:
         while True:
             await self._runtime.sleep_ms(FOLLOW_MS)
             try:
-                on_rules(await self.load())
+                async with self._applying:
+                    on_rules(await self.load())
                 trouble = ""
             except WoodpeckerError as error:
                 if str(error) != trouble:

@@ -14,15 +14,14 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only, own_name
-from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.work_frames import OpenShared
 
-_OF_READERS = (OpenShared, requests.OpenCursor, requests.CommitCursor, requests.DeleteCursor)
 _KNOWN_TOPICS = 100_000
 _NOT_LOOKED_UP = Refusal(
     kind=ErrorCode.LATER,
@@ -50,10 +49,10 @@ class ChannelAuthorizer:
         self.is_member = self.principal.who.is_member
         self._authorizer = authorizer
         self._rules: object = None
-        self._known: dict[tuple[Right, int], Refusal | None] = {}
+        self._known: dict[tuple[Action, int], Refusal | None] = {}
 
-    def problem(self, right: Right, fold: Fold, vcid: int) -> Refusal | None:
-        """Return the refusal if the principal lacks the permission ``right`` on a channel.
+    def problem(self, action: Action, fold: Fold, vcid: int) -> Refusal | None:
+        """Return the refusal if the principal lacks the permission for ``action`` on a channel.
 
         Returns None if the principal has it or the channel does not exist. The result is cached,
         because this is called for every batch.
@@ -63,7 +62,7 @@ class ChannelAuthorizer:
         if self._rules is not self._authorizer.rules:
             self._rules = self._authorizer.rules
             self._known.clear()
-        if (right, vcid) not in self._known:
+        if (action, vcid) not in self._known:
             channel = fold.vchannels.get(vcid)
             if channel is None:
                 return None
@@ -71,8 +70,37 @@ class ChannelAuthorizer:
                 channel.name, self.principal
             ):
                 return _NOT_LOOKED_UP
-            self._known[right, vcid] = self._judge(right, channel.name, vcid)
-        return self._known[right, vcid]
+            self._known[action, vcid] = self._judge(action, channel.name, vcid)
+        return self._known[action, vcid]
+
+    def subscription_problem(
+        self, action: Action, fold: Fold, vcid: int, name: str
+    ) -> Refusal | None:
+        """Return the refusal unless the principal may read a channel and do this to a subscription.
+
+        The ACLs of groups apply, because a queue is also the share group of the same name [C186].
+        """
+        refusal, channel = self.problem(Action.READ, fold, vcid), fold.vchannels.get(vcid)
+        if refusal is not None or channel is None:
+            return refusal
+        refusal = self._authorizer.refusal(action, name, self.principal, channel.name)
+        if refusal is not None:
+            self._authorizer.note(action, name, principal=self.principal, refused=refusal.message)
+        return refusal
+
+    def sees_subscription(self, fold: Fold, vcid: int, name: str) -> bool:
+        """Return whether a listing may show a subscription to the principal."""
+        channel = fold.vchannels.get(vcid)
+        permissions = self._authorizer.permissions(self.principal)
+        return permissions.allow(Action.SEE_GROUP, name, "" if channel is None else channel.name)
+
+    def visible(self, request: Request[Any], reply: object, fold: Fold) -> object:
+        """Return a reply without the subscriptions that are hidden from the principal."""
+        if isinstance(request, requests.ListCursors) and request.vcid:
+            assert isinstance(reply, requests.CursorList)
+            seen = [c for c in reply.cursors if self.sees_subscription(fold, c.vcid, c.cursor)]
+            return reply if len(seen) == len(reply.cursors) else replace(reply, cursors=seen)
+        return reply
 
     async def look_up(self, catalog: NodeCatalog, fold: Fold, vcid: int) -> None:
         """Find out which topic a channel belongs to. Call this before ``problem`` and ``check``.
@@ -89,16 +117,16 @@ class ChannelAuthorizer:
         ):
             await find_topic(self._authorizer, catalog, vcid, channel.name)
 
-    def is_undecided(self, right: Right, fold: Fold, vcid: int) -> bool:
+    def is_undecided(self, action: Action, fold: Fold, vcid: int) -> bool:
         """Whether ``look_up`` has anything to do. Cheaper than calling it for each batch."""
-        return self.problem(right, fold, vcid) is _NOT_LOOKED_UP
+        return self.problem(action, fold, vcid) is _NOT_LOOKED_UP
 
-    def _judge(self, right: Right, name: str, vcid: int) -> Refusal | None:
+    def _judge(self, action: Action, name: str, vcid: int) -> Refusal | None:
         refusal = self._authorizer.refusal(
-            right, name, self.principal, self._authorizer.topics.get(vcid, "")
+            action, name, self.principal, self._authorizer.topics.get(vcid, "")
         )
         if refusal is not None:
-            self._authorizer.note(right, name, principal=self.principal, refused=refusal.message)
+            self._authorizer.note(action, name, principal=self.principal, refused=refusal.message)
         is_unseen = refusal is not None and refusal.kind is ErrorCode.NOT_FOUND
         return gone(vcid) if is_unseen else refusal
 
@@ -112,22 +140,28 @@ class ChannelAuthorizer:
         refusal = None
         match request:
             case requests.GetReadPoint(vcid=vcid):
-                refusal = self.problem(Right.READ, fold, vcid)
+                refusal = self.problem(Action.READ, fold, vcid)
                 if refusal is not None and refusal.kind is ErrorCode.DENIED:
                     # A principal that can see the channel, such as a writer, may ask for its end.
                     refusal = None
             case requests.ListCursors(vcid=vcid):
                 refusal = (
-                    self.problem(Right.READ, fold, vcid)
+                    self.problem(Action.READ, fold, vcid)
                     if vcid
-                    else self._authorizer.refusal(Right.OPERATE, "", self.principal)
+                    else self._authorizer.refusal(Action.OPERATE, "", self.principal)
                 )
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
-                refusal = self.problem(Right.MANAGE, fold, vcid)
+                refusal = self.problem(Action.TRIM, fold, vcid)
             case requests.DescribeTransaction(producer=producer):
                 return replace(request, producer=own_name(self.principal, producer))
-            case _ if isinstance(request, _OF_READERS):
-                refusal = self.problem(Right.READ, fold, request.vcid)
+            case (
+                OpenShared(name=name, vcid=vcid)
+                | requests.OpenCursor(cursor=name, vcid=vcid)
+                | requests.CommitCursor(cursor=name, vcid=vcid)
+            ):
+                refusal = self.subscription_problem(Action.USE_GROUP, fold, vcid, name)
+            case requests.DeleteCursor(cursor=name, vcid=vcid):
+                refusal = self.subscription_problem(Action.DELETE_GROUP, fold, vcid, name)
             case _:
                 raise members_only()
         if refusal is not None:

@@ -360,7 +360,7 @@ class StreamingNode:
         )
         channel_authorizer.note_done(request, leader.sequencer.fold)
         self._note_subscription(leader, request, reply)
-        return reply
+        return channel_authorizer.visible(request, reply, leader.sequencer.fold)
 
     def _note_subscription(self, leader: PchannelLeader, request: object, reply: object) -> None:
         """Have the coordinator check a subscription that this request may have created."""

@@ -10,6 +10,7 @@ import { LogPage, LogsPage } from "./logs.js";
 import { MembersPage } from "./members.js";
 import { OverviewPage } from "./overview.js";
 import { TransactionsPage } from "./transactions.js";
+import { UsersPage } from "./users.js";
 
 const PAGES = [
   ["", "Overview", OverviewPage],
@@ -18,6 +19,7 @@ const PAGES = [
   ["transactions", "Transactions", TransactionsPage],
   ["logs", "Logs", LogsPage, LogPage],
   ["members", "Members", MembersPage],
+  ["users", "Users", UsersPage],
   ["doctor", "Doctor", DoctorPage],
 ];
 

@@ -25,7 +25,7 @@ export function LoginPage({ message, onDone }) {
     <form onSubmit=${send}>
       <label>User<input name="user" autocomplete="username" autocapitalize="none" /></label>
       <p class="hint">To log in with the cluster's secret, leave the user empty.</p>
-      <label>Key<input name="key" type="password" autocomplete="current-password" required /></label>
+      <label>Key or password<input name="key" type="password" autocomplete="current-password" required /></label>
       <button class="main" disabled=${isBusy}>${isBusy ? "Logging in …" : "Log in"}</button>
     </form>
     ${trouble && html`<p class="trouble" role="alert"><${Text} value=${trouble} /></p>`}

@@ -7,11 +7,12 @@ from msgspec import structs
 from woodpecker.core.ids import check_name
 from woodpecker.streaming.auth.authorizer import PRINCIPAL
 from woodpecker.streaming.codec.records import VCHANNELS
-from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.queue_records import QueueSettings
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.work_frames import NO_DEAD_LETTER_CHANNEL, OpenShared, SharedState
 
@@ -28,6 +29,7 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
     except Refused as error:
         if error.refusal.kind is not ErrorCode.NOT_FOUND or request.start is None:
             raise
+        _check_may_configure(leader, request, QueueSettings())
         await _check_target(leader, request, "")
         queue = await leader.queues.open(
             vcid, name, _changed(QueueSettings(), request), request.start
@@ -39,6 +41,7 @@ async def open_shared(leader: PchannelLeader, request: OpenShared) -> SharedStat
         checked = queue.settings.dead_letters
         await _check_target(leader, request, checked)
     before, wanted = queue.settings, _changed(queue.settings, request)
+    _check_may_configure(leader, request, before)
     await queue.configure(wanted)
     if wanted != before and (channel := leader.sequencer.fold.vchannels.get(vcid)) is not None:
         what = f"alter subscription {name} of"
@@ -95,16 +98,27 @@ async def _check_target(leader: PchannelLeader, request: OpenShared, stored: str
         await check_dead_letters(leader, request.vcid, target, is_new=target != stored)
 
 
+def _check_may_configure(
+    leader: PchannelLeader, request: OpenShared, before: QueueSettings
+) -> None:
+    if _changed(before, request) != before:
+        refusal = ChannelAuthorizer(leader.context.authorizer).subscription_problem(
+            Action.CONFIGURE_GROUP, leader.sequencer.fold, request.vcid, request.name
+        )
+        if refusal is not None:
+            raise Refused(refusal)
+
+
 def _check_may_write(leader: PchannelLeader, target: str, topic: str, action: str) -> None:
     authorizer, principal = leader.context.authorizer, PRINCIPAL.get()
-    refusal = authorizer.refusal(Right.WRITE, target, principal, topic)
+    refusal = authorizer.refusal(Action.WRITE, target, principal, topic)
     if refusal is None:
         return
     if refusal.kind is ErrorCode.UNAVAILABLE:
         raise Refused(refusal)
     # The same words for a hidden channel as for a missing one, so that nothing is revealed.
     text = f"{principal.who} may not {action} {target!r}: that needs the permission to write to it"
-    authorizer.note(Right.WRITE, target, principal=principal, refused=text)
+    authorizer.note(Action.WRITE, target, principal=principal, refused=text)
     raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
 

@@ -1,6 +1,7 @@
 """Answers the requests that describe, change, reset and delete queues.
 
-As for ordinary subscriptions, they take the permission to read the channel.
+As for ordinary subscriptions, they take the permission to read the channel, and the ACLs of groups
+apply.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from itertools import chain
 from msgspec import structs
 
 from woodpecker.streaming.auth.requests import members_only
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.queue_records import QueueSettings
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.spans import merged
@@ -52,7 +53,12 @@ class QueueRequests:
             raise members_only()
         await channel_of(leader, request.vcid)
         await self._caller.look_up(leader.context.catalog, fold, request.vcid)
-        if refusal := self._caller.problem(Right.READ, fold, request.vcid):
+        if isinstance(request, ListQueues):
+            refusal = self._caller.problem(Action.READ, fold, request.vcid)
+        else:
+            action = Action.DELETE_GROUP if isinstance(request, RemoveQueue) else Action.USE_GROUP
+            refusal = self._caller.subscription_problem(action, fold, request.vcid, request.name)
+        if refusal is not None:
             raise Refused(refusal)
         match request:
             case ListQueues():
@@ -81,7 +87,8 @@ class QueueRequests:
         reports = []
         for name in names:
             queue = leader.queues.find(request.vcid, name)
-            if queue is None:
+            is_seen = self._caller.sees_subscription(leader.sequencer.fold, request.vcid, name)
+            if queue is None or not is_seen:
                 continue
             if request.locate:
                 report = await self._located(queue, with_ranges=bool(request.name))

@@ -11,7 +11,7 @@ from itertools import chain
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.queue_records import Disposition, QueueSettings
 from woodpecker.streaming.core.queue_rules import Blame, Loss
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -181,10 +181,10 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             await self._channel_authorizer.look_up(
                 leader.context.catalog, leader.sequencer.fold, frame.vcid
             )
-            self._check_permission(frame.vcid)
+            self._check_permission(frame.vcid, frame.name)
             queue = await leader.queues.open(frame.vcid, frame.name)
             # The permission may have been revoked during the wait.
-            self._check_permission(frame.vcid)
+            self._check_permission(frame.vcid, frame.name)
             quotas, fold = leader.context.quotas, leader.sequencer.fold
             if refusal := quotas.consumer_problem(fold, frame.vcid) or room_problem(
                 leader, len(self._seats)
@@ -224,16 +224,18 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
             )
         )
 
-    def _check_permission(self, vcid: int) -> None:
+    def _check_permission(self, vcid: int, name: str) -> None:
         fold = self._leader.sequencer.fold
-        if refusal := self._channel_authorizer.problem(Right.READ, fold, vcid):
+        if refusal := self._channel_authorizer.subscription_problem(
+            Action.USE_GROUP, fold, vcid, name
+        ):
             raise Refused(refusal)
 
     def _recheck_permissions(self) -> None:
         """After permissions have changed, end the workers that may no longer read."""
         for seat in list(self._seats.values()):
             try:
-                self._check_permission(seat.worker.queue.vcid)
+                self._check_permission(seat.worker.queue.vcid, seat.worker.queue.name)
             except Refused as error:
                 seat.worker.release_all()
                 self._end(seat, error.refusal)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.access import Right
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -147,7 +147,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
                 self._refuse(place, refusal)
 
     def _may_read(self, vcid: int) -> Refusal | None:
-        return self._channel_authorizer.problem(Right.READ, self._leader.sequencer.fold, vcid)
+        return self._channel_authorizer.problem(Action.READ, self._leader.sequencer.fold, vcid)
 
     def _problem_of(self, wish: frames.Subscribe) -> Refusal | None:
         fold = self._leader.sequencer.fold

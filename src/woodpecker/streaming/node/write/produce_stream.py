@@ -10,7 +10,6 @@ from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
-from woodpecker.streaming.core.access import Right
 from woodpecker.streaming.core.admission import (
     Admit,
     Asked,
@@ -24,6 +23,7 @@ from woodpecker.streaming.core.admission import (
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
 from woodpecker.streaming.core.orders import AttachedAs, attach, grant, granted
+from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.producer_names import aborts_before_grant, in_channel, name_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
@@ -108,7 +108,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             await self._outbox.wait_below(CREDIT_BYTES)
             if isinstance(frame, frames.Batch):
                 fold = self._leader.sequencer.fold
-                if self._channel_authorizer.is_undecided(Right.WRITE, fold, frame.vcid):
+                if self._channel_authorizer.is_undecided(Action.WRITE, fold, frame.vcid):
                     await self._channel_authorizer.look_up(
                         self._leader.context.catalog, fold, frame.vcid
                     )
@@ -211,7 +211,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 kind=ErrorCode.INVALID, message=f"session {batch.session} was not attached"
             )
         elif denied := self._channel_authorizer.problem(
-            Right.WRITE, leader.sequencer.fold, batch.vcid
+            Action.WRITE, leader.sequencer.fold, batch.vcid
         ):
             problem = denied
         elif batch.sequence < 0 and not batch.ephemeral:

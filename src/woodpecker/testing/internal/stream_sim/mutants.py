@@ -14,20 +14,19 @@ from msgspec import structs
 
 from woodpecker.core import transitions
 from woodpecker.kafka.backend import appender
-from woodpecker.streaming.auth import authorizer
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client import consumer as client_consumer
 from woodpecker.streaming.client.in_flight import Draft
 from woodpecker.streaming.coordinator import broadcasting
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
 from woodpecker.streaming.core import admission, assembly, broadcasts, orders
-from woodpecker.streaming.core.access import AccessVerdict
 from woodpecker.streaming.core.acks import Acks
 from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, Records
 from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kafka_admission import Again
+from woodpecker.streaming.core.permissions import Permissions
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.tables.producers import ProducerTable
 from woodpecker.streaming.core.tail_buffer import TailBuffer
@@ -339,4 +338,4 @@ def stream_rights_are_for_ever() -> Patches:
 
 @mutant("rights are asked for", STREAM)
 def stream_rights_are_not_asked_for() -> Patches:
-    return [(authorizer, "may", lambda *_: AccessVerdict.YES)]
+    return [(Permissions, "allow", lambda *_: True)]

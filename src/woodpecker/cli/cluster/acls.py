@@ -1,0 +1,134 @@
+"""``woodpecker acl add|remove|list``, which manage the same ACLs as Kafka's tools."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.cluster.users import change, load_rules
+from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.output import print_json, print_table
+from woodpecker.cli.common.session import Session
+from woodpecker.errors import InvalidRequest, NotFound
+
+if TYPE_CHECKING:
+    from woodpecker.streaming.core.acls import Acl
+
+UserName = Annotated[str, typer.Argument(metavar="USER", help="A user, or * for all users.")]
+OperationName = Annotated[
+    str,
+    typer.Argument(
+        metavar="OPERATION", help="Kafka's operation, such as read, describe-configs or all."
+    ),
+]
+ResourceType = Annotated[
+    str, typer.Argument(metavar="TYPE", help="topic, group, transactional-id or cluster.")
+]
+Pattern = Annotated[
+    str,
+    typer.Argument(metavar="NAME", help="A name, or a prefix followed by *. The cluster has none."),
+]
+Deny = Annotated[bool, typer.Option("--deny", help="The ACL forbids the operation.")]
+Host = Annotated[str, typer.Option(metavar="IP", help="The ACL applies only to this address.")]
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the commands of this file."""
+    group = CommandGroup(help="Allow and deny single operations, as Kafka's ACLs do.")
+    group.command("add")(add)
+    group.command("list")(list_acls)
+    group.command("remove")(remove)
+    app.add_typer(group, name="acl")
+
+
+def add(
+    ctx: typer.Context,
+    user: UserName,
+    operation: OperationName,
+    resource: ResourceType,
+    name: Pattern = "",
+    deny: Deny = False,
+    host: Host = "*",
+) -> None:
+    """Add an ACL.
+
+    For example: woodpecker acl add alice read topic 'orders.*'
+    """
+    from woodpecker.streaming.core import users
+
+    acl = _acl(user, operation, resource, name, host, is_deny=deny)
+    change(ctx, lambda before: users.with_acls(before, [acl]), f"added ACL: {acl}", waits=True)
+    session: Session = ctx.obj
+    if not session.with_client(load_rules, reads=True).users:
+        typer.echo("ACLs apply to users, and there are none yet: see `woodpecker user`", err=True)
+
+
+def remove(
+    ctx: typer.Context,
+    user: UserName,
+    operation: OperationName,
+    resource: ResourceType,
+    name: Pattern = "",
+    deny: Deny = False,
+    host: Host = "*",
+) -> None:
+    """Remove an ACL.
+
+    Give it exactly as it was added.
+    """
+    from woodpecker.streaming.core import users
+
+    acl = _acl(user, operation, resource, name, host, is_deny=deny)
+    session: Session = ctx.obj
+    if acl not in session.with_client(load_rules, reads=True).acls:
+        raise NotFound(f"there is no such ACL ({acl}); `woodpecker acl list` shows them")
+    change(ctx, lambda before: users.without_acls(before, {acl}), f"removed ACL: {acl}", waits=True)
+
+
+def list_acls(
+    ctx: typer.Context,
+    user: Annotated[
+        str | None, typer.Argument(metavar="USER", help="Show only those that apply to this user.")
+    ] = None,
+) -> None:
+    """List the ACLs."""
+    from msgspec import structs
+
+    session: Session = ctx.obj
+    rules = session.with_client(load_rules, reads=True)
+    acls = [acl for acl in rules.acls if user is None or acl.user in (user, "*")]
+    if session.is_json:
+        print_json([structs.asdict(acl) for acl in acls])
+        return
+    rows = [
+        (
+            acl.user,
+            "deny" if acl.is_deny else "allow",
+            acl.operation,
+            acl.resource,
+            acl.name,
+            "prefix" if acl.is_prefix else "literal",
+            acl.host,
+        )
+        for acl in acls
+    ]
+    print_table(("user", "effect", "operation", "type", "name", "match", "host"), sorted(rows))
+
+
+def _acl(user: str, operation: str, resource: str, name: str, host: str, *, is_deny: bool) -> Acl:
+    from woodpecker.streaming.core.acls import CLUSTER_NAME, Acl, Operation, Resource, check_acl
+
+    operation, resource = operation.lower(), resource.lower()
+    if operation not in tuple(Operation):
+        raise InvalidRequest(f"operation {operation!r}: use {', '.join(Operation)}")
+    if resource not in tuple(Resource):
+        raise InvalidRequest(f"type {resource!r}: use {', '.join(Resource)}")
+    if not name and resource != Resource.CLUSTER:
+        raise InvalidRequest(f"name the {resource}, or give '*' for all of them")
+    is_prefix = name != "*" and name.endswith("*")
+    name = name[:-1] if is_prefix else name or CLUSTER_NAME
+    user = user.removeprefix("User:")
+    return check_acl(
+        Acl(Resource(resource), name, is_prefix, user, Operation(operation), is_deny, host)
+    )

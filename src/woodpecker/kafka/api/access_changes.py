@@ -1,0 +1,37 @@
+"""Stores the changes that Kafka's clients make to ACLs and passwords."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.kafka.connection import Later
+from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.access import Rules
+
+
+async def change_rules(context: RequestContext, decide: Callable[[Rules], Rules]) -> Rules:
+    """Store what ``decide`` returns, which this member enforces at once. Raises: KafkaRefusal."""
+    if context.access is None:
+        raise KafkaRefusal(Error.UNSUPPORTED_VERSION, "this broker stores no users")
+    try:
+        return await context.access.change(decide)
+    except InvalidRequest as error:
+        raise KafkaRefusal(Error.INVALID_REQUEST, str(error)) from error
+    except WoodpeckerError as error:
+        text = f"the change may not have been stored, so repeat it: {error}"
+        raise KafkaRefusal(Error.REQUEST_TIMED_OUT, text) from error
+
+
+def once_known(context: RequestContext, response: object) -> Later:
+    """Hold a response back until the other members enforce the change too.
+
+    Tools read their change back from any broker, and clients give up after one refusal.
+    """
+    assert context.access is not None
+    task = context.runtime.spawn(context.access.wait_until_known(), "wait for new access rules")
+    context.session.tasks.add(task)
+    task.add_done_callback(context.session.tasks.discard)
+    return Later(iter([task]), lambda: response)

@@ -1,0 +1,43 @@
+"""Explains to a caller which permission they lack, and how to get it."""
+
+from __future__ import annotations
+
+import shlex
+
+from woodpecker.core.ids import check_name
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.core.access import Right, Who
+from woodpecker.streaming.core.acls import Resource
+from woodpecker.streaming.core.permissions import NEEDS, Action, Permissions
+
+
+def explain(permissions: Permissions, who: Who, action: Action, name: str) -> str:
+    """Return the message for a refused action. It does not reveal whether ``name`` exists."""
+    resource, operation, right = NEEDS[action]
+    if (acl := permissions.denial(action, name)) is not None:
+        advice = f"an ACL forbids it ({acl})"
+    elif permissions.has_only_acls or right is None:
+        advice = f"ask for an ACL that allows {operation} on this {resource}"
+    elif action is Action.CONFIGURE_CLUSTER:
+        advice = "that needs the permissions operate, and manage on *"
+    else:
+        advice = _advice(who, right, name)
+    if action is Action.OPERATE:
+        return f"{who} may not operate this service: {advice}"
+    subject = "" if resource is Resource.CLUSTER and not name else f" {name[:300]!r}"
+    return f"{who} may not {action}{subject}: {advice}"
+
+
+def _advice(who: Who, right: Right, name: str) -> str:
+    """Return advice on how to get a missing permission.
+
+    The name is validated and quoted, because it comes from a client and an administrator may paste
+    the command into a shell.
+    """
+    words = ["woodpecker", "user", "grant", who.user or "USER", right]
+    if name:
+        try:
+            words.append(check_name(name, "channel"))
+        except InvalidRequest:
+            return f"ask for a grant to {right} a prefix of that name"
+    return f"ask for `{shlex.join(words)}`"

@@ -1,0 +1,18 @@
+"""Access rules with ACLs and a password, which feature level 5 adds."""
+
+from __future__ import annotations
+
+from woodpecker.core.scram import StoredKey
+from woodpecker.streaming.core.access import Password, Rules, User
+from woodpecker.streaming.core.acls import Acl, Operation, Resource
+
+_KEY = StoredKey(stored=b"s" * 32, server=b"v" * 32)
+_PASSWORD = Password(mechanism="SCRAM-SHA-256", salt=b"salt", iterations=8192, key=_KEY)
+ACCESS_RULES = Rules(
+    users={"ann": User(name="ann", passwords=(_PASSWORD,))},
+    demands_secret=True,
+    acls=(
+        Acl(Resource.TOPIC, "pay.", True, "ann", Operation.DESCRIBE_CONFIGS),
+        Acl(Resource.TRANSACTIONAL_ID, "*", False, "*", Operation.ALL, True, "192.0.2.1"),
+    ),
+)

@@ -1,0 +1,61 @@
+"""``woodpecker acl`` and ``woodpecker user password``."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.unit.cli.kit import Cli
+from typer.testing import CliRunner
+
+import woodpecker as wp
+from woodpecker.app.streaming import access_of
+from woodpecker.cli.main import app
+from woodpecker.rpc.keyring import Keyring
+from woodpecker.streaming.auth.authorizer import Authorizer
+
+
+@pytest.fixture
+def cli(tmp_path):
+    cli = Cli(str(tmp_path / "store"))
+    cli.ok("log", "create", "any")
+    return cli
+
+
+def set_password(cli, data):
+    return CliRunner().invoke(app, ["--store", cli.store, "user", "password", "ann"], input=data)
+
+
+async def authorizer_of(cli):
+    async with wp.connect(cli.store) as store:
+        runtime = store.environment.runtime
+        return Authorizer(Keyring(runtime=runtime), runtime, await access_of(store).load())
+
+
+@pytest.mark.parametrize(
+    ("end", "encoding"), [("", "utf-8"), ("\n", "utf-8-sig"), ("\r\n", "utf-16")]
+)
+def test_a_password_comes_from_standard_input(cli, end, encoding):
+    assert set_password(cli, f" pä:ss {end}".encode(encoding)).exit_code == 0
+    assert asyncio.run(authorizer_of(cli)).plain("ann", " pä:ss ").who.user == "ann"
+    assert len(cli.json("user", "list")[0]["passwords"]) == 2
+    cli.ok("user", "password", "ann", "--remove")
+    assert cli.json("user", "list") == []
+
+
+@pytest.mark.parametrize("data", [b"", b"\n", b"two\nlines", b"\xe4", b"x" * 2000], ids=len)
+def test_input_that_is_no_password_is_refused(cli, data):
+    done = set_password(cli, data)
+    assert (done.exit_code, "standard input" in done.stderr) == (3, True)
+
+
+def test_an_acl_is_added_listed_and_removed(cli):
+    set_password(cli, "secret")
+    words = "ann", "read", "topic", "pay.*", "--host", "::1"
+    cli.ok("acl", "add", *words, "--deny")
+    assert cli.ok("acl", "list").split()[-7:] == b"ann deny read topic pay. prefix ::1".split()
+    assert cli.json("acl", "list", "bob") == []
+    assert "no such ACL" in cli("acl", "remove", *words).stderr
+    assert "describe-configs" in cli("acl", "add", "ann", "manage", "topic", "t").stderr
+    cli.ok("acl", "remove", *words, "--deny")
+    assert cli.json("acl", "list") == []

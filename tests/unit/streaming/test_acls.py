@@ -1,0 +1,145 @@
+"""ACLs on the native protocol, and how they combine with grants."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+from tests.unit.kafka.acl_kit import acls
+from tests.unit.streaming.test_colon_names import grants, send, service
+
+from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import Rules, Who
+from woodpecker.streaming.core.permissions import Action, Permissions
+from woodpecker.streaming.requests import ListChannels
+from woodpecker.testing.virtual import on_virtual_time
+
+
+@asynccontextmanager
+async def with_acls(text):
+    """Yield ann, who has these ACLs and no grants, an administrator, and a way to add ACLs."""
+    async with service("db") as (ann, admin, access):
+
+        async def add(more):
+            await access.change(lambda rules: users.with_acls(rules, acls("ann", more)))
+            await access.wait_until_known()
+
+        await access.change(lambda rules: users.revoked(rules, "ann", grants("db")))
+        await add(text)
+        yield ann, admin, add
+
+
+def denied(what):
+    return pytest.raises(InvalidRequest, match=f"may not {what}")
+
+
+@on_virtual_time
+async def test_acls_cover_partitions_and_a_deny_reaches_open_streams():
+    async with with_acls("allow all topic db") as (ann, _, add):
+        assert await ann.list_channels() == ["db"]
+        with pytest.raises(NotFound):
+            await ann.open_channel("db:5432")
+        partition = (await ann.open_channel("db")).partition(1)
+        async with partition.producer() as producer, partition.consume("earliest") as consumer:
+            await producer.send(b"x")
+            assert (await anext(consumer)).payload == b"x"
+            await add("deny read topic db; deny write topic db")
+            with denied("read"):
+                await anext(consumer)
+            with denied("write"):
+                await producer.send(b"y")
+
+
+@on_virtual_time
+async def test_each_change_of_a_channel_needs_its_own_operation():
+    async with with_acls("allow describe topic new") as (ann, _, add):
+        for operation, what, change in (
+            ("create", "create", lambda: ann.create_channel("new")),
+            ("alter", "add partitions", lambda: ann.alter_channel("new", partitions=2)),
+            (
+                "alter-configs",
+                "configure",
+                lambda: ann.alter_channel("new", partitions=3, retention_bytes=1 << 30),
+            ),
+            ("delete", "delete", lambda: ann.delete_channel("new")),
+        ):
+            with denied(what):
+                await change()
+            await add(f"allow {operation} topic new")
+            await change()
+
+
+@pytest.mark.parametrize("shared", [False, True])
+@on_virtual_time
+async def test_a_subscription_needs_the_acls_of_a_group(shared):
+    async with with_acls("allow read topic db; allow read group mine") as (ann, admin, add):
+        theirs, channel = await admin.open_channel("db"), await ann.open_channel("db")
+        async with theirs.subscribe("other", shared=shared):
+            pass
+        with denied("use group"):
+            async with channel.subscribe("other", shared=shared):
+                pass
+        async with channel.subscribe("mine", shared=shared) as subscription:
+            await send(theirs)
+            assert (await anext(subscription)).payload == b"x"
+        assert {one.name for one in await channel.subscriptions()} == {"mine"}
+        with denied("delete group"):
+            await channel.delete_subscription("mine")
+        await add("allow delete group mine")
+        await channel.delete_subscription("mine")
+
+
+@on_virtual_time
+async def test_a_worker_cannot_change_its_queue_and_stops_at_a_deny():
+    async with with_acls("allow read topic db; allow read group jobs") as (ann, _, add):
+        channel = await ann.open_channel("db")
+        async with channel.subscribe("jobs", shared=True) as jobs:
+            with denied("configure group"):
+                async with channel.subscribe("jobs", shared=True, max_deliveries=1):
+                    pass
+            await add("deny read group jobs")
+            with denied("use group"):
+                await anext(jobs)
+
+
+@on_virtual_time
+async def test_a_listing_continues_after_pages_that_are_all_denied():
+    async with with_acls("allow read topic *; deny all topic d*") as (ann, admin, _):
+        await admin.create_channel("z")
+        page = await ask_coordinator(ann.environment, ListChannels(limit=1), "list", changes=False)
+        assert [one.name for one in page.channels] == ["z"]
+
+
+def permissions(text, *granted, user="ann", host=""):
+    rules = users.with_user(Rules(), "ann", grants=[users.make_grant(one) for one in granted])
+    return Permissions(users.with_acls(rules, acls("*", text)), Who(user=user), host)
+
+
+def test_an_allow_takes_nothing_from_grants_and_no_grant_changes_acls():
+    ann = permissions("allow read topic t", "read", "write", "manage", "operate")
+    assert [action for action in Action if not ann.allow(action, "x")] == [Action.CHANGE_ACCESS]
+
+
+def test_the_wildcard_principal_covers_only_existing_users():
+    for user in ("ann", "removed", ""):
+        assert permissions("allow all topic *", user=user).allow(Action.READ, "t") == (
+            user == "ann"
+        )
+
+
+def test_one_denied_topic_ends_the_permission_to_read_everything():
+    assert permissions("deny write topic t", "read").reads_everything
+    assert not permissions("deny read topic t", "read").reads_everything
+    assert not permissions("allow read topic **").reads_everything
+
+
+@pytest.mark.parametrize(
+    ("declared", "seen"),
+    [("0:0:0:0:0:0:0:1", "::1"), ("192.0.2.1", "::ffff:192.0.2.1"), ("::1", "")],
+)
+def test_a_denied_host_is_denied_in_any_spelling_and_when_the_address_is_unknown(declared, seen):
+    assert not permissions(f"deny all topic t {declared}", "read", host=seen).allow(
+        Action.READ, "t"
+    )
