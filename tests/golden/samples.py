@@ -12,6 +12,7 @@ from tests.golden import (
     archive_samples,
     group_samples,
     journal_sample,
+    mirror_samples,
     queue_samples,
     share_samples,
     start_samples,
@@ -403,6 +404,11 @@ BINARY = [
         file="stream-subscription-checkpoint.v5",
         make=lambda: encode_checkpoint(subscription_samples.FOLD),
         value=subscription_samples.FOLD,
+    ),
+    Golden(
+        file="stream-mirror-columns.v1",
+        make=lambda: stream_samples.encode_columns(mirror_samples.COLUMNS),
+        value=mirror_samples.COLUMNS,
     ),
     Golden(
         file="stream-start-columns.v1",

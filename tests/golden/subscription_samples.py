@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from tests.golden import mirror_samples
+
 from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Body, Create, ExactCut, StreamColumn, Term
 from woodpecker.streaming.core.fold import Fold
@@ -41,6 +43,7 @@ def _fold() -> Fold:
         (Term(incarnation="a", features=5), 0),
         (ExactCut(before=3, offset=0, removed_end=(2, 0)), 7),
         *((body, 0) for body in BODIES),
+        *((body, vcid) for body, vcid, _ in mirror_samples.HISTORY),
     ]
     fold = Fold()
     for tick, (body, vcid) in enumerate(history):

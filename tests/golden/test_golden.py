@@ -67,6 +67,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-share-columns.v1": decode_columns,
     "stream-subscription-columns.v1": decode_columns,
     "stream-subscription-checkpoint.v5": decode_checkpoint,
+    "stream-mirror-columns.v1": decode_columns,
     "stream-start-columns.v1": decode_columns,
     "stream-queue-columns.v1": decode_columns,
     "stream-queue-checkpoint.v4": decode_checkpoint,

@@ -38,10 +38,12 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console.routes import ROUTES
 from woodpecker.streaming import (
     frames,
+    mirror_requests,
     requests,
     retention_requests,
     work_frames,
 )
+from woodpecker.streaming.core.groups import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -244,6 +246,35 @@ def of_queue(kind, **fields):
     return unary(make)
 
 
+def describe_mirrored(service):
+    channel = service.channel
+    return mirror_requests.DescribeMirrored(pchannel=channel.pchannel, vcids=[channel.vcid])
+
+
+def append_mirrored(service):
+    copied = mirror_requests.CopiedRange(vcid=service.channel.vcid, expected_end=0, end=1)
+    return mirror_requests.AppendMirrored(pchannel=service.channel.pchannel, ranges=[copied])
+
+
+def is_partition_served(reply):
+    refusal = reply.partitions[0].refusal
+    return refusal is None or refusal.kind not in (ErrorCode.DENIED, ErrorCode.GONE)
+
+
+def commit_mirrored(offset):
+    async def make(service):
+        asked = mirror_requests.CommitMirrored(pchannel="p0", group="g")
+        home = home_of("g", (await call(service, "member", asked)).homes)
+        copied = mirror_requests.CopiedOffset(name=TOPIC, vcid=service.channel.vcid, offset=offset)
+        return mirror_requests.CommitMirrored(pchannel=f"p{home}", group="g", offsets=[copied])
+
+    return unary(make)
+
+
+def promote_mirror(service):
+    return mirror_requests.PromoteMirror(name=TOPIC, vcid=service.channel.vcid, force=True)
+
+
 NEW_QUEUE = {"ack_wait_ms": 1000, "max_deliveries": 0, "is_committed": True}
 LIFE = {"pchannel": "p0", "term": 1, "incarnation": "none", "epoch": 1}
 TRANSACTION = {"pchannel": "p0", "producer": "p", "epoch": 0, "txn_number": 0}
@@ -270,6 +301,13 @@ GRPC = {
     "RemoveQueue": (READ, of_queue(requests.RemoveQueue)),
     "CreateQueue": (NO_USER, of_queue(requests.CreateQueue, **NEW_QUEUE)),
     "ChangeQueue": (NO_USER, of_queue(requests.ChangeQueue, max_deliveries=3)),
+    "DescribeMirrored": (ANY_GRANT, unary(describe_mirrored, is_partition_served)),
+    # A copier needs both `write` and `manage`.
+    "AppendMirrored": (NO_USER, unary(append_mirrored, is_partition_served)),
+    "CommitMirrored": (NO_USER, commit_mirrored(0)),
+    "CommitMirrored that only reads": (READ, commit_mirrored(-1)),
+    "PromoteMirror": (MANAGE, unary(promote_mirror)),
+    "PromotePartitions": (NO_USER, fixed(mirror_requests.PromotePartitions(pchannel="p0"))),
     "Broadcast": (WRITE, unary(broadcast)),
     "GetBroadcast": (WRITE, get_broadcast),
     "CreateChannel": (

@@ -181,15 +181,19 @@ class Recreate(Step):
     partitions: int = one_of(1, 2)
 
     async def run(self, trial):
-        deleted = trial.old_handle
+        deleted, has_group_moved = trial.old_handle, trial.reference.has_group_moved
         await trial.client.delete_channel(NAME)
         await trial.stop_application()
-        await trial.create_channel(self.partitions)
+        await self.create(trial)
+        trial.reference.has_group_moved = has_group_moved
         trial.bookmarks.clear()
         await trial.kafka.init_producer(None)
         await trial.kafka.init_producer(TRANSACTIONAL_ID)
         with suppress(wp.NotFound):
             require(False, "the handle of a deleted channel works", await deleted.count())
+
+    async def create(self, trial):
+        await trial.create_channel(self.partitions)
 
 
 def _note_leader_change(trial):
@@ -228,14 +232,14 @@ _RETRIED = {
     "broadcast": Broadcast(),
     "delete records": DeleteRecords(keep=1),
 }
-_DELAYS_MS = (2, 4, 6, 8, 10, 13, 16, 20, 25, 30, 40)
+DELAYS_MS = (2, 4, 6, 8, 10, 13, 16, 20, 25, 30, 40)
 
 
 class CrashDuring(Step):
     """A member is killed during a call, which the client retries. It must take effect once."""
 
     call: str = one_of(*_RETRIED)
-    after_ms: int = one_of(*_DELAYS_MS)
+    after_ms: int = one_of(*DELAYS_MS)
     member: int | None = one_of(None, 0, 1)
 
     async def run(self, trial):
@@ -250,7 +254,7 @@ class CrashDuringAlter(Step):
     """The client dies together with the service. Whatever the channel then reports must be true."""
 
     option: str = one_of("retention_age_s", "retention_bytes", "compact", "partitions")
-    after_ms: int = one_of(*_DELAYS_MS)
+    after_ms: int = one_of(*DELAYS_MS)
 
     async def run(self, trial):
         reference = trial.reference

@@ -56,7 +56,7 @@ class Row(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class Entry:
-    """What takes one offset: a message, or the marker of a Kafka transaction."""
+    """What takes one offset: a message, or else a transaction's marker or a mirror's gap."""
 
     key: bytes | None = None
     value: bytes | None = None
@@ -174,6 +174,7 @@ class Channel:
         self.policy = policy
         self.partitions = []
         self.subscriptions = {}
+        self.is_mirrored = self.has_group_moved = False
         self.grow(partitions)
 
     def grow(self, count):
@@ -227,7 +228,8 @@ class Channel:
     def mark_removable(self, now_s):
         """Mark what may be gone by now. Call this before a policy or a subscription changes."""
         for partition in self.partitions:
-            self._mark_expired(partition, now_s)
+            if not self.is_mirrored:
+                self._mark_expired(partition, now_s)
             newer_keys = set()
             for entry in reversed(partition.readable()) if self.policy.compact else ():
                 if entry.key and (entry.key in newer_keys or entry.value is None):
@@ -248,7 +250,8 @@ class Channel:
     def overdue(self, partition, now_s):
         """Return the messages that the age limit should have removed."""
         holders = self.stored_subscriptions.values()
-        if not self.policy.retention_age_s or any(one.may_be_overtaken for one in holders):
+        has_age = self.policy.retention_age_s and not self.is_mirrored
+        if not has_age or any(one.may_be_overtaken for one in holders):
             return []
         due_s = now_s - self.policy.retention_age_s - EXPIRY_DELAY_S
         young = [one.offset for one in partition.entries if one.confirmed_s > due_s]

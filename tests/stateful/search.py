@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tests.stateful.administration import Wait
 from tests.stateful.cluster import without_threads_and_sockets
+from tests.stateful.mirroring import with_mirror
 from tests.stateful.reading import READERS, Read
 from tests.stateful.reference import Disagreement
 from tests.stateful.sending import KafkaTransaction, Send
@@ -40,11 +41,12 @@ class Failure:
         return f'{self.details}\n  python -m tests.stateful --replay "{steps}"'
 
 
-def draw(seed):
+def draw(seed, *, mirrors=True):
     """Return the steps of a seed.
 
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
+    In every fourth seed the channel begins as a mirror, unless ``mirrors`` is false.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -63,6 +65,8 @@ def draw(seed):
         return kind(**drawn | fixed)
 
     middle = rng.choices(kinds, [kind.weight for kind in kinds], k=STEPS)
+    if mirrors and seed % 4 == 3:
+        middle = with_mirror(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)

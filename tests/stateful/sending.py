@@ -12,10 +12,35 @@ from tests.stateful.step import Step, one_of
 from tests.stateful.trial import NAME, NEIGHBOUR
 
 import woodpecker as wp
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.testing.internal.kafka_sim.client import Failed
 
 
 def _messages(entries):
     return [wp.Message(one.value, key=one.key) for one in entries]
+
+
+def _writes(run):
+    """Mark a step that a mirror must refuse."""
+
+    async def checked(step, trial):
+        if not trial.reference.is_mirrored:
+            await run(step, trial)
+            return
+        ends = [one.end for one in trial.reference.partitions]
+        try:
+            await run(step, trial)
+        except wp.WoodpeckerError as error:
+            require("read-only mirror" in str(error), "a mirror's refusal is unclear", error)
+        except Failed as failed:
+            require_equal(failed.error, Error.POLICY_VIOLATION, "a mirror's error code")
+            if isinstance(step, KafkaTransaction):
+                await trial.kafka.end_transaction(commit=False)
+        is_same = ends == [one.end for one in trial.reference.partitions]
+        require(is_same and trial.transaction is None, "a mirror accepts a write", step)
+
+    checked.writes = True
+    return checked
 
 
 class Send(Step):
@@ -28,6 +53,7 @@ class Send(Step):
     count: int = one_of(1, 3, 6)
     keys: str = one_of("a", "ab", "bcd", "")
 
+    @_writes
     async def run(self, trial):
         partition = trial.reference.partition(self.partition)
         entries = trial.new_entries(self.count, self.keys)
@@ -59,6 +85,7 @@ class SendByKey(Step):
 
     keys: str = one_of("a", "abcd")
 
+    @_writes
     async def run(self, trial):
         trial.producer = trial.producer or await trial.old_handle.producer().open()
         partitions = trial.reference.partitions
@@ -84,6 +111,7 @@ class SendToNeighbour(Step):
 
 
 class Broadcast(Step):
+    @_writes
     async def run(self, trial):
         (sent,) = trial.new_entries(1, "")
         await trial.client.broadcast([NAME, NEIGHBOUR], sent.value, key=f"at-{len(trial.moments)}")
@@ -101,6 +129,7 @@ class Produce(Step):
     count: int = one_of(1, 3, 6)
     keys: str = one_of("a", "ab", "bcd", "")
 
+    @_writes
     async def run(self, trial):
         await _produce(trial, self.partition, trial.new_entries(self.count, self.keys))
 
@@ -121,6 +150,7 @@ class KafkaTransaction(Step):
     count: int = one_of(1, 3, 0)
     then: str = one_of("commit", "abort", "stay open")
 
+    @_writes
     async def run(self, trial):
         entries = trial.new_entries(self.count, "ab")
         for entry in entries:
@@ -156,6 +186,7 @@ class Transaction(Step):
     count: int = one_of(1, 3)
     then: str = one_of("commit", "abort", "stay open")
 
+    @_writes
     async def run(self, trial):
         if trial.transaction is None:
             partition = trial.reference.partition(self.partition)

@@ -35,6 +35,17 @@ def test_each_policy_removes_messages_within_a_run(policy, cause):
     assert coverage[f"removed by {cause}"]
 
 
+def test_a_mirror_keeps_its_messages_and_refuses_writers_until_it_is_promoted():
+    steps = (
+        "Setup(eager_archive=True, retention_age_s=20); Mirror(); Copy(shape='.. x.x. x .'); "
+        "Produce(); KafkaTransaction(); Transaction(); CopyOffset(lag=4); Wait(seconds=30); "
+        "Restore(); Send(); Poll(); CopyOffset(); Promote(); Copy(); KafkaTransaction(); Read()"
+    )
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["removed by retention"] == 3
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

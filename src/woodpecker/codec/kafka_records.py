@@ -23,16 +23,21 @@ _UNCOVERED = struct.Struct(">qiibI")  # what the CRC does not cover, and the CRC
 _COVERED = struct.Struct(">hiqqqhii")
 _PATCH = struct.Struct(">qii")  # base offset, length, leader epoch
 _CRC_FROM = 21
+_LAST_DELTA_AT = 23
 _NEWEST_AT = 35
 _LENGTH_FROM = 12
 MAGIC = 2
 BATCH_MAX_BYTES = 16 << 20
 UNPACKED_MAX_BYTES = 64 << 20
 RECORD_MIN_BYTES = 7
+_SPAN_MAX = UNPACKED_MAX_BYTES // RECORD_MIN_BYTES  # no batch had more records before compaction
 STEP_RECORDS = 500  # about a millisecond of work
 HELD_RECORDS = 100_000  # the records of a larger batch are parsed again rather than held in memory
 
 APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
+# Kafka's cleaner has replaced the base time with the time at which the tombstones may be removed.
+DELETE_HORIZON = 0x40
+_WITHOUT_FIRST_TIME = APPEND_TIME | DELETE_HORIZON
 
 
 class Defect(Enum):
@@ -91,7 +96,9 @@ class Record:
 # ----------------------------------------------------------------------------------------- check
 
 
-def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
+def check(
+    data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES, allows_gaps: bool = False
+) -> BatchHead:
     """Return the header if ``data`` is exactly one acceptable batch, or raise BadBatch."""
     if len(data) > max_bytes:
         raise BadBatch(Defect.TOO_LARGE, f"a batch of {len(data)} bytes, the limit is {max_bytes}")
@@ -100,7 +107,7 @@ def check(data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES) -> BatchHead:
         raise BadBatch(
             Defect.INVALID, "a request must hold exactly one record batch for each partition"
         )
-    if head.span != head.count:
+    if head.span != head.count and not (allows_gaps and head.span <= _SPAN_MAX):
         raise BadBatch(
             Defect.INVALID, f"a batch of {head.count} records whose last is {head.span - 1}"
         )
@@ -146,7 +153,7 @@ def read_head(data: memoryview | bytes) -> BatchHead:
         count=count,
         span=last + 1,
         base_ms=first_ms,
-        newest_ms=newest_ms if attributes & APPEND_TIME else max(first_ms, newest_ms),
+        newest_ms=newest_ms if attributes & _WITHOUT_FIRST_TIME else max(first_ms, newest_ms),
         producer_id=producer[0],
         producer_epoch=producer[1],
         sequence=producer[2],
@@ -164,6 +171,17 @@ def with_append_time(data: bytes, time_ms: int) -> bytes:
     batch = bytearray(data)
     batch[_CRC_FROM + 1] |= APPEND_TIME
     struct.pack_into(">q", batch, _NEWEST_AT, time_ms)
+    return _with_checksum(batch)
+
+
+def with_span(data: bytes, span: int) -> bytes:
+    """Make a batch cover this many offsets, which must include those of all its records."""
+    batch = bytearray(data)
+    struct.pack_into(">i", batch, _LAST_DELTA_AT, span - 1)
+    return _with_checksum(batch)
+
+
+def _with_checksum(batch: bytearray) -> bytes:
     struct.pack_into(">I", batch, _CRC_FROM - 4, crc32c(memoryview(batch)[_CRC_FROM:]))
     return bytes(batch)
 
@@ -408,6 +426,36 @@ def pack(records: Sequence[Record], *, base_offset: int, leader_epoch: int = -1)
         _write_record(covered, record, first_ms)
     length = _CRC_FROM - _LENGTH_FROM + len(covered)
     return _UNCOVERED.pack(base_offset, length, leader_epoch, MAGIC, crc32c(covered)) + covered
+
+
+def from_offset(batch: bytes, offset: int) -> bytes | None:
+    """Return a batch without its offsets below ``offset``, or None if no record is left.
+
+    Raises:
+        Corrupt: The batch begins below ``offset`` and is damaged.
+    """
+    shift = offset - int.from_bytes(batch[:8], signed=True)
+    if shift <= 0:
+        return batch
+    try:
+        # The copy gets a new checksum, which must not hide damage.
+        head = check(memoryview(batch), allows_gaps=True)
+    except BadBatch as error:
+        raise Corrupt(str(error)) from error
+    records = (
+        [one for one in unpack(batch) if one.offset_delta >= shift] if shift < head.span else []
+    )
+    if not records:
+        return None
+    first_ms, newest_ms = records[0].time_ms, max(one.time_ms for one in records)
+    plain = bytearray()
+    for record in records:
+        _write_record(plain, replace(record, offset_delta=record.offset_delta - shift), first_ms)
+    attributes, last_delta = head.attributes & (7 | APPEND_TIME), records[-1].offset_delta - shift
+    covered = _COVERED.pack(attributes, last_delta, first_ms, newest_ms, -1, -1, -1, len(records))
+    covered += b"".join(compressing(attributes & 7, plain))
+    length = _CRC_FROM - _LENGTH_FROM + len(covered)
+    return _UNCOVERED.pack(offset, length, head.leader_epoch, MAGIC, crc32c(covered)) + covered
 
 
 def _write_record(out: bytearray, record: Record, first_ms: int) -> None:

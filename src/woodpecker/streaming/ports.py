@@ -11,6 +11,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from woodpecker.streaming import (
     frames,
+    mirror_requests,
     requests,
     retention_requests,
     work_frames,
@@ -132,6 +133,9 @@ HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ChangeQueue,
     requests.ResetQueue,
     requests.RemoveQueue,
+    mirror_requests.DescribeMirrored,
+    mirror_requests.AppendMirrored,
+    mirror_requests.CommitMirrored,
 )
 MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Assign,
@@ -143,6 +147,7 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.FindTxn,
     requests.ConfigureShareGroup,
     requests.ListEnds,
+    mirror_requests.PromotePartitions,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,
@@ -164,4 +169,5 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.GetBroadcast,
     requests.ListBroadcasts,
     requests.ResumeBroadcast,
+    mirror_requests.PromoteMirror,
 )

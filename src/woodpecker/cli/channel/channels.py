@@ -200,6 +200,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topic_settings import caveats_of
         from woodpecker.streaming.client.policy import compaction_of
+        from woodpecker.streaming.core.mirror_source import source_of
         from woodpecker.streaming.requests import ListCursors
 
         info = await admin.channel(name)
@@ -207,10 +208,11 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         parts, (first, *others) = await read_points(admin, info, what)
         cursors = ListCursors(pchannel=info.pchannel, vcid=info.vcid)
         listed = await admin.ask_owner(info.pchannel, cursors, what)
-        place = first.position
+        place, source = first.position, source_of(info.attributes)
         return {
             **_facts(info),
             "compaction": compaction_of(info),
+            "mirror": None if source is None else asdict(source),
             "not_enforced": caveats_of(info),
             "read_point": {"seq": place.seq, "tick": place.tick, "term": place.term},
             "cursors": list(map(_cursor, listed.cursors)),
@@ -245,6 +247,11 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
         f"{c['cursor']}: acknowledged up to seq {c['seq']}.{c['index']}" for c in cursors
     )
     found["compaction"] = policy.compaction_text(found["compaction"])
+    if source := found.pop("mirror"):
+        found["mirror"] = (
+            f"a read-only copy of the topic at {one_line(source['servers'])}, whose retention it "
+            "follows\n`woodpecker mirror status` shows its lag"
+        )
     if reasons := found.pop("not_enforced"):
         found["not_enforced"] = "\n".join(f"{key}: {text}" for key, text in reasons.items())
     parts = found.pop("parts")

@@ -14,7 +14,7 @@ from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.admission import Pressure, Refuse
+from woodpecker.streaming.core.admission import SPARED_SHARE, Pressure, Refuse
 from woodpecker.streaming.core.batch_meta import Records, TxnRecords
 from woodpecker.streaming.core.kafka_admission import Again, validate_records
 from woodpecker.streaming.core.rates import Mode
@@ -29,9 +29,6 @@ LATER_MS = 100
 # Batches wait this long for a log that has no space, for example on a full disk. After that they
 # are refused, so that their producers learn the reason.
 FULL_WAIT_MS = 5_000
-# Kafka's batches leave this share of the queue free. They cannot be sent at a lower rate, so a
-# flood of them would otherwise keep the queue so full that native producers are slowed or refused.
-SPARED_SHARE = 0.3
 
 # Back-pressure makes a batch wait and never refuses it. A producer that is not idempotent would
 # send a refused batch again behind later ones, and one with acks=0 would not send it again at all.

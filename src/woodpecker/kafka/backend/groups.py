@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from itertools import count
 from typing import Any
 
@@ -15,12 +14,12 @@ from woodpecker.kafka.ports import GroupLog, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, QUEUES
 from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups import (
+    OFFSET_BYTES,
     Committed,
     Generation,
     Group,
@@ -28,18 +27,18 @@ from woodpecker.streaming.core.groups import (
     expired,
     generation_records,
     home_of,
+    size_of_offset,
 )
-from woodpecker.streaming.core.records import Counters
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord
 from woodpecker.streaming.core.txn_records import in_parts
 from woodpecker.streaming.frames import MapEntry
+from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import CommittedOffsets, GetCommitted, ListEnds
 
-OFFSET_BYTES = 32  # the largest committed offset, without its metadata
 EXPIRE_MS = 3_600_000.0
 LISTING_WAIT_S = 3.0
 LAST_VCID = 2**63 - 1
@@ -81,12 +80,14 @@ class LedGroupLog:
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Commit offsets by vcid, writing only those that need it. Raises: KafkaRefusal."""
-        # Even an unchanged offset must be written if it overrules a pending one [C75].
-        is_pending = group in self.leader.sequencer.fold.pending_offsets
-        before = None if is_pending else self.groups.get(group)
+        fold, before = self.leader.sequencer.fold, self.groups.get(group)
+        # Even an unchanged offset must be written if it overrules a pending one [C75], or ends the
+        # copying of the group's offsets from a mirror's source [C193].
+        if group in fold.pending_offsets or fold.mirrored_groups.is_copy(group, fold.groups):
+            before = None
         changed = changes(before, offsets, self.leader.sequencer.next_tick)
         if changed:
-            parts = in_parts(changed, _size_of)
+            parts = in_parts(changed, size_of_offset)
             await self._write([Commit(group=group, offsets=part) for part in parts])
         elif self.leader.proof_age_ms < LOOK_AT_OWNER_MS:
             await self._settled()
@@ -331,26 +332,7 @@ class LedGroups:
         self._look()
 
     async def _find_homes(self) -> int:
-        """Return how many pchannels hold groups, or 0 if there are none yet.
-
-        The number is fixed at the first call in the cluster, so that a group never moves to another
-        pchannel [C35].
-
-        Raises:
-            WoodpeckerError: The metadata store failed.
-        """
-
-        def decide(found: Counters | None) -> Counters:
-            found = found or Counters()
-            return replace(found, homes=found.homes or found.pchannels)
-
-        seen = await self._records.load(COUNTERS)
-        if seen.record is None or not seen.record.pchannels:
-            return 0  # no coordinator has created pchannels yet
-        record = seen.record
-        if not record.homes:
-            record = (await self._records.change(COUNTERS, decide, seen=seen)).record
-        self._homes = record.homes
+        self._homes = await find_homes(self._records)
         return self._homes
 
     def _look(self) -> None:
@@ -382,7 +364,3 @@ def _by_vcid(found: CommittedOffsets) -> dict[int, Committed]:
 
 def _pchannel(group: str, homes: int) -> str:
     return f"p{home_of(group, homes)}"
-
-
-def _size_of(offset: tuple[int, Committed]) -> int:
-    return OFFSET_BYTES + len(offset[1].metadata.encode())

@@ -5,6 +5,7 @@ from __future__ import annotations
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.admission import READ_ONLY
 from woodpecker.streaming.core.kafka_admission import BAD_TIME, TOO_LARGE
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -31,6 +32,7 @@ _INVALID = {
     TOO_LARGE: Error.MESSAGE_TOO_LARGE,
     BAD_TIME: Error.INVALID_TIMESTAMP,
     QUOTA: Error.POLICY_VIOLATION,
+    READ_ONLY: Error.POLICY_VIOLATION,
     BAD_STATE: Error.INVALID_TXN_STATE,
     UNKNOWN_PRODUCER: Error.INVALID_PRODUCER_ID_MAPPING,
 }

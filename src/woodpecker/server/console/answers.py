@@ -153,7 +153,10 @@ class Members(Answer):
 
 
 class Channel(Answer):
-    """A channel. ``retention_age_s`` and ``retention_bytes`` are null if there is no such limit."""
+    """A channel. ``retention_age_s`` and ``retention_bytes`` are null if there is no such limit.
+
+    ``mirror_of`` has the addresses of the source while the channel is a read-only mirror.
+    """
 
     name: str
     id: int
@@ -163,6 +166,7 @@ class Channel(Answer):
     attributes: dict[str, str]
     compact: bool
     retention_bytes: int | None
+    mirror_of: str | None = None
 
 
 class Channels(Answer):

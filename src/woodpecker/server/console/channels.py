@@ -17,6 +17,7 @@ from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, r
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.queue_state import QueueState, total_of
 from woodpecker.streaming.core.default_retention import inherited_ms
+from woodpecker.streaming.core.mirror_source import source_of
 from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.topic_attributes import RETENTION, settings_of
 from woodpecker.streaming.core.topic_policy import policy_of
@@ -145,7 +146,7 @@ def _filter_text(where: Where) -> str:
 
 
 def _channel(info: ChannelInfo) -> answers.Channel:
-    policy = policy_of(info.attributes)
+    policy, source = policy_of(info.attributes), source_of(info.attributes)
     return answers.Channel(
         name=info.name,
         id=info.vcid,
@@ -155,4 +156,5 @@ def _channel(info: ChannelInfo) -> answers.Channel:
         attributes=dict(info.attributes),
         compact=policy.compact,
         retention_bytes=policy.retention_bytes,
+        mirror_of=None if source is None else source.servers,
     )

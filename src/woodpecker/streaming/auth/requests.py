@@ -19,6 +19,7 @@ from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access import Grant, Right
 from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.retention_requests import (
@@ -53,6 +54,7 @@ ACTS: dict[type[Request[Any]], str] = {
     requests.CreateChannel: "create channel",
     requests.ChangeChannel: "change channel",
     requests.DeleteChannel: "delete channel",
+    PromoteMirror: "promote mirror",
     requests.Move: "move pchannel",
     requests.Freeze: "freeze node",
     requests.Drain: "drain node",
@@ -111,7 +113,12 @@ async def _ask_as(
             return await _list(authorizer, principal, request, ask)
         case requests.CreateChannel():
             return await _create(authorizer, request, ask)
-        case requests.ChangeChannel() | requests.DeleteChannel() | requests.ScopeSubscription():
+        case (
+            requests.ChangeChannel()
+            | requests.DeleteChannel()
+            | requests.ScopeSubscription()
+            | PromoteMirror()
+        ):
             await _check_change(authorizer, request, ask)
         case requests.Broadcast(targets=targets):
             for name in targets:
@@ -153,7 +160,10 @@ async def _within_quotas(authorizer: Authorizer, ask: Ask, request: Request[Any]
 
 async def _check_change(
     authorizer: Authorizer,
-    request: requests.ChangeChannel | requests.DeleteChannel | requests.ScopeSubscription,
+    request: requests.ChangeChannel
+    | requests.DeleteChannel
+    | requests.ScopeSubscription
+    | PromoteMirror,
     ask: Ask,
 ) -> None:
     name = request.name
@@ -163,6 +173,8 @@ async def _check_change(
         case requests.ScopeSubscription():
             await _check(authorizer, Action.READ, name, ask)
             authorizer.check(Action.USE_GROUP, request.subscription, name)
+        case PromoteMirror():
+            await _check(authorizer, Action.CONFIGURE, name, ask)
         case requests.ChangeChannel(partitions=count):
             if count is not None:
                 await _check(authorizer, Action.ADD_PARTITIONS, name, ask)

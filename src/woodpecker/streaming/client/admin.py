@@ -8,6 +8,7 @@ from woodpecker.errors import NotFound
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.mirrors import Mirrors
 from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Channel, Locate, Request
@@ -30,6 +31,7 @@ class AdminClient:
             timeout_ms=int(timeout_s * 1000),
             name="command",
         )
+        self.mirrors = Mirrors(self._env)
         self._env.routing.start()
 
     @property

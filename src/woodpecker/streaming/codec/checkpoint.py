@@ -30,6 +30,7 @@ from woodpecker.streaming.core.queue_records import QueueRow
 from woodpecker.streaming.core.share_groups import ShareGroup
 from woodpecker.streaming.core.subscription_records import SubscriptionRow
 from woodpecker.streaming.core.tables.archive import Archive
+from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn_records import PendingOffset, Target
@@ -81,6 +82,9 @@ class _Fold(msgspec.Struct, array_like=True):
     subscriptions: list[msgspec.Raw] = []
     subscriptions_from: int = -1
     deleted_generation: int = 0
+    mirrors: list[msgspec.Raw] = []
+    promotions: list[msgspec.Raw] = []
+    mirrored_groups: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -107,6 +111,9 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "share_groups": msgspec.msgpack.Decoder(tuple[str, ShareGroup]).decode,
     "starts": msgspec.msgpack.Decoder(tuple[int, tuple[int, int]]).decode,
     "subscriptions": msgspec.msgpack.Decoder(tuple[tuple[int, str], SubscriptionRow]).decode,
+    "mirrors": msgspec.msgpack.Decoder(tuple[int, LastCopy]).decode,
+    "promotions": msgspec.msgpack.Decoder(tuple[int, int]).decode,
+    "mirrored_groups": msgspec.msgpack.Decoder(tuple[str, int]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.

@@ -107,6 +107,12 @@ class _Records(_Head):
     offset: _Number
 
 
+class _Gap(_Head):
+    count: Annotated[int, msgspec.Meta(ge=1, le=MAX_NUMBER)]
+    leader_epoch: int
+    offset: _Number
+
+
 class _Cut(_Head):
     before: _Number
     offset: _Number
@@ -138,13 +144,20 @@ class _Forget(_Head):
     vcids: tuple[_Number, ...]
 
 
-_WITH_ROWS = (archive_records.ChangeArchives, batch_meta.Commit, batch_meta.Rebalance)
+_WITH_ROWS = (
+    archive_records.ChangeArchives,
+    batch_meta.Commit,
+    batch_meta.Rebalance,
+    batch_meta.MirroredCommit,
+)
 _DELIVERING = (
     batch_meta.Records,
     batch_meta.Data,
     batch_meta.Broadcast,
     batch_meta.TxnRecords,
     txn_records.Marker,
+    batch_meta.MirroredRecords,
+    batch_meta.Gap,
 )
 
 
@@ -233,6 +246,11 @@ _KINDS = (
     _kind(71 | REQUIRED, subscription_records.SubscriptionProgress),
     _kind(72 | REQUIRED, subscription_records.DeleteSubscription),
     _kind(73 | REQUIRED, subscription_records.SubscriptionsMigrated),
+    _kind(80 | REQUIRED, batch_meta.CreateMirror, _Create),
+    _kind(81 | REQUIRED, batch_meta.MirroredRecords),
+    _kind(82 | REQUIRED, batch_meta.Gap, _Gap),
+    _kind(83 | REQUIRED, batch_meta.MirroredCommit, _Commit),
+    _kind(84 | REQUIRED, batch_meta.Promote),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

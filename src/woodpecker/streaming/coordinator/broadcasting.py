@@ -21,7 +21,9 @@ from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.core import broadcasts
 from woodpecker.streaming.core.access import Rules, quotas_of
+from woodpecker.streaming.core.admission import read_only
 from woodpecker.streaming.core.broadcasts import Deposed, Locks
+from woodpecker.streaming.core.mirror_source import source_of
 from woodpecker.streaming.core.quotas import CHECK_QUOTA, QUOTA
 from woodpecker.streaming.core.records import (
     BroadcastKey,
@@ -208,6 +210,11 @@ class BroadcastManager:
     async def _targets(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
         """Return all partitions of these channels. Raises: Refused: NOT_FOUND, INVALID."""
         heads = await self._active(names)
+        # A mirror's leader would refuse too, but only after other targets have got the broadcast.
+        topics = await self._active(sorted({head.topic for head in heads if head.topic}))
+        for topic in (*heads, *topics):
+            if source_of(topic.attributes) is not None:
+                raise Refused(read_only(topic.name))
         parts = [
             partition_name(head.name, at) for head in heads for at in range(1, head.partitions)
         ]

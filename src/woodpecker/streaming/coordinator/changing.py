@@ -20,6 +20,7 @@ from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.inheriting import Inheriting
+from woodpecker.streaming.coordinator.mirrors import check_same_source, promote_partitions
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
@@ -27,11 +28,13 @@ from woodpecker.streaming.core import default_retention, reconciling, topic_attr
 from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.inheritance import MOST_SINGLES, needs_cover, scoped
+from woodpecker.streaming.core.mirror_source import begins_mirrored, source_of, without_source
 from woodpecker.streaming.core.reconciling import Retention, retention_of
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
 
 TURN_WAIT_S = 1.0
@@ -131,6 +134,32 @@ class Changes:
         finally:
             turn.release()
 
+    async def promote(self, request: PromoteMirror) -> VchannelRecord:
+        """Make all partitions of a mirror writable, and then remove its source from its record.
+
+        Raises: Refused: NOT_FOUND, CONDITION; UNKNOWN: some of it was done. Unavailable.
+        """
+        async with self._turns.setdefault(request.name, asyncio.Lock()):
+            record = (await self._catalog.load(request.name)).record
+            if record is None or record.vcid != request.vcid or record.state is not Life.ACTIVE:
+                raise no_channel(request.name)
+            if record.topic:
+                raise is_partition(record)
+            found = {one.name: one for one in (record, *await self._partitions.of(record))}
+            names = [partition_name(record.name, at) for at in range(record.partitions)]
+            if not found.keys() >= set(names):
+                raise no_channel(request.name)
+            ends = None if request.force else request.ends
+            await promote_partitions(self._owners, [found[name] for name in names], ends)
+
+            def decide(before: VchannelRecord | None) -> VchannelRecord:
+                before = _still(record, before, record.policy_version)
+                if before.partitions != record.partitions:
+                    raise _overtaken(record.name)
+                return replace(before, attributes=without_source(before.attributes))
+
+            return (await self._catalog.change(request.name, decide)).record
+
     async def _cover(self, record: VchannelRecord) -> VchannelRecord:
         """Announce added partitions, and give them any subscription that they still lack [C151]."""
         if not needs_cover(record):
@@ -155,6 +184,7 @@ class Changes:
         default_ms = await self._defaults.load()
         attributes, age_s = _changed(record, request, default_ms)
         check_lags(request, record.attributes, attributes)
+        check_same_source(record.attributes, attributes)
         count = await self._grow(record, request.partitions)
         names = (*dict(request.attributes), *request.without)
         must_check = (
@@ -265,7 +295,11 @@ class Changes:
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if count > record.partitions:
             await self._partitions.check(record.name, count)
-            await self._partitions.make(record, record.partitions, count)
+            made = await self._partitions.make(record, record.partitions, count)
+            mirrored = [one for one in made if begins_mirrored(one.attributes)]
+            # A growth that was interrupted before the topic's promotion has left these behind.
+            if mirrored and source_of(record.attributes) is None:
+                await promote_partitions(self._owners, mirrored, None)
             await self._inheriting.prepare(record, count)
         return count
 

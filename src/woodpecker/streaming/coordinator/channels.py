@@ -19,6 +19,7 @@ from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.jobs import Jobs
+from woodpecker.streaming.coordinator.mirrors import check_mirror_level
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
 from woodpecker.streaming.coordinator.pchannels import Pchannels
@@ -32,6 +33,7 @@ from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
 from woodpecker.streaming.core.catalog import placeholder
 from woodpecker.streaming.core.default_retention import following, without_mark
 from woodpecker.streaming.core.inheritance import needs_cover
+from woodpecker.streaming.core.mirror_source import begins_mirrored
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -40,6 +42,7 @@ from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
+from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.requests import (
     AppendControl,
     ChangeChannel,
@@ -171,6 +174,7 @@ class ChannelManager:
             Unavailable: nothing was done.
         """
         _check_retention(request)
+        await check_mirror_level(self._records, request.attributes)
         request = await allowed_by_level(self._records, request)
         attributes, age_s = repaired(
             without_mark(first_attributes(request)), request.retention_age_s
@@ -318,6 +322,10 @@ class ChannelManager:
         """Note which partitions a subscription is for. Raises: as ``Changes.scope``."""
         return as_channel(await self._changes.scope(request))
 
+    async def promote(self, request: PromoteMirror) -> Channel:
+        """Make a mirrored topic writable. Raises: as ``Changes.promote``."""
+        return as_channel(await self._changes.promote(request))
+
     # --- finishing ---
 
     async def _finish(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
@@ -337,7 +345,8 @@ class ChannelManager:
         if record is not None and record.state is Life.CREATING:
             if record.partitions > 1:
                 await self._make_partitions(name, seen)
-            await self._append(record, "vc-create")
+            is_mirror = begins_mirrored(record.attributes)
+            await self._append(record, "vc-mirror" if is_mirror else "vc-create")
             if policy_of(record.attributes) != DEFAULT_POLICY:
                 others = await self._partitions.of(record) if record.partitions > 1 else ()
                 policy = policy_of(record.attributes, record.policy_version)

@@ -16,6 +16,7 @@ from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.core.mirror_source import partition_attributes
 from woodpecker.streaming.core.records import MOST_PARTITIONS, Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import CreateChannel
@@ -49,7 +50,8 @@ class Partitions:
     ) -> None:
         self._catalog = catalog
         self._runtime = runtime
-        self._making: dict[tuple[int, int], asyncio.Task[None]] = {}  # by vcid and count
+        # The keys are a topic's vcid and its new number of partitions.
+        self._making: dict[tuple[int, int], asyncio.Task[list[VchannelRecord]]] = {}
         self._make = make
         self._delete = delete
         self._spread = spread
@@ -67,7 +69,7 @@ class Partitions:
             if record.name in wanted and record.topic != topic:
                 raise _taken(record.name, topic)
 
-    async def make(self, topic: VchannelRecord, begin: int, end: int) -> None:
+    async def make(self, topic: VchannelRecord, begin: int, end: int) -> list[VchannelRecord]:
         """Those from ``begin`` to ``end``, in different logs where they can be. Raises: as ``check``.
 
         Thousands take longer than a caller waits: who asks again waits for the same work.
@@ -79,12 +81,12 @@ class Partitions:
             task.add_done_callback(partial(self._done, key))
             self._making[key] = task
         try:
-            await result_of(self._making[key])
+            return await result_of(self._making[key])
         except TaskStopped:
             text = f"another coordinator is creating the partitions of {topic.name!r}: try again"
             raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
 
-    def _done(self, key: tuple[int, int], task: asyncio.Task[None]) -> None:
+    def _done(self, key: tuple[int, int], task: asyncio.Task[list[VchannelRecord]]) -> None:
         del self._making[key]
         if not task.cancelled():
             task.exception()  # told to those who wait, if there are any
@@ -93,8 +95,8 @@ class Partitions:
         """Make no more."""
         await cancel_and_wait(*self._making.values())
 
-    async def _make_all(self, topic: VchannelRecord, begin: int, end: int) -> None:
-        async def one(index: int) -> None:
+    async def _make_all(self, topic: VchannelRecord, begin: int, end: int) -> list[VchannelRecord]:
+        async def one(index: int) -> VchannelRecord:
             name = partition_name(topic.name, index)
             request = CreateChannel(
                 name=name,
@@ -102,16 +104,18 @@ class Partitions:
                 exist_ok=True,
                 pchannel=places[index - begin],
                 retention_age_s=topic.retention_age_s,
+                attributes=partition_attributes(topic.attributes),
             )
             made = await self._make(request, topic.name)
             if made.topic != topic.name:
                 raise _taken(name, topic.name)
+            return made
 
         async with self._spread(topic, end - begin) as places:
             # The first partition of a growth is created alone, because ``of`` looks only for it.
             alone = int(begin == topic.partitions)
-            for indexes in (range(begin, begin + alone), range(begin + alone, end)):
-                await in_waves(one, indexes, MADE_AT_ONCE)
+            first = await in_waves(one, range(begin, begin + alone), MADE_AT_ONCE)
+            return first + await in_waves(one, range(begin + alone, end), MADE_AT_ONCE)
 
     async def of(self, topic: VchannelRecord) -> list[VchannelRecord]:
         """All that are there, also those that nobody was told of yet."""

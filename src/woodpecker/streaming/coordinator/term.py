@@ -27,6 +27,7 @@ from woodpecker.streaming.core.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Policy
 from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.retention_requests import (
     GetDefaultRetention,
@@ -77,6 +78,7 @@ class CoordinatorTerm:
             requests.ChangeChannel: self.channels.change,
             requests.DeleteChannel: self.channels.delete,
             requests.ScopeSubscription: self.channels.scope,
+            PromoteMirror: self.channels.promote,
             requests.DescribeCluster: operations.describe,
             requests.Move: operations.move,
             requests.Freeze: operations.freeze,

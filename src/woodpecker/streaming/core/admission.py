@@ -34,6 +34,10 @@ MIN_KEEP_ALIVE_MS, MAX_KEEP_ALIVE_MS = 1_000, 60_000
 ENTRY_BYTES = 64  # the overhead of one entry in the writer's queue
 TABLE_FULL_MS = 1_000
 PRESSED_MS = 100
+# Kafka's batches leave this share of the queue free. They cannot be sent at a lower rate, so a
+# flood of them would otherwise keep the queue so full that native producers are slowed or refused.
+SPARED_SHARE = 0.3
+READ_ONLY = "read-only"  # the ``Refusal.reason`` of a write to a mirror
 TRUE_FOR_EVER = frozenset(
     {ErrorCode.STALE_PRODUCER, ErrorCode.ABORTED, ErrorCode.MOVED, ErrorCode.LATER}
 )
@@ -124,8 +128,8 @@ def judge(
     plain = _malformed(asked, settings)
     if plain is not None:
         return Refuse(refusal=plain)
-    if asked.vcid not in fold.vchannels:
-        return _resting(fold, gone(asked.vcid))
+    if (closed := write_refusal(fold, asked.vcid)) is not None:
+        return _resting(fold, closed)
     txn: Txn | None = None
     if asked.number >= 0:
         found = _transaction(fold, asked, settings)
@@ -228,6 +232,23 @@ def gone(vcid: int) -> Refusal:
         message=f"channel {vcid} was deleted, and its name with it, or you have no permission for it; "
         "check your grants, or make a new one with create_channel()",
     )
+
+
+def read_only(name: str) -> Refusal:
+    """Return the refusal for a write to a mirror."""
+    return Refusal(
+        kind=ErrorCode.INVALID,
+        message=f"channel {name!r} is a read-only mirror: write to its source, or make it writable "
+        "with `woodpecker mirror promote`",
+        reason=READ_ONLY,
+    )
+
+
+def write_refusal(fold: Fold, vcid: int) -> Refusal | None:
+    """Return a refusal if a channel does not exist, or only copiers may write to it [C190]."""
+    if vcid not in fold.vchannels:
+        return gone(vcid)
+    return read_only(fold.vchannels[vcid].name) if vcid in fold.mirrors else None
 
 
 def too_large(size_bytes: int, largest_bytes: int, settings: StreamSettings) -> Refusal | None:

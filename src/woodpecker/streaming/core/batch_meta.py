@@ -193,6 +193,31 @@ class Forget(Struct, frozen=True, kw_only=True):
     vcids: tuple[int, ...] = ()
 
 
+class CreateMirror(Create, frozen=True, kw_only=True):
+    """Creates a channel that only copiers may write to (``core/mirroring.py``)."""
+
+
+class MirroredRecords(Records, frozen=True, kw_only=True):
+    """A committed record batch from the source of a mirror, which begins no producer's session."""
+
+    leader_epoch: int  # the source's
+
+
+class Gap(Struct, frozen=True, kw_only=True):
+    """Takes ``count`` offsets of a mirror, at which its source has no committed message."""
+
+    count: int
+    leader_epoch: int  # the source's
+
+
+class MirroredCommit(Commit, frozen=True, kw_only=True):
+    """The offsets that a consumer group has committed in the source of a mirror."""
+
+
+class Promote(Struct, frozen=True, kw_only=True):
+    """Turns the mirror ``vcid`` into an ordinary channel."""
+
+
 Body = (
     Data
     | Term
@@ -211,6 +236,8 @@ Body = (
     | Commit
     | Rebalance
     | Forget
+    | Gap
+    | Promote
     | SetPolicy
     | ChangeArchives
     | TxnRecord

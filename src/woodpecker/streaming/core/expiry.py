@@ -115,10 +115,10 @@ def limits_of(fold: Fold, vcid: int) -> tuple[int | None, int | None]:
     """Return the retention age in seconds and the retention size that are in force.
 
     The size in a channel's ``Create`` record is never in force, because older versions stored and
-    ignored it.
+    ignored it. A mirror has no limits, and follows the start of its source instead [C194].
     """
     channel, policy = fold.vchannels.get(vcid), fold.policies.of(vcid)
-    if channel is None or not policy.delete:
+    if channel is None or not policy.delete or vcid in fold.mirrors:
         return None, None
     return channel.retention_age_s, policy.retention_bytes
 

@@ -39,6 +39,12 @@ from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
 from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 from woodpecker.streaming.core.tables.kafka_producers import KafkaProducerTable
+from woodpecker.streaming.core.tables.mirrors import (
+    LastCopy,
+    MirroredGroupTable,
+    MirrorTable,
+    PromotionTable,
+)
 from woodpecker.streaming.core.tables.offsets import OffsetTable
 from woodpecker.streaming.core.tables.participants import (
     AbortedTxnTable,
@@ -103,6 +109,9 @@ class Fold:
     share_groups: ShareGroupTable = field(default_factory=ShareGroupTable)
     starts: StartTable = field(default_factory=StartTable)
     subscriptions: SubscriptionTable = field(default_factory=SubscriptionTable)
+    mirrors: MirrorTable = field(default_factory=MirrorTable)
+    promotions: PromotionTable = field(default_factory=PromotionTable)
+    mirrored_groups: MirroredGroupTable = field(default_factory=MirroredGroupTable)
 
     @property
     def low(self) -> int:
@@ -143,11 +152,10 @@ class Fold:
             self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
             if type(body) is kinds.TxnRecords:
                 self.open_txns.add_write(vcid, meta, body)
+            elif type(body) is kinds.MirroredRecords:
+                self._apply_mirror(meta, body, vcid)
         elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
-            self.groups.apply(body, meta.tick)
-            self.consumer_groups.follow(body, self.groups)
-            if body.group in self.pending_offsets:
-                self.pending_offsets.overrule(body)
+            self._apply_group(body, meta.tick)
         elif isinstance(body, MemberRecord):
             self.consumer_groups.apply(body, self.groups, meta.tick)
         elif isinstance(body, txn_records.TxnRecord):
@@ -155,7 +163,7 @@ class Fold:
         else:
             self._apply_control(meta, body, vcid)
         if self.counted_from >= 0 and meta.size_bytes and (channel := self.vchannels.get(vcid)):
-            self.kept.add_batch(meta, channel.retention_age_s)
+            self.kept.add_batch(meta, None if vcid in self.mirrors else channel.retention_age_s)
         self.next_seq, self.last_tick, self.limit = meta.end, meta.last_tick, column.limit
 
     def _apply_control(self, meta: BatchMeta, body: Body, vcid: int) -> None:
@@ -167,8 +175,9 @@ class Fold:
             case kinds.Close():
                 self.is_closed = True
             case kinds.Create():
-                if self.vchannels.create(meta, body) and self.counted_from >= 0:
-                    self.offsets[vcid] = Offsets()
+                self._create_channel(meta, body, vcid)
+            case kinds.Gap() | kinds.Promote():
+                self._apply_mirror(meta, body, vcid)
             case kinds.Delete():
                 self.drop_channel(vcid, meta.tick)
             case kinds.Grant():
@@ -180,6 +189,30 @@ class Fold:
                 self.broadcasts.add(meta, body)
             case _:
                 self._apply_retention(meta, body, vcid)
+
+    def _create_channel(self, meta: BatchMeta, body: kinds.Create, vcid: int) -> None:
+        if self.vchannels.create(meta, body) and self.counted_from >= 0:
+            self.offsets[vcid] = Offsets()
+            if isinstance(body, kinds.CreateMirror):
+                self.mirrors[vcid] = LastCopy()
+
+    def _apply_mirror(
+        self, meta: BatchMeta, body: kinds.MirroredRecords | kinds.Gap | kinds.Promote, vcid: int
+    ) -> None:
+        if vcid not in self.mirrors:
+            return
+        if isinstance(body, kinds.Promote):
+            del self.mirrors[vcid]
+            self.promotions[vcid] = self.offsets[vcid].next
+        else:
+            self.mirrors[vcid] = LastCopy(meta.tick, body.leader_epoch)
+
+    def _apply_group(self, body: kinds.Commit | kinds.Rebalance | kinds.Forget, tick: int) -> None:
+        self.groups.apply(body, tick)
+        self.consumer_groups.follow(body, self.groups)
+        self.mirrored_groups.follow(body, self.groups, tick)
+        if body.group in self.pending_offsets:
+            self.pending_offsets.overrule(body)
 
     def _apply_consumer(self, meta: BatchMeta, body: _ConsumerRecord) -> None:
         if isinstance(body, QueueRecord):
@@ -245,6 +278,8 @@ class Fold:
         self.vchannels.delete(vcid)
         self.kept.pop(vcid, None)
         self.starts.pop(vcid, None)
+        self.mirrors.pop(vcid, None)
+        self.promotions.pop(vcid, None)
         self.open_txns.pop(vcid, None)
         self.aborted_txns.forget(vcid, self.next_seq)
         self.policies.pop(vcid, None)

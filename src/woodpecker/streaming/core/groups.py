@@ -15,6 +15,7 @@ from zlib import crc32
 
 RECORD_ROOM_BYTES = 65_280  # a column holds 64 KiB, and its numbers take some of that
 MEMBER_BYTES = 24  # at most, without its strings
+OFFSET_BYTES = 32  # the largest committed offset, without its metadata
 KEPT_US = 7 * 24 * 3_600_000_000  # without members and commits
 # A commit that changes nothing shows now and then that it is needed.
 SAID_AGAIN_US = 24 * 3_600_000_000
@@ -130,6 +131,11 @@ def _size_of(change: Member | str) -> int:
     if isinstance(change, str):
         return MEMBER_BYTES + len(change.encode())
     return MEMBER_BYTES + len(f"{change.id}{change.instance}{change.client}{change.host}".encode())
+
+
+def size_of_offset(offset: tuple[int, Committed]) -> int:
+    """Return the most bytes that a vcid and its offset take in a record."""
+    return OFFSET_BYTES + len(offset[1].metadata.encode())
 
 
 def forgotten(before: Group, vcids: tuple[int, ...]) -> Group | None:

@@ -16,7 +16,7 @@ from woodpecker.streaming.core.admission import (
     TABLE_FULL_MS,
     Pressure,
     Refuse,
-    gone,
+    write_refusal,
 )
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
@@ -108,8 +108,8 @@ def _session(
 
 
 def _channel(fold: Fold, vcid: int) -> Refusal | None:
-    if vcid not in fold.vchannels:
-        return gone(vcid)
+    if vcid not in fold.vchannels or vcid in fold.mirrors:
+        return write_refusal(fold, vcid)
     if fold.counted_from < 0:
         text = "this store is at feature level 1: run `woodpecker cluster upgrade` to enable Kafka clients"
         return Refusal(kind=ErrorCode.LATER, message=text, after_ms=TABLE_FULL_MS)

@@ -3,6 +3,7 @@
 The fold counts them. A channel's next offset grows by one for each message at the point where it is
 delivered: at once, or at the commit of its transaction. A large message that was sent in chunks
 counts as one. The marker of a Kafka transaction also takes an offset, but holds no message.
+Neither does a gap in a mirror, which takes any number of them.
 
 [C34] Each batch that delivers messages carries its first offset in its column. A reader can
 therefore begin anywhere, and a miscount is detected as corruption.
@@ -18,7 +19,7 @@ from __future__ import annotations
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Records
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Gap, Records
 from woodpecker.streaming.core.txn_records import Marker
 
 COUNTING = 2  # the feature level at which counting begins
@@ -65,12 +66,15 @@ class KafkaSession(Struct, frozen=True, kw_only=True):
 def delivered(body: Body, entries: int) -> int:
     """Return how many offsets a batch of ``entries`` entries takes.
 
-    That is the number of messages that it delivers at its own position, or 1 for a marker.
+    That is the number of messages that it delivers at its own position, unless it is a marker or
+    has gaps.
     """
     # This runs several times for each batch, and class patterns would take thrice as long.
     if isinstance(body, Records):
         return body.count
     if not isinstance(body, Data):
+        if isinstance(body, Gap):
+            return body.count
         return entries if isinstance(body, (Broadcast, Marker)) else 0
     if body.txn < 0:
         return 0 if body.hollow else entries
@@ -90,8 +94,8 @@ def newest_of(meta: BatchMeta) -> int:
     body = meta.column.body
     if isinstance(body, Records):
         return body.newest_ms
-    # A marker is no message, so a lookup by time must not find it.
-    return -1 if isinstance(body, Marker) else meta.last_tick // 1000
+    # Markers and gaps are no messages, so a lookup by time must not find them.
+    return -1 if isinstance(body, (Marker, Gap)) else meta.last_tick // 1000
 
 
 def session_after(session: KafkaSession | None, meta: BatchMeta, records: Records) -> KafkaSession:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from woodpecker.streaming.core.admission import Refuse, gone, open_txn
+from woodpecker.streaming.core.admission import Refuse, gone, open_txn, write_refusal
 from woodpecker.streaming.core.archive_records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
@@ -197,8 +197,8 @@ def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Writ
             ErrorCode.INVALID,
             f"broadcast {broadcast.id} is below the floor {floor}: it is finished",
         )
-    if vcid not in fold.vchannels:
-        return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
+    if refusal := write_refusal(fold, vcid):
+        return Refuse(refusal=refusal, rests_on=fold.next_seq)
     return Write(body=broadcast, vcid=vcid)
 
 

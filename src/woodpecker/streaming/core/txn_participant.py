@@ -109,7 +109,8 @@ def marker_for(
     is_commit = is_commit and (txn is None or txn.number == number)
     if isinstance(target, str):
         return GroupMarker(group=target, producer=producer, number=number, is_commit=is_commit)
-    if target not in fold.offsets:
+    # A mirror has refused all writes, and a marker would take one of its source's offsets [C190].
+    if target not in fold.offsets or target in fold.mirrors:
         return None
     return Marker(
         producer=producer,

@@ -24,10 +24,13 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.mirror_requests import CommitMirrored, PartitionRequest
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
+from woodpecker.streaming.node.mirror.groups import GroupRequests
+from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.partition_ends import list_ends
@@ -136,6 +139,7 @@ class StreamingNode:
         self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
+        self._mirrored_groups = GroupRequests()
         self._client = client
         self._session = StreamNodeSession(
             records,
@@ -343,6 +347,13 @@ class StreamingNode:
             if not ChannelAuthorizer(self._context.authorizer).is_member:
                 raise members_only()
             return await self.transactions.answer(request)
+        return await self._reply_of_leader(request)
+
+    async def _reply_of_leader(self, request: Request[object]) -> object:
+        if isinstance(request, PartitionRequest):
+            return await PartitionRequests(self.leader_of(request.pchannel)).answer(request)
+        if isinstance(request, CommitMirrored):
+            return await self._mirrored_groups.answer(self.leader_of(request.pchannel), request)
         if isinstance(request, QueueRequest):
             leader = self.leader_of(request.pchannel)
             return await QueueRequests(leader, self._dead_letters).answer(request)

@@ -11,9 +11,16 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.policy import decode_policy
 from woodpecker.streaming.core.admission import Refuse
-from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Create, Keep, Trim
+from woodpecker.streaming.core.batch_meta import (
+    BatchMeta,
+    Broadcast,
+    Create,
+    CreateMirror,
+    Keep,
+    Trim,
+)
 from woodpecker.streaming.core.expiry import occupied_bytes
-from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.features import ARCHIVE, MIRRORS
 from woodpecker.streaming.core.orders import (
     Write,
     Written,
@@ -33,6 +40,8 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import trim
 from woodpecker.streaming.node.read.starts import channel_of, stable_position
 from woodpecker.streaming.node.sequencer import refusal_of
+
+_LEVELS = {"vc-policy": (ARCHIVE, "a policy"), "vc-mirror": (MIRRORS, "a mirror")}
 
 
 async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> requests.ReadPoint:
@@ -125,8 +134,8 @@ async def append_control(
         if refusal := leader.pressure_on(request.vcid).refusal:
             raise Refused(refusal)
         return requests.ControlWritten(position=leader.position)
-    if request.kind == "vc-policy":
-        await _await_level(leader)
+    if request.kind in _LEVELS:
+        await await_level(leader, *_LEVELS[request.kind])
     judged = _judged(leader, request)
     if isinstance(judged, Refuse):
         await leader.settled()
@@ -153,16 +162,16 @@ async def append_control(
     )
 
 
-async def _await_level(leader: PchannelLeader) -> None:
-    """Raise Refused unless the log may hold a policy, and this leader still serves it [C49]."""
+async def await_level(leader: PchannelLeader, level: int, what: str) -> None:
+    """Raise Refused unless the log has a feature level, and this leader still serves it [C49]."""
     try:
-        has_level = await leader.has_level(ARCHIVE)
+        has_level = await leader.has_level(level)
     except WoodpeckerError as error:
         raise Refused(refusal_of(error)) from error
     if leader.refusal is not None:
         raise Refused(leader.refusal)
     if not has_level:
-        text = f"a policy needs feature level {ARCHIVE}: run `woodpecker cluster upgrade`"
+        text = f"{what} needs feature level {level}: run `woodpecker cluster upgrade`"
         raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
 
 
@@ -182,8 +191,8 @@ async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> Batc
 def _judged(leader: PchannelLeader, request: requests.AppendControl) -> Write | Written | Refuse:
     fold = leader.sequencer.fold
     match request.kind:
-        case "vc-create":
-            create = Create(
+        case "vc-create" | "vc-mirror":
+            create = (Create if request.kind == "vc-create" else CreateMirror)(
                 name=request.name,
                 retention_age_s=request.retention_age_s,
                 retention_bytes=request.retention_bytes,

@@ -21,6 +21,7 @@ from google.protobuf.message_factory import GetMessageClass
 from woodpecker.core.moved import mover
 from woodpecker.streaming import (
     frames,
+    mirror_requests,
     requests,
     retention_requests,
     work_frames,
@@ -37,6 +38,7 @@ from woodpecker.streaming.v1 import (
     broadcast_pb2,
     handler_pb2,
     manager_pb2,
+    mirrors_pb2,
     queues_pb2,
     values_pb2,
     work_pb2,
@@ -46,7 +48,16 @@ Put = Callable[[Any, Any], None]  # (message, value): sets one field
 Get = Callable[[Any], Any]  # message -> value of one field
 Shape = tuple[Put, Get]  # of a whole message
 
-FILES = (values_pb2, work_pb2, handler_pb2, manager_pb2, assignment_pb2, broadcast_pb2, queues_pb2)
+FILES = (
+    values_pb2,
+    work_pb2,
+    handler_pb2,
+    manager_pb2,
+    assignment_pb2,
+    broadcast_pb2,
+    queues_pb2,
+    mirrors_pb2,
+)
 ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "Disposition": (Disposition, None),
     "StartForm": (StartForm, None),
@@ -109,6 +120,7 @@ def _named() -> dict[str, type[Any]]:
             requests,
             retention_requests,
             work_frames,
+            mirror_requests,
         )
         for kind in vars(module).values()
         if dataclasses.is_dataclass(kind) and isinstance(kind, type)

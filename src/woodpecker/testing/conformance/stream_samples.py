@@ -24,6 +24,7 @@ from woodpecker.streaming.retention_requests import (
     SetDefaultRetention,
 )
 from woodpecker.testing.conformance import work_samples
+from woodpecker.testing.conformance.mirror_samples import MIRROR_EXCHANGES
 from woodpecker.testing.conformance.queue_samples import QUEUE_EXCHANGES
 
 PLACE = Position(7, 2, tick=1_700_000_000_000_000, low=5, term=3)
@@ -363,6 +364,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (requests.Release(pchannel="p0", term=3, incarnation="f" * 32, epoch=2), STATUS),
     (requests.Roll(pchannel="p0"), _DONE),
     *QUEUE_EXCHANGES,
+    *MIRROR_EXCHANGES,
     (
         requests.VerifyTxn(
             pchannel="p0",

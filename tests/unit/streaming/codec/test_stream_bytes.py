@@ -6,7 +6,13 @@ import msgspec
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
-from tests.golden import group_samples, queue_samples, share_samples, subscription_samples
+from tests.golden import (
+    group_samples,
+    mirror_samples,
+    queue_samples,
+    share_samples,
+    subscription_samples,
+)
 from tests.unit.streaming.core.stories import acts, played
 
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -36,6 +42,7 @@ from woodpecker.streaming.core.batch_meta import (
     Close,
     Commit,
     Create,
+    CreateMirror,
     Cut,
     Data,
     Delete,
@@ -43,6 +50,8 @@ from woodpecker.streaming.core.batch_meta import (
     Grant,
     Keep,
     Limit,
+    MirroredCommit,
+    MirroredRecords,
     Null,
     Rebalance,
     Records,
@@ -105,6 +114,7 @@ COUNTED: list[Body] = [
 COLUMNS = [
     *(StreamColumn(term=4, limit=99, low=2, vcid=1, body=body) for body in BODIES),
     *(StreamColumn(term=4, limit=99, low=2, vcid=1, body=body, offset=5) for body in COUNTED),
+    *mirror_samples.COLUMNS,
 ]
 
 
@@ -129,7 +139,13 @@ def test_a_column_comes_back_and_torn_or_flipped_ones_do_no_harm(column: StreamC
 
 
 def test_every_kind_of_body_is_tried() -> None:
-    assert {type(column.body) for column in COLUMNS} == {*Body.__args__, TxnRecords}
+    assert {type(column.body) for column in COLUMNS} == {
+        *Body.__args__,
+        TxnRecords,
+        CreateMirror,
+        MirroredRecords,
+        MirroredCommit,
+    }
 
 
 @given(

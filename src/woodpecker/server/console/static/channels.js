@@ -18,6 +18,7 @@ const TABS = [
 ];
 
 function kept(channel) {
+  if (channel.mirror_of) return channel.compact ? "follows the mirror's source, compacted" : "follows the mirror's source";
   const limits = [
     channel.retention_age_s !== null && `at least ${span(channel.retention_age_s * 1000)}`,
     channel.retention_bytes !== null && `up to ${bytes(channel.retention_bytes)} per partition`,
@@ -55,6 +56,7 @@ export function ChannelPage({ name, part = "" }) {
     ${found && html`<${Facts}
       facts=${[
         ["Partitions", html`<a href=${channelLink(name, "partitions")}>${count(found.channel.partitions)}</a>`],
+        ["Read-only mirror of", found.channel.mirror_of && html`<${Text} value=${found.channel.mirror_of} />`],
         ["Retention", kept(found.channel)],
         ["Leader", isSingle && found.member],
         ["Size", isSingle && bytes(found.stored_bytes)],

@@ -47,7 +47,7 @@ export function MessagesPart({ name, found }) {
           ${mode === "live" ? "Pause" : mode === "paused" ? "Resume" : "Live"}
         </button>
       </form>
-      ${found.may_change && html`<${Send} name=${name} partitions=${partitions} onSent=${() => mode === "stored" && setRound((last) => last + 1)} />`}
+      ${found.may_change && !found.channel.mirror_of && html`<${Send} name=${name} partitions=${partitions} onSent=${() => mode === "stored" && setRound((last) => last + 1)} />`}
       <fieldset>
         <legend>Show as</legend>
         ${FORMS.map(

@@ -14,6 +14,7 @@ from msgspec.structs import astuple
 
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core import txn_participant as rules
+from woodpecker.streaming.core.admission import read_only
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.participants import OpenTxn
@@ -47,6 +48,12 @@ async def verify(
     This raises nothing. If there is no answer in time, the refusal makes the client try again.
     """
     led = participants.items()
+    # A mirror writes no markers, so an answer from before its promotion could outlive the
+    # transaction unnoticed [C69].
+    for one, leader in led:
+        fold = leader.sequencer.fold
+        if isinstance(one.target, int) and one.target in fold.mirrors:
+            return read_only(fold.vchannels[one.target].name)
     asked_us = next(iter(participants.values())).sequencer.monotonic_us
     closed = [
         rules.closed_number(leader.sequencer.fold, one.target, who.producer) for one, leader in led

@@ -15,10 +15,10 @@ from woodpecker.streaming.core.admission import (
     Asked,
     Refuse,
     Repeat,
-    gone,
     judge,
     open_txn,
     too_large,
+    write_refusal,
 )
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
@@ -282,8 +282,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         The batch is never written to the log.
         """
         leader, sequencer = self._leader, self._leader.sequencer
-        if batch.vcid not in sequencer.fold.vchannels:
-            refuse = Refuse(refusal=gone(batch.vcid), rests_on=sequencer.fold.next_seq)
+        if refusal := write_refusal(sequencer.fold, batch.vcid):
+            refuse = Refuse(refusal=refusal, rests_on=sequencer.fold.next_seq)
             self._refuse_if_owner(batch.session, batch.sequence, refuse, cost)
             return
         if refusal := leader.context.quotas.admit_ephemeral(sequencer.fold, batch.vcid, size):

@@ -10,6 +10,7 @@ from woodpecker.testing.internal.stream_model.cursors import CURSORS
 from woodpecker.testing.internal.stream_model.defaults import TOPIC_DEFAULTS
 from woodpecker.testing.internal.stream_model.groups import GROUPS
 from woodpecker.testing.internal.stream_model.growth import GROWTH
+from woodpecker.testing.internal.stream_model.mirrors import MIRRORS
 from woodpecker.testing.internal.stream_model.produce.cases import PRODUCE
 from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
@@ -40,4 +41,5 @@ PARTS = (
     ARCHIVE,
     STARTS,
     QUEUES,
+    MIRRORS,
 )

@@ -1,0 +1,39 @@
+"""The mirrored partitions and groups of a log. ``core/mirroring.py`` has their rules."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from woodpecker.streaming.core.batch_meta import Commit, Forget, MirroredCommit, Rebalance
+from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.groups import GroupTable
+
+
+class LastCopy(Struct, frozen=True, array_like=True, gc=False):
+    """The tick of a copier's last append, and the source's leader epoch at that offset."""
+
+    tick: int = 0
+    leader_epoch: int = -1
+
+
+class MirrorTable(Table[int, LastCopy]):
+    """Has a row by vcid for each partition that only a copier may write to."""
+
+
+class PromotionTable(Table[int, int]):
+    """Holds by vcid the offset at which a mirrored partition became writable."""
+
+
+class MirroredGroupTable(Table[str, int]):
+    """Holds by name the tick of a copier's last commit for a consumer group."""
+
+    def follow(self, record: Commit | Rebalance | Forget, groups: GroupTable, tick: int) -> None:
+        """Take note of a record that ``groups`` has just applied."""
+        if isinstance(record, MirroredCommit):
+            self[record.group] = tick
+        elif record.group not in groups:
+            self.pop(record.group, None)
+
+    def is_copy(self, name: str, groups: GroupTable) -> bool:
+        """Whether only copiers have written the group. Members and commits all change its tick."""
+        return name in groups and self.get(name) == groups[name].tick

@@ -1,0 +1,140 @@
+"""The requests with which a copier fills mirrored topics, and their replies. All may be repeated."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.requests import Channel, Done, Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirroredPartition:
+    """The durable state of one partition.
+
+    Attributes:
+        is_mirrored: whether only a copier may write to it. Promotion ends that.
+        promoted_at: its end when it was promoted, or -1 if it was not.
+        leader_epoch: the source's leader epoch at the last copied offset, or -1.
+        copied_ms: when its end last moved through a copier, in ms since 1970, or 0.
+        refusal: why the request failed for this partition. It is CONDITION if the partition ends
+            elsewhere than expected, FENCED after promotion, and GONE after deletion.
+    """
+
+    vcid: int
+    start: int = 0
+    end: int = 0
+    is_mirrored: bool = False
+    promoted_at: int = -1
+    copied_ms: int = 0
+    leader_epoch: int = -1
+    refusal: Refusal | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirroredPartitions:
+    """Partitions in the order of the request."""
+
+    partitions: Sequence[MirroredPartition] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DescribeMirrored(Request[MirroredPartitions]):
+    """Asks for the state of partitions in one log, which need not be mirrored."""
+
+    pchannel: str
+    vcids: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedRange:
+    """What the source's partition holds from ``expected_end`` up to ``end``.
+
+    Attributes:
+        batches: its committed record batches in order, one in each item, with their base offsets.
+            All other offsets of the range become gaps.
+        start: the source's first offset. Our start follows it, but not beyond ``end``.
+        leader_epoch: the source's leader epoch at the last offset of the range.
+    """
+
+    vcid: int
+    expected_end: int
+    end: int
+    batches: Sequence[bytes] = ()
+    start: int = 0
+    leader_epoch: int = -1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AppendMirrored(Request[MirroredPartitions]):
+    """Appends each range to its partition, if that ends where the range begins [C191]."""
+
+    pchannel: str
+    ranges: Sequence[CopiedRange] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedOffset:
+    """A group's offset in the partition with this channel name and vcid.
+
+    Attributes:
+        offset: the offset to commit, or -1 to change nothing.
+        expected: what the group had here before the source was asked, or -1 for none [C193].
+    """
+
+    name: str
+    vcid: int
+    offset: int = -1
+    metadata: str = ""
+    expected: int = -1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirroredGroup:
+    """A group's durable offsets in the partitions that the request named.
+
+    Attributes:
+        homes: the number of logs that store groups. If the request went to the wrong one for its
+            group, nothing was done and the other fields are empty.
+        has_moved: whether the group has had a member or another commit here.
+    """
+
+    homes: int
+    has_moved: bool = False
+    offsets: Sequence[CopiedOffset] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CommitMirrored(Request[MirroredGroup]):
+    """Commits the offsets that a consumer group has in the source, or only reads ours."""
+
+    pchannel: str
+    group: str
+    offsets: Sequence[CopiedOffset] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PromoteMirror(Request[Channel]):
+    """Makes a topic writable, provided that its partitions end at ``ends`` [C192].
+
+    With ``force``, they are promoted wherever they end.
+    """
+
+    name: str
+    vcid: int
+    ends: Sequence[int] = ()
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PromotePartitions(Request[Done]):
+    """The coordinator's order to promote partitions of one log. Empty ``ends`` are not checked."""
+
+    pchannel: str
+    vcids: Sequence[int] = ()
+    ends: Sequence[int] = ()
+    dry_run: bool = False
+
+
+PartitionRequest = DescribeMirrored | AppendMirrored | PromotePartitions

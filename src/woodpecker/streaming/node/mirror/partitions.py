@@ -1,0 +1,203 @@
+"""Appends to mirrored partitions, describes them and promotes them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from woodpecker.codec.kafka_records import BadBatch, OpenBatch, check, with_span
+from woodpecker.errors import Corrupt, WoodpeckerError
+from woodpecker.runtime.waves import together
+from woodpecker.streaming.auth.requests import members_only
+from woodpecker.streaming.core.admission import PRESSED_MS, SPARED_SHARE, gone
+from woodpecker.streaming.core.batch_meta import MirroredRecords, Promote
+from woodpecker.streaming.core.mirroring import Copied, copy_refusal, judge_promotion, with_gaps
+from woodpecker.streaming.core.offsets import Offsets
+from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.tables.mirrors import LastCopy
+from woodpecker.streaming.mirror_requests import (
+    CopiedRange,
+    DescribeMirrored,
+    MirroredPartition,
+    MirroredPartitions,
+    PartitionRequest,
+    PromotePartitions,
+)
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.moving_starts import delete_below
+from woodpecker.streaming.node.refusals import refusal_from
+from woodpecker.streaming.requests import Done
+
+# A range waits this long for earlier ranges, for room and for quotas. Calls time out after 10 s.
+PATIENCE_MS = 4_000
+BATCHES_A_TURN = 100
+
+
+class PartitionRequests:
+    """Answers one request at a leader. Create it in the task that serves the caller."""
+
+    def __init__(self, leader: PchannelLeader) -> None:
+        self._leader = leader
+        self._fold = leader.sequencer.fold
+        self._caller = ChannelAuthorizer(leader.context.authorizer)
+        self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
+        self._until_ms = leader.runtime.monotonic_ms() + PATIENCE_MS
+        self._has_written = False
+
+    async def answer(self, request: PartitionRequest) -> MirroredPartitions | Done:
+        """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
+        if isinstance(request, PromotePartitions):
+            return await self._promote(request)
+        if isinstance(request, DescribeMirrored):
+            await self._look_up(request.vcids)
+            states = [self._state(vcid) for vcid in request.vcids]
+        else:
+            await self._look_up([one.vcid for one in request.ranges])
+            states = await together(self._append, request.ranges)
+        await self._confirm()
+        if self._leader.refusal is not None:
+            raise Refused(self._leader.refusal)
+        return MirroredPartitions(partitions=states)
+
+    async def _look_up(self, vcids: Sequence[int]) -> None:
+        for vcid in vcids:
+            await self._caller.look_up(self._leader.context.catalog, self._fold, vcid)
+
+    async def _confirm(self) -> None:
+        """Wait until what the fold has shown is durable [C6], and is known to be current [C7]."""
+        await self._leader.settled()
+        if not self._has_written:
+            await self._leader.prove()
+
+    def _state(self, vcid: int) -> MirroredPartition:
+        fold = self._fold
+        hidden = self._caller.problem(Action.SEE, fold, vcid)
+        if vcid not in fold.vchannels or hidden is not None:
+            return MirroredPartition(vcid=vcid, refusal=hidden or gone(vcid))
+        offsets, last = fold.offsets.get(vcid, Offsets()), fold.mirrors.get(vcid, LastCopy())
+        return MirroredPartition(
+            vcid=vcid,
+            start=offsets.start,
+            end=offsets.next,
+            is_mirrored=vcid in fold.mirrors,
+            promoted_at=fold.promotions.get(vcid, -1),
+            copied_ms=last.tick // 1000,
+            leader_epoch=last.leader_epoch,
+        )
+
+    # --- appending ---
+
+    async def _append(self, copied: CopiedRange) -> MirroredPartition:
+        try:
+            await self._copy(copied)
+        except (Refused, WoodpeckerError) as error:
+            refusal = error.refusal if isinstance(error, Refused) else refusal_from(error)
+            # Moving the start needs a read, which can meet an outage or a trim of the log.
+            if refusal.kind in (ErrorCode.UNAVAILABLE, ErrorCode.OUT_OF_RANGE):
+                refusal = replace(refusal, kind=ErrorCode.LATER)
+            return replace(self._state(copied.vcid), refusal=refusal)
+        return self._state(copied.vcid)
+
+    async def _copy(self, copied: CopiedRange) -> None:
+        leader, fold, vcid = self._leader, self._fold, copied.vcid
+        if vcid not in fold.vchannels:
+            raise Refused(gone(vcid))
+        for action in (Action.WRITE, Action.CONFIGURE, Action.TRIM):
+            if refusal := self._caller.problem(action, fold, vcid):
+                raise Refused(refusal)
+        records = await self._records_of(copied)
+        await self._wait_until_admitted(vcid, copied.expected_end, 0)
+        for number, (offset, body, payload) in enumerate(records, 1):
+            await self._wait_until_admitted(vcid, offset, len(payload))
+            leader.write_record(body, vcid=vcid, payload=payload)
+            leader.context.quotas.wrote(leader.name, fold, vcid, len(payload))
+            self._has_written = True
+            if number % BATCHES_A_TURN == 0:
+                await leader.runtime.sleep_ms(0)
+        start = min(copied.start, copied.end)
+        if start > leader.starts.sequenced(vcid).offset:
+            await leader.settled()
+            await delete_below(leader, vcid, start)
+
+    async def _records_of(self, copied: CopiedRange) -> list[Copied]:
+        batches = []
+        for number, data in enumerate(copied.batches, 1):
+            try:
+                batches.append(await self._checked(data))
+            except (BadBatch, Corrupt) as error:
+                text = f"the batch at offset {int.from_bytes(data[:8])} cannot be copied: {error}"
+                raise Refused(Refusal(kind=ErrorCode.INVALID, message=text)) from error
+            if number % BATCHES_A_TURN == 0:
+                await self._leader.runtime.sleep_ms(0)
+        return with_gaps(batches, copied.expected_end, copied.end, copied.leader_epoch)
+
+    async def _checked(self, data: bytes) -> Copied:
+        """Validate a batch. The topic's limits do not apply, because the source has accepted it."""
+        head = check(memoryview(data), allows_gaps=True)
+        span = head.span
+        if head.count < span:
+            # Kafka's cleaner keeps a batch's last offset, but readers here expect a record at it.
+            for records in OpenBatch(data).parse():
+                span = records[-1].offset_delta + 1
+                await self._leader.runtime.sleep_ms(0)
+        body = MirroredRecords(
+            count=span,
+            size_bytes=len(data),
+            newest_ms=max(head.newest_ms, -1),
+            leader_epoch=head.leader_epoch,
+        )
+        payload = bytes(data) if span == head.span else with_span(data, span)
+        return Copied(head.base_offset, body, payload)
+
+    async def _wait_until_admitted(self, vcid: int, offset: int, size_bytes: int) -> None:
+        """Return in the same step in which a record is admitted [C5]. Raises: Refused."""
+        leader = self._leader
+        while refusal := (
+            leader.refusal
+            or copy_refusal(self._fold, vcid, offset)
+            or (self._pressure(vcid, size_bytes) if size_bytes else None)
+        ):
+            # Calls can overtake each other, so the range before this one may still arrive.
+            is_early = refusal.kind is ErrorCode.CONDITION and refusal.actual < offset
+            left_ms = self._until_ms - leader.runtime.monotonic_ms()
+            if left_ms < 1 or not (is_early or refusal.kind is ErrorCode.LATER):
+                raise Refused(refusal)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(left_ms / 1000):
+                    if is_early:
+                        await leader.sequencer.next_write()
+                    else:
+                        await leader.runtime.sleep_ms(refusal.after_ms)
+                        await leader.wait_for_room(size_bytes + self._spared_bytes)
+
+    def _pressure(self, vcid: int, size_bytes: int) -> Refusal | None:
+        leader, pressure = self._leader, self._leader.pressure_on(vcid)
+        has_room = leader.has_room(size_bytes + self._spared_bytes, leader.sequencer.read_clock())
+        if pressure.refusal is not None or (has_room and not pressure.is_rejecting):
+            return pressure.refusal
+        return Refusal(
+            kind=ErrorCode.LATER,
+            message=f"the log of {leader.name} is not accepting writes at the moment",
+            after_ms=PRESSED_MS if pressure.is_rejecting else 0,
+        )
+
+    # --- promoting ---
+
+    async def _promote(self, request: PromotePartitions) -> Done:
+        if not self._caller.is_member:
+            raise members_only()
+        ends = dict(zip(request.vcids, request.ends, strict=False))
+        judged = {vcid: judge_promotion(self._fold, vcid, ends.get(vcid)) for vcid in request.vcids}
+        refusal = next((one for one in judged.values() if isinstance(one, Refusal)), None)
+        for vcid, record in judged.items():
+            if isinstance(record, Promote) and refusal is None and not request.dry_run:
+                self._leader.write_record(record, vcid=vcid)
+                self._has_written = True
+        await self._confirm()
+        if refusal is not None:
+            raise Refused(refusal)
+        return Done()

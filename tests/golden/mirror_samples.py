@@ -1,0 +1,22 @@
+"""The records of feature level 5 that store mirrors."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core.groups import Committed
+
+_OFFSETS = ((20, Committed(offset=5_000_000_001, metadata="m")),)
+
+# Each record with its vcid and its first offset.
+HISTORY: list[tuple[kinds.Body, int, int]] = [
+    (kinds.CreateMirror(name="copied", retention_age_s=60), 20, -1),
+    (kinds.Gap(count=5_000_000_000, leader_epoch=3), 20, 0),
+    (kinds.MirroredRecords(count=4, size_bytes=90, newest_ms=7, leader_epoch=4), 20, 5_000_000_000),
+    (kinds.MirroredCommit(group="billing", offsets=_OFFSETS), 0, -1),
+    (kinds.CreateMirror(name="promoted"), 21, -1),
+    (kinds.Promote(), 21, -1),
+]
+COLUMNS = [
+    kinds.StreamColumn(term=2, limit=90, low=5, body=body, vcid=vcid, offset=offset)
+    for body, vcid, offset in HISTORY
+]
