@@ -6,6 +6,7 @@ import asyncio
 import itertools
 from contextlib import contextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import msgspec
@@ -69,7 +70,7 @@ class Cluster:
             connect=self.connect,
             has_service=True,
             registry=None,
-            gate=None,
+            gate=lambda: SimpleNamespace(is_open=True),
             options=(),
             access=Access(),
         )
