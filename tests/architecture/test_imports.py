@@ -20,6 +20,7 @@ PURE = (
     "woodpecker.streaming.codec", "woodpecker.streaming.frames", "woodpecker.streaming.requests",
     "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.codec.kafka_compression",
     "woodpecker.kafka.ports", "woodpecker.codec.kafka_records", "woodpecker.kafka.wire",
+    "woodpecker.mirror.core",
 )  # fmt: skip
 
 # Third-party modules by the longest matching prefix; what has no row of its own may use none.
@@ -50,6 +51,7 @@ THIRD_PARTY = {
     "woodpecker.streaming.node": {"msgspec"},
     "woodpecker.kafka": {"msgspec"},
     "woodpecker.kafka.topic_matching": {"re2"},
+    "woodpecker.mirror": {"msgspec"},
     "woodpecker.rpc": {"msgspec"},
     "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection"},
     "woodpecker.cli": {"typer", "click", "rich", "msgspec", "uvloop"},

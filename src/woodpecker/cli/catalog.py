@@ -92,6 +92,7 @@ SECTIONS = {
         Listed("transaction", "channel.transactions", "Inspect and abort Kafka transactions."),
         Listed("txn", "cluster.assignments", "Look up the outcome of a native transaction."),
         Listed("broadcast", "channel.broadcast", "Send one message to several channels."),
+        Listed("mirror", "channel.mirror", "Copy topics from Kafka or another Woodpecker."),
     ),
     "Logs": (
         Listed("log", _log, "Create, inspect and maintain logs."),

@@ -64,6 +64,11 @@ def data_dir(environ: Mapping[str, str]) -> Path | None:
     return _xdg(environ, "XDG_DATA_HOME", ".local/share")
 
 
+def state_directory(environ: Mapping[str, str]) -> Path | None:
+    """Return where commands keep notes between runs, or None if the user has no home."""
+    return _xdg(environ, "XDG_STATE_HOME", ".local/state")
+
+
 def _xdg(environ: Mapping[str, str], variable: str, fallback: str) -> Path | None:
     given = environ.get(variable, "")
     if Path(given).is_absolute():  # the XDG rule: relative ones are ignored

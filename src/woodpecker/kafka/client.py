@@ -1,4 +1,4 @@
-"""A small Kafka client that sends one request at a time, using the server's message tables."""
+"""A client's connection to one broker, Kafka's or our own, using the server's message tables."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from dataclasses import dataclass, field
 from typing import Any, Self
 
 from woodpecker.core.passes import user_pass
-from woodpecker.core.scram import ClientStart, ScramError
+from woodpecker.core.scram import HASHES, ClientStart, ScramError
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.kafka.wire.apis import APIS
+from woodpecker.kafka.wire.apis import APIS, Api
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
 from woodpecker.kafka.wire.session_api import (
     ApiVersionsRequest,
@@ -27,15 +27,24 @@ from woodpecker.streaming.core.access import CLUSTER_USER
 
 TIMEOUT_S = 30.0
 MECHANISM = "SCRAM-SHA-256"
+PLAIN = "PLAIN"
+MECHANISMS = (PLAIN, *HASHES)
+# The first bytes of a TLS alert or an HTTP response would be read as a larger size than this.
+RESPONSE_MAX_BYTES = 256 << 20
 _BY_REQUEST = {api.request: api for api in APIS.values()}
+
+
+class NotOffered(InvalidRequest):
+    """Reports that a broker is too old for a request."""
 
 
 @dataclass(frozen=True, slots=True)
 class Login:
-    """A user name and password for SCRAM, which proves the password without sending it."""
+    """A user name and password for SASL. SCRAM proves the password, while PLAIN sends it."""
 
     user: str
     password: bytes = field(repr=False)
+    mechanism: str = MECHANISM
 
 
 def logins_of(key: str, secrets: Sequence[bytes], *, acting_as: str = "") -> list[Login]:
@@ -56,22 +65,35 @@ class KafkaClient:
     """Holds one connection to one broker: ``async with KafkaClient(host, port) as broker``.
 
     Every method raises Unavailable if the broker is unreachable, does not respond, or disconnects.
+
+    Attributes:
+        is_broken: A request has failed or was cancelled, so no later response can be read.
     """
 
     def __init__(
-        self, host: str, port: int, *, name: str = "woodpecker", tls: ssl.SSLContext | None = None
+        self,
+        host: str,
+        port: int,
+        *,
+        name: str = "woodpecker",
+        tls: ssl.SSLContext | None = None,
+        timeout_s: float = TIMEOUT_S,
     ) -> None:
         self.address = f"{host}:{port}"
         self._host, self._port = host, port
         self._name = name
         self._tls = tls
+        self._timeout_s = timeout_s
+        self.is_broken = False
+        self._offered: dict[int, range] | None = None
+        self._reading = asyncio.Lock()
         self._numbers = itertools.count(1)
         self._reader: asyncio.StreamReader | None = None
         self._writer: asyncio.StreamWriter | None = None
 
     async def __aenter__(self) -> Self:
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(self._timeout_s):
                 self._reader, self._writer = await asyncio.open_connection(
                     self._host, self._port, ssl=self._tls
                 )
@@ -89,17 +111,25 @@ class KafkaClient:
                 await self._writer.wait_closed()
 
     async def log_in(self, login: Login, nonce: str) -> None:
-        """Log in with SCRAM.
+        """Log in with SASL.
 
         Raises:
             InvalidRequest: The broker rejected the login, and the connection cannot be used any
                 more.
         """
-        if (await self.ask(SaslHandshakeRequest(mechanism=MECHANISM))).error_code:
-            raise InvalidRequest(f"the Kafka server at {self.address} does not offer {MECHANISM}")
-        start = ClientStart(user=login.user, nonce=nonce)
+        handshake = await self.ask(SaslHandshakeRequest(mechanism=login.mechanism))
+        if handshake.error_code:
+            offered = ", ".join(handshake.mechanisms) or "no SASL login on this port"
+            raise InvalidRequest(
+                f"the Kafka server at {self.address} does not offer {login.mechanism}: it has {offered}"
+            )
         try:
-            final = start.answer(await self._exchange(start.text), login.password)
+            if login.mechanism == PLAIN:
+                await self._exchange(f"\0{login.user}\0{login.password.decode()}")
+                return
+            start = ClientStart(user=login.user, nonce=nonce)
+            challenge = await self._exchange(start.text)
+            final = start.answer(challenge, login.password, HASHES[login.mechanism])
             final.check(await self._exchange(final.text))
         except ScramError as error:
             why = str(error)
@@ -113,17 +143,59 @@ class KafkaClient:
             raise ScramError(answer.error_message or f"error {answer.error_code}")
         return bytes(answer.auth_bytes).decode(errors="replace")
 
+    async def negotiate(self) -> None:
+        """From now on, send each request in the newest version that both sides have."""
+        answer = await self.ask(ApiVersionsRequest(), 0)
+        self._offered = {
+            one.api_key: range(one.min_version, one.max_version + 1) for one in answer.api_keys
+        }
+
+    def _version_of(self, api: Api) -> int:
+        if self._offered is None:
+            return api.usual
+        shared = [one for one in self._offered.get(api.key, ()) if api.first <= one <= api.last]
+        if not shared:
+            raise NotOffered(
+                f"the Kafka server at {self.address} does not offer {api.name} in a version from "
+                f"{api.first} to {api.last}"
+            )
+        return shared[-1]
+
     async def ask(self, request: Any, version: int | None = None) -> Any:  # noqa: ANN401  any message
-        """Send a request and return the response. The version defaults to ``Api.usual``."""
-        assert self._reader is not None
+        """Send a request at once, even while others await their responses, and return its response.
+
+        The version defaults to the negotiated one, or else to ``Api.usual``.
+
+        Raises:
+            NotOffered: The broker has no version of this request that we have.
+        """
         assert self._writer is not None
         api = _BY_REQUEST[type(request)]
-        version = api.usual if version is None else version
-        number = next(self._numbers)
-        self._writer.write(write_request(api.key, version, number, self._name, request))
+        version = self._version_of(api) if version is None else version
+        if self._writer.is_closing():
+            self.is_broken = True
+        if not self.is_broken:
+            number = next(self._numbers)
+            self._writer.write(write_request(api.key, version, number, self._name, request))
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            # Responses come in the order of the requests, which is also the order of the lock.
+            async with self._reading:
+                return await self._receive(api, version)
+        except BaseException:
+            self.is_broken = True
+            raise
+
+    async def _receive(self, api: Api, version: int) -> Any:  # noqa: ANN401  any message
+        assert self._reader is not None
+        try:
+            if self.is_broken:
+                raise ConnectionError("the connection was lost")
+            async with asyncio.timeout(self._timeout_s):
                 (size,) = SIZE.unpack(await self._reader.readexactly(SIZE.size))
+                if not 0 <= size <= RESPONSE_MAX_BYTES:
+                    raise Unavailable(
+                        f"{self.address} does not speak Kafka's protocol, or needs TLS"
+                    )
                 data = memoryview(await self._reader.readexactly(size))
         except (OSError, EOFError, TimeoutError) as error:
             raise Unavailable(

@@ -6,7 +6,12 @@ import asyncio
 import ssl
 from contextlib import suppress
 
+import pytest
+
+from woodpecker.errors import Unavailable
 from woodpecker.kafka.client import KafkaClient
+from woodpecker.kafka.routing import metadata_request
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.testing.servers.certificates import make_certificates
 
 
@@ -30,3 +35,18 @@ async def test_a_tls_connection_is_closed_when_its_block_ends(tmp_path):
             connection = client._writer.get_extra_info("socket")
         assert connection.fileno() == -1
         await has_ended.wait()
+
+
+async def test_concurrent_requests_get_their_own_responses(broker):
+    await broker.negotiate()
+    names = [f"topic-{number}" for number in range(20)]
+    answers = await asyncio.gather(*(broker.ask(metadata_request([name])) for name in names))
+    assert [one.topics[0].name for one in answers] == names
+
+
+async def test_no_request_gets_the_response_to_a_cancelled_one(broker):
+    first = asyncio.ensure_future(broker.ask(metadata_request(["first"])))
+    await asyncio.sleep(0)
+    await cancel_and_wait(first)
+    with pytest.raises(Unavailable, match="connection was lost"):
+        await broker.ask(metadata_request(["second"]))

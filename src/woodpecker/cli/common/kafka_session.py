@@ -11,7 +11,9 @@ import typer
 from woodpecker.cli.common.session import Session, needing_the_store, run
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.admin import Admin
+    import ssl
+
+    from woodpecker.kafka.admin import Address, Admin
     from woodpecker.kafka.client import Login
 
 T = TypeVar("T")
@@ -33,18 +35,23 @@ def with_kafka_admin(
     """Run ``work`` with an admin client for the broker ``kafka``, or for those on record."""
 
     async def main() -> T:
-        from woodpecker.rpc.credentials import parse_address
-        from woodpecker.rpc.tls import client_context
-
-        with needing_the_store(
-            "this command needs --kafka HOST:PORT, or the store to find a broker"
-        ):
-            brokers = [parse_address(kafka, "--kafka")] if kafka else await _on_record(session)
-        tls, logins = client_context(session.access), await _logins(session)
+        brokers, tls, logins = await way_to_kafka(session, kafka)
         async with kind(brokers, tls=tls, logins=logins) as admin:
             return await work(admin)
 
     return run(main())
+
+
+async def way_to_kafka(
+    session: Session, kafka: str | None
+) -> tuple[list[Address], ssl.SSLContext | None, list[Login]]:
+    """Return the addresses of the brokers, the TLS context, and the logins to try."""
+    from woodpecker.rpc.credentials import parse_address
+    from woodpecker.rpc.tls import client_context
+
+    with needing_the_store("this command needs --kafka HOST:PORT, or the store to find a broker"):
+        brokers = [parse_address(kafka, "--kafka")] if kafka else await _on_record(session)
+    return brokers, client_context(session.access), await _logins(session)
 
 
 async def _logins(session: Session) -> list[Login]:

@@ -119,21 +119,8 @@ class ChannelTopics:
         """Create a topic and wait until all its partitions are served. Raises: KafkaRefusal."""
         if not is_name(name):
             raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
-        attributes, age_s = repaired(
-            attributes_of(settings), _age_s(settings.get(RETENTION)) or None
-        )
-        if replication_factor != 1:
-            attributes += ((FACTOR, str(replication_factor)),)
-        request = CreateChannel(
-            name=name,
-            request=self._env.runtime.token(),
-            partitions=partitions,
-            own_log=settings.get(OWN_LOG, "").strip().lower() == "true",
-            retention_age_s=age_s,
-            attributes=attributes,
-            activate=_of_policy(settings),
-            default_retention=RETENTION not in settings,
-        )
+        token = self._env.runtime.token()
+        request = create_request(name, partitions, settings, replication_factor, token)
         made = await self.ask(request, f"create topic {name!r}", changes=True)
         return await self._served(made)
 
@@ -149,15 +136,7 @@ class ChannelTopics:
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
         """Change settings of a topic. None restores the default. Raises: KafkaRefusal."""
-        given = {key: value for key, value in settings.items() if value is not None}
-        request = ChangeChannel(
-            name=name,
-            retention_age_s=_age_s(settings[RETENTION]) if RETENTION in settings else None,
-            attributes=attributes_of(given),
-            without=tuple(dict(attributes_of({key: "" for key in settings if key not in given}))),
-            activate=_of_policy(given),
-            default_retention=RETENTION in settings and RETENTION not in given,
-        )
+        request = change_request(name, settings)
         head = await self.ask(request, f"change topic {name!r}")
         if needs_repair(head.attributes, head.retention_age_s):
             # During an upgrade the coordinator may be too old to know the rule [C37].
@@ -266,6 +245,38 @@ class ChannelTopics:
                 text = f"topic {head.name!r} exists, but not all of its partitions are served yet"
                 raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
             await runtime.sleep_ms(LOOK_MS)
+
+
+def create_request(
+    name: str, partitions: int, settings: Mapping[str, str], replication_factor: int, token: str
+) -> CreateChannel:
+    """Build the request that creates a topic with these settings. Raises: KafkaRefusal."""
+    attributes, age_s = repaired(attributes_of(settings), _age_s(settings.get(RETENTION)) or None)
+    if replication_factor != 1:
+        attributes += ((FACTOR, str(replication_factor)),)
+    return CreateChannel(
+        name=name,
+        request=token,
+        partitions=partitions,
+        own_log=settings.get(OWN_LOG, "").strip().lower() == "true",
+        retention_age_s=age_s,
+        attributes=attributes,
+        activate=_of_policy(settings),
+        default_retention=RETENTION not in settings,
+    )
+
+
+def change_request(name: str, settings: Mapping[str, str | None]) -> ChangeChannel:
+    """Build the request that changes settings. None restores the default. Raises: KafkaRefusal."""
+    given = {key: value for key, value in settings.items() if value is not None}
+    return ChangeChannel(
+        name=name,
+        retention_age_s=_age_s(settings[RETENTION]) if RETENTION in settings else None,
+        attributes=attributes_of(given),
+        without=tuple(dict(attributes_of({key: "" for key in settings if key not in given}))),
+        activate=_of_policy(given),
+        default_retention=RETENTION in settings and RETENTION not in given,
+    )
 
 
 def _names_of_parts(head: Channel) -> list[str]:

@@ -1,0 +1,1 @@
+"""The client that copies topics from Kafka or another Woodpecker, with their offsets."""

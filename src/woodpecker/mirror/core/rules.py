@@ -1,0 +1,126 @@
+"""Decides which topics are copied, when a copy must stop, and when it may be promoted."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+
+START_AGAIN = "delete the topic here to copy it again"
+OR_ALLOW_GAPS = f"{START_AGAIN}, or accept the loss with `mirror run --allow-gaps`"
+OR_FORCE = f"{START_AGAIN}, or keep the copy with `mirror promote --force`"
+TOMBSTONES_LOST = (
+    "the copy has lagged for longer than delete.retention.ms, so it may hold keys whose tombstones "
+    f"the source has removed: {OR_ALLOW_GAPS}"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Selection:
+    """The names that match one of the shell-style ``patterns`` and none of the ``excluded`` ones."""
+
+    patterns: Sequence[str] = ("*",)
+    excluded: Sequence[str] = ()
+
+    def __contains__(self, name: str) -> bool:
+        is_excluded = any(fnmatchcase(name, one) for one in self.excluded)
+        return not is_excluded and any(fnmatchcase(name, one) for one in self.patterns)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Comparison:
+    """The offsets of a partition in the source, and where its copy ends.
+
+    Attributes:
+        stable: The last stable offset, which is below ``end`` while a transaction is open.
+        epoch: The leader epoch of the last copied batch, or -1.
+        epoch_end: The newest epoch up to that one which the source has, and where it ends there.
+    """
+
+    start: int
+    stable: int
+    end: int
+    copied: int
+    epoch: int = -1
+    epoch_end: tuple[int, int] = (-1, -1)
+
+    @property
+    def lag(self) -> int:
+        """The number of offsets that remain to be copied."""
+        return max(0, self.end - max(self.copied, self.start))
+
+
+def identity_problem(copied_id: str, source_id: str | None) -> str:
+    """Say why the source's topic is not the one that was copied, or return "" if it is.
+
+    An id has the form ``CLUSTER/TOPIC``. Kafka before 2.8 has no topic ids, so the second part may
+    be empty.
+    """
+    if source_id is None:
+        return "the source has deleted the topic, or hides it from this user: delete it here too, or keep the copy with `mirror promote --force`"
+    (cluster, _, topic), (other_cluster, _, other) = (
+        copied_id.rpartition("/"),
+        source_id.rpartition("/"),
+    )
+    if cluster != other_cluster:
+        return f"it was copied from cluster {cluster}, but the source is cluster {other_cluster}: check the address"
+    if topic and other and topic != other:
+        return f"the source has deleted the topic and created it again: {OR_FORCE}"
+    return ""
+
+
+def copy_problem(found: Comparison, *, allow_gaps: bool = False) -> str:
+    """Say why the copy cannot continue at its end, or return "" if it can."""
+    epoch, epoch_end = found.epoch_end
+    shared_end = found.end if epoch_end < 0 else min(found.end, epoch_end)
+    if shared_end < found.copied or 0 <= epoch < found.epoch:
+        return (
+            f"the source was truncated, and has lost messages below offset {found.copied} that were "
+            f"already copied: {OR_FORCE}"
+        )
+    if 0 < found.copied < found.start and not allow_gaps:
+        return (
+            f"the source has deleted offsets {found.copied} to {found.start - 1} before they were "
+            f"copied: {OR_ALLOW_GAPS}"
+        )
+    return ""
+
+
+def promotion_problem(found: Comparison) -> str:
+    """Say what the copy of a partition lacks, or return "" if it is complete."""
+    if problem := copy_problem(found):
+        return problem
+    if found.stable < found.end:
+        return f"a transaction is open in the source at offset {found.stable}: wait until it ends or times out"
+    if found.copied < found.end:
+        return (
+            f"the copy ends at offset {found.copied} and the source at {found.end}: stop the "
+            "producers, and let `mirror run` catch up"
+        )
+    return ""
+
+
+@dataclass(frozen=True, slots=True)
+class Freshness:
+    """Tracks how far a copy lags in time, by our own clock, because producers choose timestamps.
+
+    Attributes:
+        complete_ms: Everything that the source held at this time has been fetched.
+        goal: The source's end at ``goal_ms``. Reaching it makes that time the new ``complete_ms``.
+    """
+
+    complete_ms: int
+    goal: int = 0
+    goal_ms: int = 0
+
+    def after_fetch(self, fetched: int, stable: int, asked_ms: int) -> Freshness:
+        """Account for a Fetch that was sent at ``asked_ms`` and reached the offset ``fetched``."""
+        if fetched >= stable:
+            return Freshness(asked_ms)
+        if fetched >= self.goal:
+            return Freshness(max(self.complete_ms, self.goal_ms), stable, asked_ms)
+        return self
+
+    def may_miss_tombstones(self, kept_ms: int | None, now_ms: int) -> bool:
+        """Return whether a hole may have held a tombstone, if the source keeps those so long."""
+        return kept_ms is not None and now_ms - self.complete_ms > kept_ms

@@ -1,0 +1,54 @@
+"""Chooses the settings that a mirrored topic gets."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from woodpecker.kafka.topic_settings import AFTER_MS, BEFORE_MS, OWN_LOG, SETTINGS, Effect, caveats
+from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.streaming.core.topic_attributes import POLICY, policy_words
+from woodpecker.streaming.core.topic_policy import DELETE_RETENTION
+
+OF_TOPIC = 1  # the source of a value that was set on the topic itself
+# Kafka 3.6 replaced this with one limit for each direction.
+TIME_DIFFERENCE = "message.timestamp.difference.max.ms"
+
+
+@dataclass(frozen=True, slots=True)
+class CopiedSettings:
+    """The settings of the copy, and a note about each one that will not work as in the source."""
+
+    values: Mapping[str, str]
+    notes: tuple[str, ...] = ()
+
+    @property
+    def tombstones_kept_ms(self) -> int | None:
+        """How long the source keeps a tombstone, or None if it does not compact the topic."""
+        if "compact" not in policy_words(self.values.get(POLICY, "")):
+            return None
+        return int(self.values.get(DELETE_RETENTION) or SETTINGS[DELETE_RETENTION].default or 0)
+
+
+def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
+    """Keep the topic's own settings, and those inherited ones that have an effect here."""
+    values, fallbacks, notes = dict[str, str](), dict[str, str](), list[str]()
+    for one in described:
+        known, is_own = SETTINGS.get(one.name), one.config_source == OF_TOPIC
+        if one.value is None:
+            continue
+        if one.name == TIME_DIFFERENCE:
+            fallbacks = dict.fromkeys((AFTER_MS, BEFORE_MS), one.value)
+        elif known is not None and (is_own or known.effect is Effect.APPLIED):
+            values[one.name] = one.value
+        elif is_own:
+            notes.append(f"{one.name}={one.value} is not copied, because this setting is not known")
+    values = fallbacks | values
+    notes += [f"{name}={values[name]}: {why}" for name, why in caveats(values, values).items()]
+    return CopiedSettings(values, tuple(notes))
+
+
+def changes(stored: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str | None]:
+    """Return the settings that must change in an existing topic. None removes one."""
+    names = [name for name in {**stored, **wanted} if name != OWN_LOG]
+    return {name: wanted.get(name) for name in names if stored.get(name) != wanted.get(name)}

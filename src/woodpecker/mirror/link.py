@@ -1,0 +1,139 @@
+"""Joins a source to this service, with the steps that copying, status and promotion share."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from woodpecker.errors import InvalidRequest, NotFound, NotWritten, OutcomeUnknown, Unavailable
+from woodpecker.kafka import topic_settings
+from woodpecker.kafka.api.offsets import EARLIEST, LATEST
+from woodpecker.kafka.backend.topics import change_request, create_request
+from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, is_name
+from woodpecker.mirror.core.rules import Comparison, identity_problem
+from woodpecker.mirror.core.settings import CopiedSettings, changes
+from woodpecker.mirror.source import Source, SourcePartition, SourceTopic, grouped
+from woodpecker.runtime.retry import with_retries
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.waves import together
+from woodpecker.streaming.client.mirrors import Mirrors
+from woodpecker.streaming.core.mirror_source import SERVERS, MirrorSource, source_of
+from woodpecker.streaming.core.records import MOST_PARTITIONS
+from woodpecker.streaming.core.topic_attributes import settings_of
+from woodpecker.streaming.mirror_requests import MirroredPartition
+from woodpecker.streaming.requests import Channel
+
+T = TypeVar("T")
+
+# NotFound means that a topic was deleted here, which the next listing shows.
+TRANSIENT = (Unavailable, OutcomeUnknown, NotWritten, NotFound)
+AT_ONCE = 32  # topics or groups
+TRIES = 12  # about eight seconds of pauses
+# This attribute holds a reason to stop that a restarted copier could not find out again.
+STOPPED = "woodpecker.mirror.stopped"
+
+Pairs = Mapping[SourcePartition, Channel]
+
+
+@dataclass(frozen=True, slots=True)
+class Compared:
+    """A partition in the source and here."""
+
+    there: SourcePartition
+    here: Channel
+    state: MirroredPartition
+    offsets: Comparison
+
+
+@dataclass(frozen=True, slots=True)
+class Link:
+    """Holds the clients of both clusters."""
+
+    source: Source
+    mirrors: Mirrors
+    runtime: Runtime
+
+    async def patiently(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeat ``attempt`` while leaders change. A source that never answered fails at once."""
+        if not self.source.router.brokers:
+            await self.source.topics()
+        return await with_retries(self.runtime, attempt, Unavailable, tries=TRIES)
+
+    async def settings_for(self, topic: SourceTopic) -> CopiedSettings:
+        """Return the settings of a topic's copy. Raises: InvalidRequest: we cannot have this topic."""
+        if not is_name(topic.name):
+            raise InvalidRequest(NAME_RULE)
+        if len(topic.partitions) > MOST_PARTITIONS:
+            raise InvalidRequest(f"a topic can have at most {MOST_PARTITIONS} partitions")
+        settings = await self.source.settings(topic.name)
+        try:
+            topic_settings.check(settings.values)
+        except KafkaRefusal as refusal:
+            raise InvalidRequest(refusal.message) from None
+        return settings
+
+    async def align(
+        self, topic: SourceTopic, here: Channel | None, settings: CopiedSettings
+    ) -> Channel:
+        """Create a topic's copy, or give it the source's partitions, settings and address."""
+        count, servers = len(topic.partitions), self.source.servers
+        if here is None:
+            new = create_request(
+                topic.name, count, settings.values, topic.replication_factor, self.runtime.token()
+            )
+            return await self.mirrors.create(new, MirrorSource(servers=servers, topic_id=topic.id))
+        changed = changes(settings_of(here.attributes, here.retention_age_s), settings.values)
+        request = change_request(topic.name, changed)
+        if (SERVERS, servers) not in here.attributes:
+            request = replace(request, attributes=(*request.attributes, (SERVERS, servers)))
+        if count > here.partitions:
+            request = replace(request, partitions=count)
+        is_needed = changed or request.attributes or request.partitions
+        return await self.mirrors.change(request) if is_needed else here
+
+    async def pairs(self, topic: SourceTopic, here: Channel) -> Pairs:
+        """Match the partitions that exist on both sides."""
+        return dict(zip(topic.partitions, await self.mirrors.partitions(here), strict=False))
+
+    async def is_promoted(self, here: Channel) -> bool:
+        """Return whether an ordinary topic once was a mirror."""
+        return (await self.mirrors.describe([here]))[0].promoted_at >= 0
+
+    async def compare(self, pairs: Pairs) -> list[Compared]:
+        """Look up the offsets of these partitions on both sides."""
+        led = grouped(pairs, lambda one: one.leader).values()
+        found = await together(self._compare, [{one: pairs[one] for one in own} for own in led])
+        return sorted((one for own in found for one in own), key=lambda one: one.there)
+
+    async def _compare(self, pairs: Pairs) -> list[Compared]:
+        # Producers and copiers keep running. In this order, they cannot make the copy seem to end
+        # below the source's start or beyond its end, or make a transaction seem open.
+        there = list(pairs)
+        starts = await self.source.offsets(there, EARLIEST)
+        states = await self.mirrors.describe(list(pairs.values()))
+        ends = await self.source.offsets(there, LATEST)
+        stables = await self.source.offsets(there, LATEST, committed=True)
+        epochs = {one: state.leader_epoch for one, state in zip(there, states, strict=True)}
+        epoch_ends = await self.source.epoch_ends(epochs)
+        found = []
+        for at, (one, state) in enumerate(zip(there, states, strict=True)):
+            offsets = Comparison(
+                start=starts[at],
+                stable=stables[at],
+                end=max(ends[at], stables[at]),
+                copied=state.end if state.promoted_at < 0 else state.promoted_at,
+                epoch=state.leader_epoch,
+                epoch_end=epoch_ends[at],
+            )
+            found.append(Compared(one, pairs[one], state, offsets))
+        return found
+
+
+def topic_problem(here: Channel, topic: SourceTopic | None, *, allow_gaps: bool = False) -> str:
+    """Say why a topic here cannot continue as the copy of ``topic``, or return "" if it can."""
+    mirrored = source_of(here.attributes)
+    if mirrored is None:
+        return "a topic of this name exists here and is not a mirror: delete it here first"
+    stopped = "" if allow_gaps else dict(here.attributes).get(STOPPED, "")
+    return identity_problem(mirrored.topic_id, None if topic is None else topic.id) or stopped

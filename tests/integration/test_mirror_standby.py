@@ -1,0 +1,103 @@
+"""``woodpecker mirror`` between two servers that both have users and TLS."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from tests.day.clients.base import Login, Refused
+from tests.day.clients.cli import CliClient
+from tests.day.services import Standalone
+from tests.day.stores import Location
+
+from woodpecker.testing.servers.certificates import make_certificates
+
+
+@pytest.fixture
+def start(tmp_path, request, monkeypatch):
+    """Starts a server, and returns the command lines of its operator and of its user ``ann``."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    files = make_certificates(tmp_path / "certificates")
+    flags = [
+        f"--tls-ca={files.ca_file}",
+        f"--tls-cert={files.server_certificate_file}",
+        f"--tls-key={files.server_key_file}",
+    ]
+
+    def start(name, *grants):
+        service = Standalone(tmp_path / name, Location(str(tmp_path / name / "store")), flags)
+        request.addfinalizer(service.close)
+        service.location.create()
+        operator = CliClient(service, Login(tls=files))
+        key = operator.json("user", "add", "ann", *grants)["credential"]
+        service.start()
+        return operator, CliClient(service, Login(tls=files, key=key))
+
+    return start
+
+
+def messages(shell):
+    found = map(json.loads, shell.run("consume", "orders", "--format", "jsonl").splitlines())
+    return sorted(
+        (
+            one["partition"],
+            one["offset"],
+            one["key"],
+            one["payload"],
+            one["type"],
+            one["properties"][0],
+        )
+        for one in found
+    )
+
+
+def test_a_standby_takes_over_when_its_source_is_gone(start, tmp_path):
+    primary, reader = start("primary", "--read", "orders*")
+    _, standby = start("standby", *(f"--{right}=orders*" for right in ("read", "write", "manage")))
+    primary.run("channel", "create", "orders", "--partitions=2")
+    lines = tmp_path / "lines"
+    sent = [
+        {"key": f"k{n}", "payload": f"order {n}", "type": "paid", "properties": {"by": "card"}}
+        for n in range(8)
+    ]
+    lines.write_text("\n".join(map(json.dumps, sent)))
+    primary.run("produce", "orders", str(lines), "--format", "jsonl")
+    primary.reset_group("orders", "billing", "latest")
+    file = tmp_path / "source.properties"
+    run = (
+        "mirror",
+        "run",
+        primary.service.servers[0].kafka,
+        "--topics=orders*",
+        f"--client-config={file}",
+    )
+
+    def log_in(mechanism, password):
+        file.write_text(
+            f"security.protocol=SASL_SSL\nssl.ca.location={reader.login.tls.ca_file}\n"
+            f"sasl.mechanism={mechanism}\nsasl.username=ann\nsasl.password={password}\n"
+        )
+
+    for mechanism in ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"):
+        log_in(mechanism, "wrong")
+        with pytest.raises(Refused, match="cannot log in"):
+            standby.run(*run)
+        log_in(mechanism, reader.login.key.partition(":")[2])
+        plan = standby.json(*run, "--dry-run")
+        assert (plan["topics"][0]["lag"], plan["groups"]) == (8, ["billing"])
+    assert standby.topics() == []
+
+    assert "lag 0" in standby.run(*run, "--once")
+    assert messages(standby) == messages(primary)
+    primary.produce("orders", [("k", "never copied")])
+    status = standby.json("mirror", "status")
+    assert [(one["state"], one["lag"]) for one in status["topics"]] == [("behind", 1)]
+    assert [(one["group"], one["state"]) for one in status["groups"]] == [("billing", "caught up")]
+
+    primary.service.close()
+    with pytest.raises(AssertionError, match="gone for good, use --force"):
+        standby.run("mirror", "promote", "orders*")
+    for _ in range(2):
+        assert "orders is promoted" in standby.run("mirror", "promote", "orders*", "--force")
+    standby.produce("orders", [("k", "after the failover")])
+    assert standby.group_lags() == {"billing": 1}

@@ -1,0 +1,122 @@
+"""The mirror's decisions about what only a real Kafka sends."""
+
+from __future__ import annotations
+
+import pytest
+
+from woodpecker.codec.kafka_records import BATCH_MAX_BYTES, CONTROL, HEAD, TRANSACTIONAL
+from woodpecker.errors import InvalidRequest
+from woodpecker.kafka.api.acls import acl_of
+from woodpecker.kafka.wire.acls_api import AclCreation
+from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.mirror.core.acls import choose_acls
+from woodpecker.mirror.core.batches import pick_committed
+from woodpecker.mirror.core.rules import Comparison, Freshness, copy_problem, identity_problem
+from woodpecker.mirror.core.settings import copied_settings
+
+
+def raw(offset, *, flags=0, producer=-1, count=1, span=1, magic=2, size=0):
+    fields = (offset, 49 + size, 7, magic, 0, flags, span - 1, 0, 0, producer, 0, 0, count)
+    return HEAD.pack(*fields) + bytes(size)
+
+
+def test_an_abort_hides_only_that_transaction_of_that_producer():
+    data, marker = TRANSACTIONAL, TRANSACTIONAL | CONTROL
+    log = [(data, 1), (marker, 1), (data, 1), (data, 2), (0, -1), (data, 1), (marker, 1), (data, 1)]
+    batches = [raw(at, flags=flags, producer=who) for at, (flags, who) in enumerate(log)]
+    for first in range(len(log)):
+        aborts = [(2, 1)] if first <= 6 else []
+        picked = pick_committed(b"".join(batches[first:]), first, aborts)
+        assert picked.batches == [batches[at] for at in (0, 3, 4, 7) if at >= first]
+        assert (picked.end, picked.leader_epoch, picked.has_holes) == (8, 7, False)
+
+
+def test_an_emptied_batch_is_a_hole_and_a_cut_one_is_left_for_the_next_fetch():
+    for size in range(70):
+        picked = pick_committed(raw(0, count=0, span=5) + raw(5, size=9)[:size], 0, [])
+        assert (picked.batches, picked.end, picked.has_holes) == ([], 5, True)
+
+
+@pytest.mark.parametrize(
+    ("shape", "reason"),
+    [({"magic": 1}, "before Kafka"), ({"size": BATCH_MAX_BYTES}, "the limit is")],
+)
+def test_a_batch_that_cannot_be_stored_is_refused_with_its_offset(shape, reason):
+    with pytest.raises(InvalidRequest, match=f"offset 12 .*{reason}"):
+        pick_committed(raw(12, **shape), 12, [])
+
+
+@pytest.mark.parametrize(
+    ("end", "epoch_end", "is_truncated"),
+    [
+        (20, (3, 10), False),
+        (20, (-1, -1), False),
+        (9, (-1, -1), True),
+        (20, (3, 9), True),
+        (20, (2, 15), True),
+    ],
+)
+def test_a_truncation_is_found_even_after_the_source_has_grown_again(end, epoch_end, is_truncated):
+    found = Comparison(start=0, stable=end, end=end, copied=10, epoch=3, epoch_end=epoch_end)
+    assert ("truncated" in copy_problem(found, allow_gaps=True)) == is_truncated
+
+
+def test_a_source_may_gain_topic_ids_but_must_stay_the_same_cluster():
+    assert not identity_problem("one/", "one/ab")
+    assert "cluster two" in identity_problem("one/", "two/")
+
+
+def test_only_a_lag_that_lasts_endangers_tombstones():
+    steady = falling = Freshness(0)
+    for now in range(100):
+        steady = steady.after_fetch(10 * now, 10 * now + 15, now)
+        falling = falling.after_fetch(now, 1_000, now)
+    assert not steady.may_miss_tombstones(10, 100)
+    assert falling.may_miss_tombstones(10, 100)
+
+
+def test_inherited_settings_are_copied_if_they_have_an_effect():
+    inherited = {
+        "retention.ms": "5",
+        "segment.ms": "6",
+        "vendor.x": "y",
+        "message.timestamp.difference.max.ms": "7",
+    }
+    found = copied_settings(
+        SettingResponse(name=name, value=value, config_source=4)
+        for name, value in inherited.items()
+    )
+    assert found.values == {
+        "retention.ms": "5",
+        "message.timestamp.after.max.ms": "7",
+        "message.timestamp.before.max.ms": "7",
+    }
+    assert not found.notes
+
+
+def acl(name, *, denies=False, principal="User:ann", kind=2):
+    return AclCreation(
+        resource_type=kind,
+        resource_name=name.rstrip("*"),
+        resource_pattern_type=4 if "*" in name else 3,
+        principal=principal,
+        host="*",
+        operation=3,
+        permission_type=2 if denies else 3,
+    )
+
+
+def test_a_grant_comes_with_the_denials_of_topics_that_are_not_mirrored():
+    grant, denial = acl("or*"), acl("organs", denies=True)
+    others = [acl("pay"), acl("kafka-cluster", kind=4), acl("orders", principal="Group:all")]
+    chosen = choose_acls([grant, denial, *others], ["orders"], acl_of)
+    assert (chosen.grants, chosen.denials, len(chosen.notes)) == ([grant], [denial], 2)
+
+
+def test_a_denial_that_cannot_be_enforced_prevents_every_grant():
+    with pytest.raises(InvalidRequest, match="DENY for Group:interns"):
+        choose_acls(
+            [acl("orders"), acl("orders", denies=True, principal="Group:interns")],
+            ["orders"],
+            acl_of,
+        )
