@@ -29,6 +29,7 @@ CREATE = (
     "topics --create --topic t --partitions 1 --replication-factor 1 --config min.insync.replicas=1"
 )
 # Text after " | " selects lines, like grep.
+# Among the defaults of brokers, Kafka also lists the min.insync.replicas that it has set itself.
 SAME = f"""
 topics --list
 topics --describe --topic t
@@ -120,6 +121,7 @@ async def output(tools, address, line):
     command, _, wanted = line.partition(" | ")
     result = await tools.run(address, command)
     lines = sorted(CHANGING.sub("", one) for one in result.lines if wanted in one)
+    assert lines or not wanted, (line, result.text)
     # Sizes are compared in whole kilobytes.
     lines = [re.sub(r'("size":\d+)\d{3}', r"\1k", one) for one in lines]
     return lines if result.ok else f"failed at {address}: {result.text}"

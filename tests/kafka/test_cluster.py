@@ -8,7 +8,7 @@ import threading
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
-from confluent_kafka.admin import AdminClient, NewTopic
+from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from tests.integration.test_members import Cluster
 
 from woodpecker.testing.servers.process import free_port
@@ -145,6 +145,18 @@ async def brokers_of(admin):
     return sorted(f"{one.host}:{one.port}" for one in found.brokers.values())
 
 
+def replica_counts(address):
+    admin = AdminClient({"bootstrap.servers": address})
+    topic = admin.list_topics("orders", TIMEOUT_S).topics["orders"]
+    return [len(partition.replicas) for partition in topic.partitions.values()]
+
+
+def retention_ms(address):
+    admin = AdminClient({"bootstrap.servers": address})
+    (found,) = admin.describe_configs([ConfigResource("topic", "orders")]).values()
+    return int(found.result(TIMEOUT_S)["retention.ms"].value)
+
+
 async def start_for_kafka(cluster):
     """Where its members serve Kafka's clients."""
     addresses = []
@@ -182,8 +194,11 @@ async def test_leaders_move_and_clients_follow(tmp_path, protocol):
             described = admin.describe_consumer_groups(["readers"])["readers"]
             port = (await asyncio.to_thread(described.result, TIMEOUT_S)).coordinator.port
             victim = cluster.members[[int(one.split(":")[1]) for one in addresses].index(port)]
+        await cluster.shell("cluster", "retention", "--age-s", "7d")
         await victim.kill()
         await more(sending)
+        survivor = addresses[cluster.members.index(victim) - 1]
+        assert await asyncio.to_thread(replica_counts, survivor) == [3] * PARTITIONS
         await victim.start()
         await more(sending)
         names = {one["address"]: one["name"] for one in await cluster.status()}
@@ -200,6 +215,7 @@ async def test_leaders_move_and_clients_follow(tmp_path, protocol):
         assert not [one for one in group.failed if one.code() != KafkaError._ALL_BROKERS_DOWN]
         assert group.committed
         assert not group.repeated
+        assert await asyncio.to_thread(retention_ms, everywhere) == 7 * 86_400_000
         found = await asyncio.to_thread(contents, everywhere)
         assert [number for values in found for number in values] == [
             number
