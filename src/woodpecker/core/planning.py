@@ -1,14 +1,14 @@
 """Estimates the latency and cost of a planned log in each mode, from a few constants.
 
 The constants are measured or published values (docs/performance.md), and each can be replaced. The
-estimates are for one busy log with evenly spaced entries. They include sealing but not reading.
+estimates are for one busy log with evenly spaced entries. They include sealing, but not the requests of readers.
 Costs are in dollars per 30 days.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from woodpecker.core.costs import LONGEST_WAIT_MS, MONTH_S, RequestPrices, block_every_ms
 from woodpecker.core.manifest import Options
@@ -20,7 +20,7 @@ PART_BYTES = 8 * MIB  # one part of a sealed object's upload
 SEGMENT_PUTS = (
     3  # changes of the manifest in the life of a segment: opened and closed, sealed, dropped
 )
-ZONES_CROSSED = 2  # by each byte of mode quorum: two of three copies lie in other zones
+USUAL_ZONES = 3
 OURS_MS = 0.3  # what an append costs between our own processes
 
 
@@ -49,16 +49,27 @@ class Speeds:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Workload:
-    """The bytes per second, the size of an entry, and the retention in days."""
+    """The bytes per second, the size of an entry, and the retention in days.
+
+    Attributes:
+        zones: The number of zones over which servers and clients are spread evenly.
+        consumer_groups: How often a service's clients read each entry. It is None for a log that
+            a program writes itself, which has no clients.
+    """
 
     bytes_s: float
     entry_bytes: float
     days: float
+    zones: int = USUAL_ZONES
+    consumer_groups: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Forecast:
-    """The estimate for one mode. ``note`` describes its limits."""
+    """The estimate for one mode. ``note`` describes its limits.
+
+    ``producers_usd`` and ``consumers_usd`` are for the traffic of clients that ignore zones.
+    """
 
     mode: str
     block_bytes: float
@@ -68,12 +79,15 @@ class Forecast:
     requests_usd: float
     storage_usd: float
     machines_usd: float
+    producers_usd: float = 0.0
+    consumers_usd: float = 0.0
     note: str = ""
 
     @property
     def total_usd(self) -> float:
         """The total cost per month."""
-        return self.requests_usd + self.storage_usd + self.machines_usd
+        clients_usd = self.producers_usd + self.consumers_usd
+        return self.requests_usd + self.storage_usd + self.machines_usd + clients_usd
 
 
 def forecast(
@@ -86,11 +100,22 @@ def forecast(
     """Estimate mode file, mode object for each linger and monthly dollar budget, and mode quorum."""
     budget_waits = {f"object, ${usd} a month": _budget_wait_ms(usd) for usd in budgets}
     waits = {f"object, linger {ms} ms": float(ms) for ms in lingers_ms} | budget_waits
-    return [
+    modes = [
         _file(load, prices, speeds),
         *(_object(mode, wait, load, prices, speeds) for mode, wait in waits.items()),
         _quorum(load, prices, speeds),
     ]
+    if load.consumer_groups is None:
+        return modes
+    usd = _crossing_usd(load, prices) * (1 - 1 / load.zones)
+    return [
+        replace(one, producers_usd=usd, consumers_usd=usd * load.consumer_groups) for one in modes
+    ]
+
+
+def _crossing_usd(load: Workload, prices: Prices) -> float:
+    """Return the monthly cost of sending every byte to another zone once."""
+    return load.bytes_s * MONTH_S / GIB * prices.transfer
 
 
 def _budget_wait_ms(usd: int) -> float:
@@ -164,8 +189,8 @@ def _object(mode: str, wait_ms: float, load: Workload, prices: Prices, speeds: S
 
 
 def _quorum(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
-    moved = ZONES_CROSSED * load.bytes_s * MONTH_S / GIB * prices.transfer
     replicas = Options().replicas
+    moved = _crossing_usd(load, prices) * (replicas - replicas / load.zones)
     return Forecast(
         mode=f"quorum, {replicas} nodes",
         block_bytes=max(load.entry_bytes, load.bytes_s * speeds.sync_ms / 1000),

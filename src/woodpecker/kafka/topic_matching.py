@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from woodpecker.kafka.ports import KafkaRefusal, Topics
+from woodpecker.kafka.groups.locality import LeaderZones, TopicZones
+from woodpecker.kafka.ports import KafkaRefusal, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -49,6 +50,7 @@ def matcher(pattern: str) -> Callable[[str], bool]:
 @dataclass(frozen=True, slots=True)
 class _Found:
     topics: Sequence[MatchedTopic]
+    described: Sequence[Topic]
     kept_ms: int
 
 
@@ -56,6 +58,7 @@ class _Found:
 class _Lookup:
     task: asyncio.Task[_Found | KafkaRefusal]
     started_ms: float
+    zones: LeaderZones | None = None
 
     def is_expired(self, now_ms: float) -> bool:
         if not self.task.done():
@@ -105,6 +108,26 @@ class TopicMatcher:
             raise KafkaRefusal(found.reason, found.message)
         return found.topics
 
+    async def leader_zones(
+        self,
+        names: tuple[str, ...],
+        pattern: str,
+        zones_of_nodes: Callable[[], Awaitable[Mapping[str, str]]],
+    ) -> LeaderZones:
+        """Return where the topics are led that ``match`` has just found for this subscription."""
+        known = self._lookups.get((names, pattern))
+        if known is None or isinstance(found := await asyncio.shield(known.task), KafkaRefusal):
+            return {}
+        if known.zones is None:
+            nodes = await zones_of_nodes()
+            known.zones = {
+                topic.partitions[0].vcid: TopicZones(
+                    tuple(nodes.get(one.leader, "") for one in topic.partitions), known.started_ms
+                )
+                for topic in (found.described if nodes else ())
+            }
+        return known.zones
+
     async def close(self) -> None:
         """Cancel the lookups that are still running."""
         await cancel_and_wait(*(one.task for one in self._lookups.values()))
@@ -123,4 +146,6 @@ async def _look_up(names: tuple[str, ...], pattern: str, topics: Topics) -> _Fou
     except KafkaRefusal as refused:
         return refused
     matched = sorted((one.name, one.partitions[0].vcid, len(one.partitions)) for one in found)
-    return _Found(matched, KEPT_MS_PER_TOPIC * examined + KEPT_MS_PER_MISSING_TOPIC * missing)
+    return _Found(
+        matched, found, KEPT_MS_PER_TOPIC * examined + KEPT_MS_PER_MISSING_TOPIC * missing
+    )

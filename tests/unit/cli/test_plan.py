@@ -55,3 +55,22 @@ def test_lingers_and_budgets_that_are_asked_for_replace_the_usual_ones():
 )  # fmt: skip
 def test_mistakes_are_refused(arguments):
     assert run("plan", *arguments).exit_code == 3
+
+
+@pytest.mark.parametrize(
+    ("options", "clients", "replicas"),
+    [
+        ("", (0, 0), 4828),
+        ("--zones 3", (1609, 1609), 4828),
+        ("--consumer-groups 3", (1609, 4828), 4828),
+        ("--zones 2 --consumer-groups 0", (1207, 0), 3621),
+        ("--zones 1 --consumer-groups 3", (0, 0), 0),
+    ],
+)
+def test_traffic_between_zones_is_part_of_the_total(options, clients, replicas):
+    words = ["plan", "--rate", "50MB/s", "--node-price", "0", *options.split()]
+    quorum = json.loads(run("-o", "json", *words).stdout)[-1]
+    assert (round(quorum["producers_usd"]), round(quorum["consumers_usd"])) == clients
+    traffic = quorum["total_usd"] - quorum["requests_usd"] - quorum["storage_usd"]
+    assert traffic == pytest.approx(sum(clients) + replicas, abs=2)
+    assert ("client.rack" in run(*words).stdout) == bool(clients[1])

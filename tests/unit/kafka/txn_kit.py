@@ -142,6 +142,7 @@ class Cluster:
         self.runtime = VirtualRuntime(seed)
         self.network = MemoryNetwork(self.runtime)
         self.brokers, self._sites = {}, itertools.count(1)
+        self.zones = {}
 
     def site(self):
         return Site(self, next(self._sites))
@@ -214,7 +215,9 @@ class Cluster:
 
     async def all(self, listener):
         return [
-            BrokerAddress(number=int(name[1:]), node=name, host=name, port=9092)
+            BrokerAddress(
+                number=int(name[1:]), node=name, host=name, port=9092, zone=self.zones.get(name)
+            )
             for name, broker in self.brokers.items()
             if broker.server is not None
         ]

@@ -14,7 +14,7 @@ from woodpecker.cli.common.times import amount, whole_milliseconds
 from woodpecker.core.amounts import bytes_in
 from woodpecker.core.costs import RequestPrices
 from woodpecker.core.options import BOUNDS
-from woodpecker.core.planning import Forecast, Prices, Speeds, Workload, forecast
+from woodpecker.core.planning import USUAL_ZONES, Forecast, Prices, Speeds, Workload, forecast
 from woodpecker.errors import InvalidRequest
 
 LINGERS_MS = (0, 50, 250, 1000)
@@ -40,6 +40,28 @@ StoragePrice = Annotated[
     float, typer.Option(min=0, help="Dollars per GiB and month in the bucket.")
 ]
 DiskPrice = Annotated[float, typer.Option(min=0, help="Dollars per GiB and month on a disk.")]
+Zones = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=100,
+        metavar="N",
+        help="Include the traffic of clients, with servers and clients spread over this many zones. "
+        "The default with --consumer-groups is 3.",
+    ),
+]
+ConsumerGroups = Annotated[
+    int | None,
+    typer.Option(
+        min=0,
+        max=1_000_000,
+        metavar="N",
+        help="Include the traffic of clients, with this many groups that each read everything. "
+        "The default with --zones is 1.",
+    ),
+]
+NodePrice = Annotated[float, typer.Option(min=0, help="Dollars per LogStore node and month.")]
+TransferPrice = Annotated[float, typer.Option(min=0, help="Dollars per GiB sent between zones.")]
 
 
 def parse_size(text: str, flag: str) -> float:
@@ -69,12 +91,8 @@ def plan(
     get_price: GetPrice = PRICES.requests.gets,
     storage_price: StoragePrice = PRICES.storage,
     disk_price: DiskPrice = PRICES.disk,
-    node_price: Annotated[
-        float, typer.Option(min=0, help="Dollars per LogStore node and month.")
-    ] = PRICES.node,
-    transfer_price: Annotated[
-        float, typer.Option(min=0, help="Dollars per GiB sent between zones.")
-    ] = PRICES.transfer,
+    node_price: NodePrice = PRICES.node,
+    transfer_price: TransferPrice = PRICES.transfer,
     put_ms: Annotated[
         float, _milliseconds(0.01, "The median latency of a small PUT.")
     ] = SPEEDS.put_ms,
@@ -85,6 +103,8 @@ def plan(
         float, _milliseconds(0.001, "The time that a disk takes to sync.")
     ] = SPEEDS.sync_ms,
     rtt_ms: Annotated[float, _milliseconds(0, "The round-trip time to a node.")] = SPEEDS.rtt_ms,
+    zones: Zones = None,
+    consumer_groups: ConsumerGroups = None,
 ) -> None:
     """Estimate the latency and monthly cost of a log in each mode.
 
@@ -94,7 +114,11 @@ def plan(
     _check("max_cost_per_month", max_cost_per_month)
     found = forecast(
         Workload(
-            bytes_s=parse_size(rate, "--rate"), entry_bytes=parse_size(entry, "--entry"), days=days
+            bytes_s=parse_size(rate, "--rate"),
+            entry_bytes=parse_size(entry, "--entry"),
+            days=days,
+            zones=zones or USUAL_ZONES,
+            consumer_groups=1 if zones and consumer_groups is None else consumer_groups,
         ),
         linger_ms or (() if max_cost_per_month else LINGERS_MS),
         max_cost_per_month or (),
@@ -125,6 +149,14 @@ def _print(found: list[Forecast]) -> None:
         for one in found
     ]  # fmt: skip
     print_table((*head, "month $", ""), rows)
+    producers_usd, consumers_usd = found[0].producers_usd, found[0].consumers_usd
+    if producers_usd:
+        typer.echo(
+            f"\nEach total includes traffic between zones: ${producers_usd:,.0f} for producers "
+            f"and ${consumers_usd:,.0f} for consumers."
+        )
+    if consumers_usd:
+        typer.echo("Kafka's consumer groups avoid theirs with client.rack, if members have --zone.")
 
 
 def _check(option: str, values: list[int] | None) -> None:

@@ -15,6 +15,7 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import IS_SHARE_GROUP
 from woodpecker.kafka.groups.assignors import ASSIGNORS, assignor_of
 from woodpecker.kafka.groups.consumer import JOIN, Answer, Consumers, Heartbeat, state_of
+from woodpecker.kafka.groups.locality import LeaderZones
 from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX
 from woodpecker.kafka.ports import KafkaRefusal, is_name
@@ -88,7 +89,7 @@ async def _heartbeat(
     if context.coordinator.find(name).is_share_group:
         raise LoggedRefusal(Error.GROUP_ID_NOT_FOUND, IS_SHARE_GROUP)
     settings = _settings(context, request)
-    topics = await _topics(context, request, settings) if request.member_epoch >= JOIN else None
+    topics, zones = await _topics(context, request, settings)
     owned = None
     if request.topic_partitions is not None:
         owned = frozenset(
@@ -105,6 +106,7 @@ async def _heartbeat(
             instance=request.instance_id or "",
             settings=settings,
             topics=topics,
+            zones=zones,
             owned=owned,
         )
 
@@ -182,13 +184,17 @@ def _settings(context: RequestContext, request: ConsumerHeartbeatRequest) -> dic
 
 async def _topics(
     context: RequestContext, request: ConsumerHeartbeatRequest, settings: Mapping[str, Any]
-) -> tuple[MatchedTopic, ...] | None:
-    """Return the topics that the member should read, or None to keep them. Raises: KafkaRefusal."""
-    known = context.coordinator.find(request.group_id).consumers.members.get(request.member_id)
+) -> tuple[tuple[MatchedTopic, ...] | None, LeaderZones]:
+    """Return the topics that the member should read, or None to keep them, and where they are led.
+
+    Raises: KafkaRefusal.
+    """
+    members = context.coordinator.find(request.group_id).consumers.members
+    known = members.get(request.member_id)
     if request.member_epoch == JOIN:
         known = GroupMember(id="")
-    elif known is None:
-        return None
+    elif known is None or request.member_epoch < JOIN:
+        return None, {}
     names, pattern = settings.get("names", known.names), settings.get("pattern", known.pattern)
     is_new = (names, pattern) != (known.names, known.pattern)
     try:
@@ -199,8 +205,28 @@ async def _topics(
     except (KafkaRefusal, TimeoutError):
         if is_new:
             raise
-        return None  # the group goes on while the store is unreachable
-    return tuple(topic for topic in found if may_subscribe(context, topic[0], names))
+        return None, {}  # the group goes on while the store is unreachable
+    topics = tuple(topic for topic in found if may_subscribe(context, topic[0], names))
+    if not request.rack_id and not any(member.rack for member in members.values()):
+        return topics, {}
+    zones = await _leader_zones(context, names, pattern)
+    return topics, {vcid: zones[vcid] for _, vcid, _ in topics if vcid in zones}
+
+
+async def _leader_zones(
+    context: RequestContext, names: tuple[str, ...], pattern: str
+) -> LeaderZones:
+    """Return where a subscription's topics are led, unless that would delay the heartbeat."""
+
+    async def zones_of_nodes() -> dict[str, str]:
+        brokers = await context.brokers.all(context.session.listener)
+        return {broker.node: broker.zone for broker in brokers if broker.zone}
+
+    try:
+        async with asyncio.timeout(LOOKUP_WAIT_S):
+            return await context.topic_matcher.leader_zones(names, pattern, zones_of_nodes)
+    except TimeoutError:
+        return {}
 
 
 # ------------------------------------------------------------------------------------ describing

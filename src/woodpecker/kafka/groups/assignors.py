@@ -6,6 +6,7 @@ import heapq
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 
+from woodpecker.kafka.groups.locality import LeaderZones, Locality
 from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic, Partition
 
 UNIFORM, RANGE = "uniform", "range"
@@ -22,11 +23,15 @@ def assignor_of(members: Collection[GroupMember]) -> str:
     return max(votes, key=lambda name: (votes[name], name), default=UNIFORM)
 
 
-def assign(members: Collection[GroupMember]) -> Target:
-    """Return the partitions that each member should end up with."""
+def assign(members: Collection[GroupMember], zones: LeaderZones | None = None) -> Target:
+    """Return the partitions that each member should end up with.
+
+    Even shares matter most, then that members read in their own zones, and then that little moves.
+    """
     # Static members are ordered by instance, so that they keep their ranges over a restart.
     ordered = sorted(members, key=lambda member: (member.instance, member.id))
-    shares = ASSIGNORS[assignor_of(members)](ordered, _pools(ordered))
+    locality = Locality({member.id: member.rack for member in members}, zones or {})
+    shares = ASSIGNORS[assignor_of(members)](ordered, _pools(ordered), locality)
     return {member.id: tuple(sorted(shares.get(member.id, ()))) for member in members}
 
 
@@ -52,20 +57,27 @@ def _pools(members: Sequence[GroupMember]) -> _Pools:
     }
 
 
-def _by_range(_: Sequence[GroupMember], pools: _Pools) -> _Shares:
+def _by_range(_: Sequence[GroupMember], pools: _Pools, locality: Locality) -> _Shares:
     """Cut each topic into ranges, so that a member gets the same indexes of equally large topics."""
     shares: _Shares = defaultdict(list)
     for subscribers, topics in pools.items():
+        by_count: dict[int, list[list[Partition]]] = defaultdict(list)
         for partitions in topics:
-            size, extra = divmod(len(partitions), len(subscribers))
-            for at, member in enumerate(subscribers[: len(partitions)]):
+            by_count[len(partitions)].append(partitions)
+        for count, alike in by_count.items():
+            size, extra = divmod(count, len(subscribers))
+            ranges: _Shares = {}
+            for at, member in enumerate(subscribers):
                 begin = at * size + min(at, extra)
-                shares[member] += partitions[begin : begin + size + (at < extra)]
+                ranges[member] = alike[0][begin : begin + size + (at < extra)]
+            locality.improve_ranges(ranges, alike)
+            for member, partitions in ranges.items():
+                shares[member] += [topic[index] for _, index in partitions for topic in alike]
     return shares
 
 
-def _uniformly(members: Sequence[GroupMember], pools: _Pools) -> _Shares:
-    """Start from what members own, and move partitions only while that evens out their numbers."""
+def _uniformly(members: Sequence[GroupMember], pools: _Pools, locality: Locality) -> _Shares:
+    """Start from what members own, and move partitions only for balance or for locality."""
     owners = {partition: member.id for member in members for partition in member.assigned}
     loads = dict.fromkeys((member.id for member in members), 0)
     held: list[tuple[_Shares, list[Partition]]] = []
@@ -76,15 +88,15 @@ def _uniformly(members: Sequence[GroupMember], pools: _Pools) -> _Shares:
         for partition in (one for topic in pools[subscribers] for one in topic):
             kept.get(owners.get(partition, ""), free).append(partition)
         for member, partitions in kept.items():
-            # Members give up their last partitions first, and those should be of many topics.
-            partitions.sort(key=lambda one: one[1])
+            # Members give up their last partitions first. Those should be remote, and of many topics.
+            partitions.sort(key=lambda one: (not locality.is_local(one, member), one[1]))
             loads[member] += len(partitions)
         held.append((kept, free))
     for kept, free in held:
         lightest = sorted((loads[member], member) for member in kept)
         for partition in free:
             _give(partition, lightest, kept, loads)
-    while sum(_even_out(kept, loads) for kept, _ in held):
+    while sum(_even_out(kept, loads) or locality.improve(kept, loads) for kept, _ in held):
         pass
     shares: _Shares = defaultdict(list)
     for kept, _ in held:
@@ -118,7 +130,7 @@ def _even_out(kept: _Shares, loads: dict[str, int]) -> int:
     return moved
 
 
-ASSIGNORS: Mapping[str, Callable[[Sequence[GroupMember], _Pools], _Shares]] = {
+ASSIGNORS: Mapping[str, Callable[[Sequence[GroupMember], _Pools, Locality], _Shares]] = {
     UNIFORM: _uniformly,
     RANGE: _by_range,
 }

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 from msgspec import structs
 
 from woodpecker.kafka.groups.assignors import Target, assign
+from woodpecker.kafka.groups.locality import LeaderZones, newer_zones
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Leave, Tick
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.group_members import (
@@ -42,6 +43,7 @@ class Consumers:
 
     Attributes:
         target: What each member should end up with.
+        zones: Where the subscribed partitions are led. Only groups with racks track this.
         session_ends_ms: When each member is removed unless it sends a heartbeat.
         release_by_ms: When each member that must release partitions is removed unless it has.
     """
@@ -49,6 +51,7 @@ class Consumers:
     epoch: int = 0
     members: Mapping[str, GroupMember] = field(default_factory=dict)
     target: Target = field(default_factory=dict)
+    zones: LeaderZones = field(default_factory=dict)
     session_ends_ms: Mapping[str, float] = field(default_factory=dict)
     release_by_ms: Mapping[str, float] = field(default_factory=dict)
 
@@ -60,6 +63,7 @@ class Heartbeat:
     Attributes:
         settings: New values for the fields of ``GroupMember`` that the client chooses.
         topics: What the member's subscription matches now.
+        zones: Where the partitions of those topics are led.
         owned: The partitions that the client is consuming.
     """
 
@@ -69,6 +73,7 @@ class Heartbeat:
     instance: str = ""
     settings: Mapping[str, object] = field(default_factory=dict)
     topics: tuple[MatchedTopic, ...] | None = None
+    zones: LeaderZones | None = None
     owned: frozenset[Partition] | None = None
 
 
@@ -183,6 +188,7 @@ class Rules:
         assigned = () if before is None else before.assigned
         new = GroupMember(id=event.member, instance=event.instance, assigned=assigned)
         member = _updated(new, event)
+        self._learn_zones(event)
         self._retarget({**self.group.members, member.id: member})
         target, epoch = self.group.target[member.id], self.group.epoch + 1
         member = structs.replace(
@@ -201,7 +207,8 @@ class Rules:
         if not is_current and not _has_missed_answer(before, event):
             return Answer(error=Error.FENCED_MEMBER_EPOCH)
         member = _updated(before, event)
-        if (member.topics, member.assignor) != (before.topics, before.assignor):
+        has_moved = self._learn_zones(event)
+        if has_moved or (member.topics, member.assignor) != (before.topics, before.assignor):
             self._retarget({**self.group.members, member.id: member})
         # A heartbeat with the previous epoch may be an old one, so it proves no release.
         if is_current:
@@ -296,7 +303,20 @@ class Rules:
         self.changes += keys
 
     def _retarget(self, members: Mapping[str, GroupMember]) -> None:
-        self.group = replace(self.group, target=assign(members.values()))
+        zones = self.group.zones
+        if zones:
+            subscriptions = {member.topics for member in members.values()}
+            subscribed = {vcid for topics in subscriptions for _, vcid, _ in topics}
+            zones = {vcid: topic for vcid, topic in zones.items() if vcid in subscribed}
+        self.group = replace(self.group, target=assign(members.values(), zones), zones=zones)
+
+    def _learn_zones(self, event: Heartbeat) -> bool:
+        """Remember where partitions are led, and return whether any has changed its zone."""
+        known = self.group.zones
+        newer = newer_zones(known, event.zones or {})
+        if newer:
+            self.group = replace(self.group, zones={**known, **newer})
+        return any(vcid not in known or known[vcid].zones != newer[vcid].zones for vcid in newer)
 
 
 def _updated(member: GroupMember, event: Heartbeat) -> GroupMember:
