@@ -162,6 +162,18 @@ async def test_a_transaction_that_times_out(interpret, library):
 
 
 @pytest.mark.slow
+async def test_javas_producer_continues_after_a_timeout(interpret):
+    assert await interpret("java", programs.recovery, {"idle": None, "same": 0, "other": 1})
+
+
+@pytest.mark.slow
+async def test_librdkafkas_producer_continues_after_a_timeout(ours, tmp_path):
+    """Kafka offers this only with transaction version 2, which librdkafka lacks."""
+    async with interpreter(*await interpreter_for("librdkafka", tmp_path), ours, "late") as client:
+        await programs.recovery(client, {"idle": None, "other": 1})
+
+
+@pytest.mark.slow
 class TestWithQuickArchive:
     @pytest_asyncio.fixture
     async def ours(self, tmp_path):

@@ -77,6 +77,21 @@ async def timeout(client):
     assert (await client.ask("next")).endswith("=after")
 
 
+async def recovery(client, late_partitions):
+    """Producers abort after a timeout and continue. Each may first fail to send to a partition."""
+    await asyncio.to_thread(create_topics, client.address, client.topic)
+    await client.do("init b two 60000", "begin b", "send b 0 before", "commit b")
+    for name in late_partitions:
+        await client.do(f"init {name} {name} 5000", f"begin {name}", f"send {name} 0 late")
+    await client.expect_soon(f"end {COMMITTED}", 2 + 2 * len(late_partitions))
+    await client.do(f"open 0 {COMMITTED} 2")
+    for name, partition in late_partitions.items():
+        if partition is not None:
+            assert (await client.ask(f"send {name} {partition} later")).startswith("error")
+        await client.do(f"abort {name}", f"begin {name}", f"send {name} 0 {name}", f"commit {name}")
+        assert (await client.ask("next")).endswith(f"={name}")
+
+
 def write_for_compaction(address, topic, codecs):
     """Returns the messages that compaction must keep, as (offset, value), and the end offset."""
     newest = {}

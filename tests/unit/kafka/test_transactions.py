@@ -123,8 +123,48 @@ async def test_a_timeout_aborts_and_fences_also_under_a_new_coordinator(caplog):
         assert await cluster.offset() == UNSTABLE
         await cluster.runtime.sleep_ms(10_000)
         assert await state_of(cluster) == ([], [], -1)
-        assert await producer.add("b") is await producer.end() is Error.PRODUCER_FENCED
+        assert await producer.add("b") is Error.UNKNOWN_PRODUCER_ID
+        assert await producer.add_group() is await producer.end() is Error.PRODUCER_FENCED
         assert "transaction.timeout.ms of 20000" in caplog.text
+
+
+async def timed_out(cluster, wait_ms=3_000):
+    producer = await a_producer(cluster, timeout_ms=1_000)
+    await producer.write(b"late", 1)
+    await cluster.runtime.sleep_ms(wait_ms)
+    assert await producer.send("a", b"later") is Error.INVALID_PRODUCER_EPOCH
+    return producer
+
+
+@pytest.mark.parametrize(
+    ("steps", "wait_ms"),
+    [("abort", 3_000), ("abort", 15_000), ("abort init", 3_000), ("init", 3_000)],
+)
+@on_virtual_time
+async def test_a_producer_gives_up_a_transaction_that_timed_out_and_continues(steps, wait_ms):
+    async with a_cluster() as cluster:
+        producer = await timed_out(cluster, wait_ms)
+        await cluster.move("p0", "n1")
+        if "abort" in steps:
+            assert (
+                await producer.end(commit=False) is await producer.end(commit=False) is Error.NONE
+            )
+            assert await producer.end() is Error.INVALID_TXN_STATE
+        if "init" in steps:
+            assert not await producer.init(named=True)
+        await producer.write(b"next", 2)
+        assert not await producer.end()
+        assert await state_of(cluster) == ([b"next"], [b"next"], 2)
+
+
+@on_virtual_time
+async def test_a_producer_that_timed_out_stays_fenced_once_another_has_its_id():
+    async with a_cluster() as cluster:
+        old = await timed_out(cluster)
+        for start in (a_producer, timed_out):
+            await start(cluster)
+            assert await old.end(commit=False) is await old.add("a") is Error.PRODUCER_FENCED
+            assert await old.init(named=True) is Error.PRODUCER_FENCED
 
 
 @on_virtual_time

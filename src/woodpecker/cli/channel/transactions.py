@@ -82,7 +82,7 @@ def describe(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) ->
 
 
 def abort(ctx: typer.Context, transactional_id: Id, kafka: Brokers = None) -> None:
-    """Abort an open transaction and fence its producer, as a timeout would."""
+    """Abort an open transaction and fence its producer."""
     session: Session = ctx.obj
     session.writable()
     is_fenced = _with_admin(session, kafka, lambda admin: admin.abort(transactional_id))

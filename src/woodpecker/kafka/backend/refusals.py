@@ -9,7 +9,12 @@ from woodpecker.streaming.core.admission import READ_ONLY
 from woodpecker.streaming.core.kafka_admission import BAD_TIME, TOO_LARGE
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.txn_coordinator import BAD_STATE, CONCURRENT, UNKNOWN_PRODUCER
+from woodpecker.streaming.core.txn_coordinator import (
+    BAD_STATE,
+    CONCURRENT,
+    MUST_ABORT,
+    UNKNOWN_PRODUCER,
+)
 from woodpecker.streaming.core.txn_participant import UNVERIFIED
 from woodpecker.streaming.node.refusals import refusal_from
 
@@ -35,6 +40,8 @@ _INVALID = {
     READ_ONLY: Error.POLICY_VIOLATION,
     BAD_STATE: Error.INVALID_TXN_STATE,
     UNKNOWN_PRODUCER: Error.INVALID_PRODUCER_ID_MAPPING,
+    # After this error, clients abort and initialize again (KIP-360).
+    MUST_ABORT: Error.UNKNOWN_PRODUCER_ID,
 }
 _LATER = {CONCURRENT: Error.CONCURRENT_TRANSACTIONS, UNVERIFIED: Error.NOT_ENOUGH_REPLICAS}
 RETRIABLE = frozenset(

@@ -7,7 +7,9 @@ awaiting anything in between, and responds once the row is durable [C6]. A refus
 - [C66] An id has one transaction at a time. The next one opens only after all markers of the last
   one are durable, or its batches would join the last one.
 - [C67] A new producer and a timeout both abort the open transaction and raise the epoch in one
-  record. Otherwise the old producer could go on and commit the second half alone.
+  record. Otherwise the old producer could go on and commit the second half alone. After a timeout,
+  that producer may continue once it has given the transaction up, by aborting or initializing,
+  unless another producer has taken the id.
 - [C70] One record decides the outcome, and it is durable before any marker is sent.
 - [C72] A producer cannot go back to an older connection. An EndTxn that was delayed on an abandoned
   connection would otherwise end the next transaction halfway.
@@ -50,6 +52,7 @@ NEEDS_UPGRADE = (
 BAD_STATE = "transaction state"
 UNKNOWN_PRODUCER = "producer id mapping"
 CONCURRENT = "concurrent transactions"
+MUST_ABORT = "transaction must be aborted"
 
 Decision = Sequence[IdRecord] | Refusal
 """The records to write, which are none if the request is a retry, or why it is refused."""
@@ -76,11 +79,13 @@ def init_producer(
     if row is None:
         # Flink takes epoch 0 to mean that the id was never used.
         producer, epoch = new_producer, 0
-    elif named not in (NO_PRODUCER, (row.producer, row.epoch), row.replaces):
+    elif named not in (NO_PRODUCER, (row.producer, row.epoch), row.replaces) and not has_timed_out(
+        row, who
+    ):
         return _fenced(row, who)
     elif row.phase is Phase.ENDING:
         return concurrent(who)
-    elif named != NO_PRODUCER and named == row.replaces:
+    elif named not in (NO_PRODUCER, (row.producer, row.epoch)) and named == row.replaces:
         return ()
     elif row.epoch >= LAST_EPOCH or row.log_id != log_id:
         producer, epoch = new_producer, 1
@@ -103,6 +108,9 @@ def add_participants(
     """Decide AddPartitionsToTxn or AddOffsetsToTxn."""
     if row is None:
         return _unknown(who)
+    # Only a send fails in this way. In a commit, Kafka Streams recovers only from being fenced.
+    if has_timed_out(row, who) and all(one.vcid for one in participants):
+        return Refusal(kind=ErrorCode.INVALID, message=_timeout_text(row, who), reason=MUST_ABORT)
     if refusal := _not_holder(row, who):
         return refusal
     if row.phase is Phase.ENDING:
@@ -122,10 +130,16 @@ def end_transaction(row: TransactionalId | None, who: Holder, *, is_commit: bool
     if row is None:
         # Flink logs this error and continues, whereas the other one would restart its job forever.
         return _bad_state(who, "is not known") if is_commit else _unknown(who)
+    if not is_commit and has_timed_out(row, who):
+        # EndTxn cannot tell a client a new epoch, and nobody was given the raised one. From here
+        # on, everything is as if the producer had aborted in time.
+        return _set_epoch(who.transactional_id, row, who.epoch, replaces=row.replaces)
     if refusal := _not_holder(row, who):
         return refusal
     if row.phase is Phase.OPEN:
         return (TxnDecision(transactional_id=who.transactional_id, is_commit=is_commit),)
+    if row.phase is Phase.EMPTY and not is_commit and row.replaces == (who.producer, who.epoch + 1):
+        return ()  # the abort after a timeout is repeated
     if row.phase is Phase.EMPTY or row.opened_by != (who.producer, who.epoch):
         return _bad_state(who, "has no open transaction")
     if row.is_commit != is_commit:
@@ -162,12 +176,30 @@ def abort_and_fence(transactional_id: str, row: TransactionalId | None) -> Seque
     """Return the record that aborts the open transaction against its producer's will [C67]."""
     if row is None or row.phase is not Phase.OPEN:
         return ()
+    return _set_epoch(transactional_id, row, row.epoch + 1, replaces=NO_PRODUCER)
+
+
+def time_out(transactional_id: str, row: TransactionalId) -> Sequence[IdRecord]:
+    """Return the record that aborts the open transaction and fences until it is given up [C67]."""
+    epoch = row.epoch + 1
+    return _set_epoch(transactional_id, row, epoch, replaces=(row.producer, epoch))
+
+
+def has_timed_out(row: TransactionalId, who: Holder) -> bool:
+    """Return whether only the timeout of its transaction fences this producer."""
+    return row.replaces == (row.producer, row.epoch) == (who.producer, who.epoch + 1)
+
+
+def _set_epoch(
+    transactional_id: str, row: TransactionalId, epoch: int, *, replaces: tuple[int, int]
+) -> Sequence[IdRecord]:
     record = TxnEpoch(
         transactional_id=transactional_id,
         producer=row.producer,
-        epoch=row.epoch + 1,
+        epoch=epoch,
         timeout_ms=row.timeout_ms,
         log_id=row.log_id,
+        replaces=replaces,
     )
     return (record,)
 
@@ -228,13 +260,24 @@ def _size_of(participant: Participant) -> int:
 def _not_holder(row: TransactionalId, who: Holder) -> Refusal | None:
     if who.producer != row.producer:
         return _unknown(who)
-    return None if who.epoch == row.epoch else _fenced(row, who)
+    # The epoch of a timeout belongs to nobody, although tools can see it.
+    is_held = who.epoch == row.epoch and row.replaces != (row.producer, row.epoch)
+    return None if is_held else _fenced(row, who)
+
+
+def _timeout_text(row: TransactionalId, who: Holder) -> str:
+    return (
+        f"the transaction of {who.transactional_id!r} was open for longer than its "
+        f"transaction.timeout.ms of {row.timeout_ms}: abort it, and begin another"
+    )
 
 
 def _fenced(row: TransactionalId, who: Holder) -> Refusal:
+    if has_timed_out(row, who):
+        return Refusal(kind=ErrorCode.STALE_PRODUCER, message=_timeout_text(row, who))
     text = (
         f"transactional id {who.transactional_id!r} is at epoch {row.epoch}, not {who.epoch}: "
-        "another producer uses this id, or the transaction timed out or was aborted by an operator"
+        "another producer uses this id, or an operator has aborted the transaction"
     )
     return Refusal(kind=ErrorCode.STALE_PRODUCER, message=text)
 

@@ -56,7 +56,9 @@ class TxnEpoch(Struct, frozen=True, kw_only=True):
 
     Attributes:
         log_id: the log in which the producer id was issued. A restored log has another id.
-        replaces: the producer id and epoch that the request named, to recognize its retries.
+        replaces: the producer id and epoch that the request named, to recognize its retries. A
+            timeout names its own new epoch here, which marks that epoch as given to nobody. If the
+            producer then aborts, a record with the same value returns to the previous epoch.
     """
 
     transactional_id: str

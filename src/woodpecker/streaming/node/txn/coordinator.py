@@ -124,7 +124,7 @@ class TxnCoordinator:
         return rows
 
     async def abort(self, name: str, producer: int, number: int) -> None:
-        """Do what a timeout does if that transaction is open, and wait a while for its markers."""
+        """Abort that transaction if it is open, fence its producer, and wait for its markers."""
         row = self._rows.get(name)
         if rules.is_unfinished(row, producer, number):
             self._write(name, rules.abort_and_fence(name, row))
@@ -272,7 +272,7 @@ class TxnCoordinator:
         for name in list(self._unfinished):
             row = self._rows[name]
             if rules.is_overdue(row, now_us):
-                self._write(name, rules.abort_and_fence(name, row))
+                self._write(name, rules.time_out(name, row))
                 _log.warning(
                     "the transaction of %r is aborted, because it was open for longer than its "
                     "transaction.timeout.ms of %d", name, row.timeout_ms,

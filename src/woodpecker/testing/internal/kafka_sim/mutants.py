@@ -24,7 +24,7 @@ def kafka_timeout_keeps_the_epoch() -> Patches:
     def abort(name: str, _: object) -> list[TxnDecision]:
         return [TxnDecision(transactional_id=name, is_commit=False)]
 
-    return [(txn_coordinator, "abort_and_fence", abort)]
+    return [(txn_coordinator, "time_out", abort)]
 
 
 @mutant("readers skip aborted batches", KAFKA)

@@ -38,7 +38,7 @@ from woodpecker.testing.internal.stream_sim.town import AGAIN_S
 KEYS = (b"a", b"b", b"c", b"d")
 TOMBSTONES = 0.2
 # After these errors a real producer must be initialized again.
-FENCED = frozenset({Error.PRODUCER_FENCED, Error.INVALID_PRODUCER_EPOCH})
+FENCED = frozenset({Error.PRODUCER_FENCED, Error.INVALID_PRODUCER_EPOCH, Error.UNKNOWN_PRODUCER_ID})
 NEEDS_UPGRADE = Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
 _CRC_AT, _COVERED_FROM = 17, 21
 

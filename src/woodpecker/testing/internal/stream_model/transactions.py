@@ -14,7 +14,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
+from itertools import pairwise
 from typing import Any, NamedTuple
+
+from msgspec import structs
 
 from woodpecker.streaming.core import txn_coordinator as coordinator
 from woodpecker.streaming.core import txn_participant as participant
@@ -50,18 +53,23 @@ Label = tuple[int, int]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setup:
-    """The size of a world. ``transactions`` has the number for each producer."""
+    """The size of a world. ``transactions`` has the number for each producer.
+
+    With ``recovers``, a producer that was refused aborts or initializes again, and continues.
+    """
 
     participants: tuple[Participant, ...] = (A, B)
     transactions: tuple[int, ...] = (1,)
     replacements: int = 0
     timeouts: int = 0
     reconnects: int = 0
+    recovers: bool = False
 
     def __str__(self) -> str:
         names = "+".join(one.name for one in self.participants)
         faults = ("replacements", "timeouts", "reconnects")
         counts = [f"{getattr(self, name)} {name}" for name in faults if getattr(self, name)]
+        counts += ["recovering"] if self.recovers else []
         return ", ".join([names, f"transactions {self.transactions}", *counts])
 
 
@@ -70,7 +78,9 @@ class Rules:
     """The rules that mutants replace."""
 
     number_of_write: Callable[..., int | Refusal] = participant.number_of_write
-    time_out: Callable[..., Sequence[IdRecord]] = coordinator.abort_and_fence
+    time_out: Callable[..., Sequence[IdRecord]] = coordinator.time_out
+    end: Callable[..., coordinator.Decision] = coordinator.end_transaction
+    init: Callable[..., coordinator.Decision] = coordinator.init_producer
     is_abandoned: Callable[..., bool] = coordinator.is_abandoned
     marks_when_durable: bool = True
     proves_before_abort: bool = True
@@ -148,6 +158,9 @@ class TransactionsModel(Model[State]):
             if ABORTED in outcomes and (COMMITTED in outcomes or label in state.told):
                 return f"transaction {label} is both committed and aborted"
         row = self._row(state.log)
+        for replaced, successor in pairwise(state.producers):
+            if row is not None and successor.epoch >= 0 and replaced.epoch >= row.epoch:
+                return "a producer that was replaced holds the transactional id again"
         for at, log in enumerate(state.parts):
             txn = self.logs.fold(log).open_txns.of(self._target(at), PRODUCER)
             if txn is not None and not coordinator.is_unfinished(row, PRODUCER, txn.number):
@@ -238,7 +251,7 @@ class TransactionsModel(Model[State]):
             yield "all markers are durable", self._flush(after)
         for epoch, is_commit, connection in sorted(state.ends):
             who = Holder(ID, PRODUCER, epoch)
-            decision = coordinator.end_transaction(row, who, is_commit=is_commit)
+            decision = self.rules.end(row, who, is_commit=is_commit)
             is_abandoned = self.rules.is_abandoned(state.newest, who, connection)
             if not is_abandoned and not isinstance(decision, Refusal):
                 yield "a delayed EndTxn arrives", self._sequence(state, decision)
@@ -316,14 +329,15 @@ class TransactionsModel(Model[State]):
             yield from self._answered(state, me, "adds", decision, me._replace(step=me.step + 1))
 
     def _init(self, state: State, at: int, me: Producer) -> Iterator[tuple[str, State, Producer]]:
-        decision = coordinator.init_producer(
-            self._row(state.log), Holder(ID), timeout_ms=1, new_producer=PRODUCER, log_id=LOG_ID
+        who = Holder(ID) if me.epoch < 0 else Holder(ID, PRODUCER, me.epoch)
+        decision = self.rules.init(
+            self._row(state.log), who, timeout_ms=1, new_producer=PRODUCER, log_id=LOG_ID
         )
         if not isinstance(decision, Refusal):
             after = self._flush(self._sequence(state, decision))
             row = self._row(after.log)
             assert row is not None
-            is_done = not self.setup.transactions[at]
+            is_done = me.txn >= self.setup.transactions[at]
             yield "initializes", after, me._replace(epoch=row.epoch, is_done=is_done)
 
     def _answered(
@@ -334,6 +348,8 @@ class TransactionsModel(Model[State]):
             yield what, self._sequence(state, decision), me if decision else then
         elif decision.kind is not ErrorCode.LATER:
             yield "is refused", state, Producer(me.epoch, is_done=True)
+            if self.setup.recovers:
+                yield "is refused and aborts", state, me._replace(is_commit=False)
 
     def _end(self, state: State, at: int, me: Producer) -> Iterator[tuple[str, State, Producer]]:
         is_commit, who = bool(me.is_commit), Holder(ID, PRODUCER, me.epoch)
@@ -341,13 +357,18 @@ class TransactionsModel(Model[State]):
             ends = state.ends | {(me.epoch, is_commit, me.connection)}
             after = state._replace(ends=ends, reconnects=state.reconnects - 1)
             yield "reconnects", after, me._replace(connection=me.connection + 1)
-        decision = coordinator.end_transaction(self._row(state.log), who, is_commit=is_commit)
+        decision = self.rules.end(self._row(state.log), who, is_commit=is_commit)
         if is_commit and decision == ():
             state = state._replace(told=state.told | {(me.epoch, me.txn)})
         # A write that was given up could join the next transaction of its epoch, as in Kafka.
         then = Producer(me.epoch, is_done=True)
-        if is_commit and me.txn + 1 < self.setup.transactions[at]:
-            then = Producer(me.epoch, me.txn + 1, connection=me.connection)
+        following = Producer(me.epoch, me.txn + 1, connection=me.connection)
+        is_answered = all(write[1] != (me.epoch, me.txn) for write in state.writes)
+        may_continue = is_commit or (self.setup.recovers and is_answered)
+        if may_continue and following.txn < self.setup.transactions[at]:
+            then = following
+        if self.setup.recovers and not is_commit:
+            yield from self._init(state, at, following)
         yield from self._answered(state, me, "ends", decision, then)
 
     def _send_write(
@@ -389,6 +410,23 @@ def keeps_epoch(transactional_id: str, _row: TransactionalId) -> Sequence[IdReco
     return [TxnDecision(transactional_id=transactional_id, is_commit=False)]
 
 
+def mistakes_takeover(
+    rule: Callable[..., coordinator.Decision], row: TransactionalId | None, who: Holder, **more: Any
+) -> coordinator.Decision:
+    """Treat the producer of the previous epoch as timed out, even if another has replaced it."""
+    if row is not None and row.epoch == who.epoch + 1:
+        row = structs.replace(row, replaces=(row.producer, row.epoch))
+    return rule(row, who, **more)
+
+
+def confirms_late_commit(
+    row: TransactionalId, who: Holder, *, is_commit: bool
+) -> coordinator.Decision:
+    """Answer a commit after a timeout as if it were an abort."""
+    is_late = row.replaces == (who.producer, who.epoch + 1)
+    return coordinator.end_transaction(row, who, is_commit=is_commit and not is_late)
+
+
 def _world(setup: Setup, *, is_large: bool = False) -> cases.World:
     make, goal = partial(TransactionsModel, setup), TransactionsModel.is_at_rest
     return cases.World(name=str(setup), make=make, is_large=is_large, goal=goal)
@@ -400,12 +438,17 @@ def _mutant(name: str, setup: Setup, **rules: Any) -> cases.Mutant:
 
 FAILOVER = Setup(participants=(A, OFFSETS), replacements=1, timeouts=1)
 RECONNECT = Setup(transactions=(2,), reconnects=1)
+RECOVERY = Setup(transactions=(2,), timeouts=1, recovers=True)
+RIVALS = Setup(participants=(A,), transactions=(1, 1), timeouts=1, recovers=True)
 
 TRANSACTIONS = cases.Part(
     name="stream-transactions",
     worlds=(
         _world(FAILOVER),
         _world(RECONNECT),
+        _world(RECOVERY),
+        _world(RIVALS),
+        _world(replace(RECOVERY, participants=(A,), replacements=1, reconnects=1), is_large=True),
         _world(Setup(participants=(A, OFFSETS), transactions=(1, 1))),
         _world(Setup(participants=(A,), transactions=(2,), replacements=1, timeouts=1)),
         _world(Setup(participants=(A, B, OFFSETS), transactions=(1, 1))),
@@ -419,6 +462,17 @@ TRANSACTIONS = cases.Part(
         _mutant("no closed number", Setup(), number_of_write=ignores_markers),
         _mutant("markers before the decision is durable", FAILOVER, marks_when_durable=False),
         _mutant("a timeout keeps the epoch", Setup(timeouts=1), time_out=keeps_epoch),
+        _mutant(
+            "a replaced producer aborts and continues",
+            RIVALS,
+            end=partial(mistakes_takeover, RULES.end),
+        ),
+        _mutant(
+            "a replaced producer initializes again",
+            RIVALS,
+            init=partial(mistakes_takeover, RULES.init),
+        ),
+        _mutant("a commit after a timeout succeeds", RIVALS, end=confirms_late_commit),
         _mutant("EndTxn on an old connection", RECONNECT, is_abandoned=lambda *_: False),
         _mutant("a participant aborts without a proof", FAILOVER, proves_before_abort=False),
     ),
