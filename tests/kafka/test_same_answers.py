@@ -13,6 +13,7 @@ from pprint import pformat
 
 import pytest
 import pytest_asyncio
+from confluent_kafka import Producer
 from tests.kafka import clients, raw
 from tests.kafka.conftest import (
     CACHE,
@@ -69,6 +70,20 @@ async def test_programs_of_users(same, name):
 @pytest.mark.parametrize("name", RAW)
 async def test_single_requests(same, name):
     assert await same(partial(raw.run, RAW[name]), f"raw-{name}")
+
+
+async def test_only_the_records_without_keys_are_blamed_for_a_refused_batch(same):
+    def program(address, topic):
+        programs.create_topics(address, topic, {"cleanup.policy": "compact"})
+        producer, errors = Producer({"bootstrap.servers": address, "linger.ms": 60_000}), []
+        producer.list_topics(topic, 30)
+        for key in ("k", None, "k"):
+            producer.produce(topic, "v", key, 0, lambda error, _: errors.append(error.name()))
+        producer.flush(30)
+        return errors
+
+    errors = await same(partial(asyncio.to_thread, program), "keyless")
+    assert [one == "INVALID_RECORD" for one in errors] == [False, True, False]
 
 
 def lines_of(argv, env=None):

@@ -6,9 +6,10 @@ request are durable or refused.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 from msgspec import Struct
 
@@ -45,6 +46,7 @@ from woodpecker.kafka.wire.records_api import (
     ProduceRequest,
     ProduceResponse,
     ProduceTopicResponse,
+    RecordError,
 )
 from woodpecker.streaming.core.offsets import comes_after
 from woodpecker.streaming.core.permissions import Action
@@ -63,6 +65,9 @@ INT32_MAX = 0x7FFFFFFF
 # Members tell each other once a second who is waiting for a quota.
 THROTTLE_STEP_MS = 1_000
 STALLED_STEP_MS = 50
+# A response names at most this many records of a batch, which may have millions.
+RECORD_ERRORS_MAX_COUNT = 10_000
+NEEDS_KEY = "this topic is compacted, so every record needs a key"
 
 
 class _PendingBatch(Struct):
@@ -74,6 +79,9 @@ class _PendingBatch(Struct):
     error: Error = Error.NONE
     message: str | None = None
     append_time_ms: int = -1
+    data: bytes = b""
+    rules: BatchRules | None = None
+    record_errors: Sequence[RecordError] = ()
 
 
 class _Transaction(Struct, frozen=True):
@@ -184,9 +192,11 @@ async def _begin(
         while partition.is_stalled:
             await context.runtime.sleep_ms(STALLED_STEP_MS)
         rules, newest_ms = partition.rules, head.newest_ms
+        one.data, one.rules = data, rules
         _validate_topic_rules(context, rules, data)
-        if rules.needs_keys:
-            await _validate_keys(context, data)
+        if rules.needs_keys and (keyless := await _records_without_keys(context, data)):
+            one.record_errors = _record_errors(keyless, NEEDS_KEY)
+            raise BadBatch(Defect.INVALID, NEEDS_KEY)
         if rules.has_append_time:
             one.append_time_ms = newest_ms = context.runtime.now_us() // 1000
             data = with_append_time(data, newest_ms)
@@ -227,18 +237,43 @@ def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: byte
         raise KafkaRefusal(Error.INVALID_TIMESTAMP, text)
 
 
-async def _validate_keys(context: RequestContext, data: bytes) -> None:
-    """Raise BadBatch unless compaction can read the batch and every record has a key."""
+async def _records_without_keys(context: RequestContext, data: bytes) -> list[int]:
+    """Return their indexes, or raise BadBatch if compaction could not read the batch."""
+    found: list[int] = []
     try:
         for number, records in enumerate(OpenBatch(data).parse(), 1):
-            if any(record.key is None for record in records):
-                text = "this topic is compacted, so every record needs a key"
-                raise BadBatch(Defect.INVALID, text)
+            found += [record.offset_delta for record in records if record.key is None]
+            if len(found) >= RECORD_ERRORS_MAX_COUNT:
+                break
             # A batch can have millions of records.
             if number % KEY_STEPS_A_TURN == 0:
                 await context.runtime.sleep_ms(0)
     except Corrupt as error:
         raise BadBatch(Defect.INVALID, str(error)) from error
+    return found
+
+
+def _records_with_bad_times(context: RequestContext, rules: BatchRules, data: bytes) -> list[int]:
+    """Return the indexes of the records for whose timestamps a batch was refused."""
+    now_ms = context.runtime.now_us() // 1000
+    oldest_ms = -inf if rules.before_max_ms is None else now_ms - rules.before_max_ms
+    try:
+        records = unpack(data) if read_head(data).count <= RECORD_ERRORS_MAX_COUNT else ()
+    except Corrupt:
+        return []
+    return [
+        index
+        for index, record in enumerate(records)
+        if NO_TIME != record.time_ms < oldest_ms or record.time_ms > now_ms + rules.after_max_ms
+    ]
+
+
+def _record_errors(indexes: Sequence[int], message: str | None) -> list[RecordError]:
+    """Name the faulty records, so that clients do not blame the rest of their batch (KIP-467)."""
+    return [
+        RecordError(batch_index=index, batch_index_error_message=message)
+        for index in indexes[:RECORD_ERRORS_MAX_COUNT]
+    ]
 
 
 async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) -> Partition:
@@ -277,7 +312,7 @@ def _finish(
 ) -> ProduceResponse | Silence:
     topics: dict[str, list[ProducePartitionResponse]] = {}
     for one in begun:
-        topics.setdefault(one.topic, []).append(_finish_one(one))
+        topics.setdefault(one.topic, []).append(_finish_one(context, one))
         if one.error:
             context.warn(one.topic, one.error, one.message or "")
     if acks == 0:
@@ -293,7 +328,7 @@ def _finish(
     return ProduceResponse(responses=responses, throttle_time_ms=throttle_ms)
 
 
-def _finish_one(one: _PendingBatch) -> ProducePartitionResponse:
+def _finish_one(context: RequestContext, one: _PendingBatch) -> ProducePartitionResponse:
     if one.offset is not None:
         try:
             return ProducePartitionResponse(
@@ -303,6 +338,12 @@ def _finish_one(one: _PendingBatch) -> ProducePartitionResponse:
             )
         except KafkaRefusal as error:
             one.error, one.message = error.reason, error.message
+    if one.error is Error.INVALID_TIMESTAMP and one.rules is not None:
+        indexes = _records_with_bad_times(context, one.rules, one.data)
+        one.record_errors = _record_errors(indexes, one.message)
     return ProducePartitionResponse(
-        index=one.index, error_code=one.error, error_message=one.message
+        index=one.index,
+        error_code=one.error,
+        error_message=one.message,
+        record_errors=one.record_errors,
     )
