@@ -6,6 +6,8 @@
 # 3. Point woodpecker-0.OUTSIDE_DOMAIN at the first load balancer in your DNS, and so on.
 #
 # Clients then connect to woodpecker-0.OUTSIDE_DOMAIN:9094.
+#
+# The rest of this file is generated from deploy/helm by `make manifests`.
 apiVersion: v1
 kind: Service
 metadata:

@@ -17,6 +17,17 @@
 #
 # Before you scale down, drain the last member:
 #   kubectl exec woodpecker-0 -- woodpecker node drain woodpecker-2 --wait
+#
+# The rest of this file is generated from deploy/helm by `make manifests`.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: woodpecker
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: woodpecker}
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -32,15 +43,6 @@ spec:
     - {name: journal, port: 7100}
     - {name: kafka, port: 9092}
     - {name: http, port: 7400}
----
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: woodpecker
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels: {app: woodpecker}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -89,7 +91,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: woodpecker
-          image: woodpecker:0.1.0
+          image: "woodpecker:0.1.0"
           imagePullPolicy: IfNotPresent
           args:
             - up
@@ -100,17 +102,17 @@ spec:
             - --kafka=outside@0.0.0.0:9094=$(POD_NAME).$(OUTSIDE_DOMAIN):9094
             - --http=0.0.0.0:7400
           env:
-            - {name: OUTSIDE_DOMAIN, value: kafka.example.com}
+            - {name: OUTSIDE_DOMAIN, value: "kafka.example.com"}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             # Kubernetes 1.35 copies this label from the machine. Before that, the zone stays unset,
-            # which matters only with more members than replicas, and for reading from nearby.
+            # so neither consumers nor the placement of replicas can take it into account.
             - name: WOODPECKER_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
           envFrom:
-            - secretRef: {name: woodpecker}
+            - secretRef: {name: "woodpecker"}
           ports:
             - {name: channels, containerPort: 7300}
             - {name: journal, containerPort: 7100}

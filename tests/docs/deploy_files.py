@@ -87,25 +87,30 @@ def kubernetes():
     text = (DEPLOY / "kubernetes/woodpecker.yaml").read_text()
     text = text.replace("$(openssl rand -hex 32)", secrets.token_hex(32))
     secret = re.findall(r"--from-literal=(\w+)=(\S+)", text)
-    template = kinds["StatefulSet"]["spec"]["template"]
-    (member,) = template["spec"]["containers"]
-    ports = {port["name"]: port["containerPort"] for port in member["ports"]}
     served = {port["name"]: port["port"] for port in kinds["Service"]["spec"]["ports"]}
-    checks = [member[name]["httpGet"] for name in ("readinessProbe", "livenessProbe")]
-    probes = [(ports[check["port"]], check["path"]) for check in checks]
-    probes.append((int(template["metadata"]["annotations"]["prometheus.io/port"]), "/metrics"))
     balancers = list(yaml.safe_load_all((DEPLOY / "kubernetes/outside.yaml").read_text()))
     assert len(balancers) == kinds["StatefulSet"]["spec"]["replicas"]
     launches = []
-    for balancer in balancers:
-        (pod,) = balancer["spec"]["selector"].values()
-        fields = {"metadata.name": pod, "metadata.namespace": "default"}
-        fields["metadata.labels['topology.kubernetes.io/zone']"] = f"zone-{len(launches)}"
-        env = dict(secret)
-        for one in member["env"]:
-            env[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
-        args = [_expand(word, r"\$\((\w+)\)", env) for word in member["args"]]
-        hosts = [f"{pod}.woodpecker.default.svc", f"{pod}.{env['OUTSIDE_DOMAIN']}"]
+    for number, balancer in enumerate(balancers):
         kafka_ports = [served["kafka"], balancer["spec"]["ports"][0]["port"]]
-        launches.append(Launch(args, env, hosts, kafka_ports, probes))
+        launches.append(pod_launch(kinds["StatefulSet"], number, secret, kafka_ports))
+        assert list(balancer["spec"]["selector"].values()) == [launches[-1].env["POD_NAME"]]
     return launches
+
+
+def pod_launch(stateful_set, number, secret, kafka_ports):
+    """Return what Kubernetes would run in one pod of a StatefulSet."""
+    template, pod = stateful_set["spec"]["template"], f"{stateful_set['metadata']['name']}-{number}"
+    (member,) = template["spec"]["containers"]
+    ports = {port["name"]: port["containerPort"] for port in member["ports"]}
+    checks = [member[name]["httpGet"] for name in ("readinessProbe", "livenessProbe")]
+    probes = [(ports[check["port"]], check["path"]) for check in checks]
+    probes.append((int(template["metadata"]["annotations"]["prometheus.io/port"]), "/metrics"))
+    fields = {"metadata.name": pod, "metadata.namespace": "default"}
+    fields["metadata.labels['topology.kubernetes.io/zone']"] = f"zone-{number}"
+    env = dict(secret)
+    for one in member["env"]:
+        env[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
+    args = [_expand(word, r"\$\((\w+)\)", env) for word in member["args"]]
+    domains = f"{stateful_set['spec']['serviceName']}.default.svc", env["OUTSIDE_DOMAIN"]
+    return Launch(args, env, [f"{pod}.{domain}" for domain in domains], kafka_ports, probes)

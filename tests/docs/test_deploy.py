@@ -64,8 +64,10 @@ def login(env, program):
         return {}
     add = [*program, "user", "add", "shop", "--read", "*", "--write", "*", "--manage", "*"]
     key = subprocess.run(add, env=env, capture_output=True, text=True, check=True).stdout
-    return {
-        "security.protocol": "SASL_PLAINTEXT",
+    transport = {"security.protocol": "SASL_PLAINTEXT"}
+    if "WOODPECKER_TLS_CA" in env:
+        transport = {"security.protocol": "SASL_SSL", "ssl.ca.location": env["WOODPECKER_TLS_CA"]}
+    return transport | {
         "sasl.mechanism": "SCRAM-SHA-512",
         "sasl.username": "shop",
         "sasl.password": key.strip().rpartition(":")[2],

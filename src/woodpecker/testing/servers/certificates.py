@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import ipaddress
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -15,7 +16,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certificates:
-    """PEM files. ``server_*`` is for 127.0.0.1 to 127.0.0.3 and localhost, and for clients too."""
+    """PEM files. ``server_*`` is for the given addresses and localhost, and for clients too."""
 
     ca_file: Path
     server_certificate_file: Path
@@ -30,6 +31,7 @@ def make_certificates(
     days: int = 1,
     client: str = "client",
     authority: str = "woodpecker test authority",
+    addresses: Sequence[str] = ("127.0.0.1", "127.0.0.2", "127.0.0.3"),
 ) -> Certificates:
     """Write a new authority and certificates signed by it, good for so many days; below 0: expired.
 
@@ -47,7 +49,7 @@ def make_certificates(
     for owner in ("server", "client"):
         key = ec.generate_private_key(ec.SECP256R1())
         name = f"woodpecker test {owner}" if owner == "server" or client == "client" else client
-        signed = _leaf(name, ca_name, key, days).sign(ca_key, hashes.SHA256())
+        signed = _leaf(name, ca_name, key, days, addresses).sign(ca_key, hashes.SHA256())
         certificate = signed.public_bytes(serialization.Encoding.PEM)
         (directory / f"{owner}.pem").write_bytes(certificate)
         (directory / f"{owner}.key").write_bytes(
@@ -67,10 +69,13 @@ def make_certificates(
 
 
 def _leaf(
-    name: str, ca_name: x509.Name, key: ec.EllipticCurvePrivateKey, days: int
+    name: str,
+    ca_name: x509.Name,
+    key: ec.EllipticCurvePrivateKey,
+    days: int,
+    addresses: Sequence[str],
 ) -> x509.CertificateBuilder:
-    addresses = [ipaddress.ip_address(f"127.0.0.{number}") for number in (1, 2, 3)]
-    names = [x509.DNSName("localhost"), *map(x509.IPAddress, addresses)]
+    names = [x509.DNSName("localhost"), *map(x509.IPAddress, map(ipaddress.ip_address, addresses))]
     uses = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     return (
         _builder(_name(name), ca_name, key, days)

@@ -1,0 +1,5 @@
+apiVersion: v2
+name: woodpecker
+description: A Kafka-compatible streaming service on object storage
+version: 0.1.0
+appVersion: "0.1.0"

@@ -1,0 +1,19 @@
+{{- if .Values.outside.domain }}
+{{- range until (int .Values.members) }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-{{ . }}-outside
+  {{- with $.Values.outside.annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
+spec:
+  type: LoadBalancer
+  # A member can lead partitions a few seconds before its journal is ready.
+  publishNotReadyAddresses: true
+  selector: {statefulset.kubernetes.io/pod-name: {{ $.Release.Name }}-{{ . }}}
+  ports:
+    - {name: kafka-outside, port: 9094}
+{{- end }}
+{{- end }}

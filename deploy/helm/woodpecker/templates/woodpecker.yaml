@@ -1,0 +1,178 @@
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}
+  labels: {app: {{ .Release.Name }}}
+spec:
+  clusterIP: None
+  # Members find one another before they are ready.
+  publishNotReadyAddresses: true
+  selector: {app: {{ .Release.Name }}}
+  ports:
+    - {name: channels, port: 7300}
+    - {name: journal, port: 7100}
+    - {name: kafka, port: 9092}
+    - {name: http, port: 7400}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: {{ .Release.Name }}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  replicas: {{ .Values.members }}
+  serviceName: {{ .Release.Name }}
+  podManagementPolicy: Parallel
+  # A journal may hold what is nowhere else yet.
+  persistentVolumeClaimRetentionPolicy:
+    whenDeleted: Retain
+    whenScaled: Retain
+  selector:
+    matchLabels: {app: {{ .Release.Name }}}
+  template:
+    metadata:
+      labels: {app: {{ .Release.Name }}}
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "7400"
+    spec:
+      # Kubernetes would otherwise set variables that begin with WOODPECKER_, as settings do.
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 60
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets: {{ toJson . }}
+      {{- end }}
+      {{- if or .Values.separateMachines .Values.zones.only }}
+      # Two members on one machine could lose acknowledged messages together. Remove this rule only
+      # for a trial on a single machine, as with kind or minikube.
+      affinity:
+        {{- with .Values.zones.only }}
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: topology.kubernetes.io/zone, operator: In, values: {{ toJson . }}}
+        {{- end }}
+        {{- if .Values.separateMachines }}
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {app: {{ .Release.Name }}}
+        {{- end }}
+      {{- end }}
+      {{- if .Values.zones.spread }}
+      # A volume ties its member to the zone in which it first starts, so this is a requirement too.
+      # Remove it if your machines have no zone label, or the pods stay Pending.
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {app: {{ .Release.Name }}}
+      {{- end }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        fsGroup: 10001
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: woodpecker
+          image: {{ .Values.image | quote }}
+          imagePullPolicy: IfNotPresent
+          args:
+            - up
+            - --name=$(POD_NAME)
+            - --dir=/var/lib/woodpecker
+            - --advertise=$(POD_NAME).{{ .Release.Name }}.$(POD_NAMESPACE).svc
+            - --kafka=0.0.0.0:9092
+            {{- if .Values.outside.domain }}
+            - --kafka=outside@0.0.0.0:9094=$(POD_NAME).$(OUTSIDE_DOMAIN):9094
+            {{- end }}
+            - --http=0.0.0.0:7400
+            {{- range .Values.extraArgs }}
+            - {{ quote . }}
+            {{- end }}
+          env:
+            {{- if .Values.outside.domain }}
+            - {name: OUTSIDE_DOMAIN, value: {{ .Values.outside.domain | quote }}}
+            {{- end }}
+            - name: POD_NAME
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            {{- if eq (len .Values.zones.only) 1 }}
+            - {name: WOODPECKER_ZONE, value: {{ first .Values.zones.only | quote }}}
+            {{- else }}
+            # Kubernetes 1.35 copies this label from the machine. Before that, the zone stays unset,
+            # so neither consumers nor the placement of replicas can take it into account.
+            - name: WOODPECKER_ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
+            {{- if .Values.tls.existingSecret }}
+            - {name: WOODPECKER_TLS_CA, value: /etc/woodpecker/tls/ca.crt}
+            - {name: WOODPECKER_TLS_CERT, value: /etc/woodpecker/tls/tls.crt}
+            - {name: WOODPECKER_TLS_KEY, value: /etc/woodpecker/tls/tls.key}
+            {{- end }}
+          envFrom:
+            - secretRef: {name: {{ .Values.existingSecret | quote }}}
+          ports:
+            - {name: channels, containerPort: 7300}
+            - {name: journal, containerPort: 7100}
+            - {name: kafka, containerPort: 9092}
+            {{- if .Values.outside.domain }}
+            - {name: kafka-outside, containerPort: 9094}
+            {{- end }}
+            - {name: http, containerPort: 7400}
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+            periodSeconds: 2
+            timeoutSeconds: 5
+          livenessProbe:
+            httpGet: {path: /healthz, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # A member sizes its buffers by the memory limit, so it requests all of it.
+          resources:
+            requests: {cpu: {{ .Values.cpu | quote }}, memory: {{ .Values.memory }}}
+            limits: {memory: {{ .Values.memory }}}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: journal, mountPath: /var/lib/woodpecker}
+            - {name: tmp, mountPath: /tmp}
+            {{- if .Values.tls.existingSecret }}
+            - {name: tls, mountPath: /etc/woodpecker/tls, readOnly: true}
+            {{- end }}
+      volumes:
+        {{- with .Values.tls.existingSecret }}
+        - name: tls
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        - name: tmp
+          emptyDir: {}
+  volumeClaimTemplates:
+    - metadata:
+        name: journal
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storageClassName }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage }}

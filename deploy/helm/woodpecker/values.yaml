@@ -1,0 +1,42 @@
+# docs/kubernetes.md explains how to install this chart.
+
+# Build it from deploy/container/Containerfile.
+image: woodpecker:0.1.0
+imagePullSecrets: []
+
+# Drain the last member before you lower this number.
+members: 3
+
+# The Secret whose keys become environment variables. It needs WOODPECKER_STORE and
+# WOODPECKER_SECRET, and may hold the bucket's credentials. The chart never creates it.
+existingSecret: woodpecker
+
+# An existing service account whose role gives access to the bucket.
+serviceAccountName: ""
+
+tls:
+  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Naming one turns TLS on.
+  existingSecret: ""
+
+zones:
+  # Spreads the members evenly over zones. The machines then need zone labels.
+  spread: true
+  # The zones in which members may run. An empty list allows all.
+  only: []
+
+# Turn this off only for a trial on a single machine.
+separateMachines: true
+
+outside:
+  # Gives each pod a load balancer, which Kafka clients reach at POD.DOMAIN:9094.
+  domain: ""
+  # For example, your cloud's annotation for internal load balancers.
+  annotations: {}
+
+cpu: "1"
+memory: 2Gi
+storage: 20Gi
+storageClassName: ""
+
+# More arguments for `woodpecker up`, such as --linger-ms=250.
+extraArgs: []

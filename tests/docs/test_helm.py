@@ -1,0 +1,76 @@
+"""Helm accepts the chart, and the command line that it renders serves Kafka clients."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+import yaml
+from tests.docs.deploy_files import pod_launch
+from tests.docs.manifests import MANIFESTS, generated, helm
+from tests.docs.test_deploy import address_of, check_serves_kafka
+from tests.integration.cluster_kit import clean_env
+
+from woodpecker.testing.servers.certificates import make_certificates
+
+pytestmark = pytest.mark.integration
+
+TRIAL = "members=1,separateMachines=false,zones.spread=false"
+EVERYTHING = (
+    "members=5,existingSecret=store,tls.existingSecret=certificate,zones.only={east},"
+    "outside.domain=example.com,outside.annotations.scheme=internal,extraArgs={--linger-ms=5},"
+    "serviceAccountName=bucket,storageClassName=fast,imagePullSecrets[0].name=registry"
+)
+
+
+def rendered(values):
+    objects = list(yaml.safe_load_all(helm("template", "events", "--set", values)))
+    (members,) = (one for one in objects if one["kind"] == "StatefulSet")
+    return objects, members, members["spec"]["template"]["spec"]
+
+
+@pytest.mark.parametrize("values", ["members=3", TRIAL, EVERYTHING])
+def test_helm_finds_no_problem(values):
+    assert "0 chart(s) failed" in helm("lint", "--strict", "--set", values)
+
+
+@pytest.mark.parametrize("path", MANIFESTS, ids=lambda path: path.name)
+def test_the_plain_manifests_are_current(path):
+    assert path.read_text() == generated(path), "run `make manifests`"
+
+
+def test_an_unknown_value_is_refused_by_name():
+    with pytest.raises(ValueError, match="enabled"):
+        rendered("tls.enabled=true")
+
+
+def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():
+    objects, _, pod = rendered(TRIAL)
+    assert sorted(one["kind"] for one in objects) == [
+        "PodDisruptionBudget",
+        "Service",
+        "StatefulSet",
+    ]
+    assert not {"affinity", "topologySpreadConstraints"} & pod.keys()
+    assert "outside" not in str(pod).lower()
+
+
+def test_a_member_with_every_value_set_serves_kafka_over_tls(tmp_path):
+    objects, members, pod = rendered(EVERYTHING)
+    assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5
+    (container,) = pod["containers"]
+    assert container["envFrom"] == [{"secretRef": {"name": "store"}}]
+    (volume,) = (one for one in pod["volumes"] if "secret" in one)
+    assert volume["secret"]["secretName"] == "certificate"
+    (mount,) = (one for one in container["volumeMounts"] if one["name"] == volume["name"])
+    files = make_certificates(tmp_path, addresses=(address_of(0),))
+    for name, path in {
+        "ca.crt": files.ca_file,
+        "tls.crt": files.server_certificate_file,
+        "tls.key": files.server_key_file,
+    }.items():
+        shutil.copy(path, tmp_path / name)
+    launch = pod_launch(members, 0, {"WOODPECKER_SECRET": "0123456789abcdef" * 4}, [9092, 9094])
+    assert launch.env["WOODPECKER_ZONE"] == "east"
+    launch.env = {k: v.replace(mount["mountPath"], str(tmp_path)) for k, v in launch.env.items()}
+    check_serves_kafka([launch], tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / "store")))
