@@ -25,7 +25,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
-.PHONY: servers installed sim kill-short kill bench-guard check lint proto openapi reference screenshots format clean
+.PHONY: servers installed sim kill-short kill bench-guard check lint proto openapi reference manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -47,6 +47,7 @@ help:
 	@echo 'make proto      regenerate the Python code after a change of a .proto file'
 	@echo 'make openapi    regenerate docs/openapi.json after a change of /api/v1'
 	@echo 'make reference  regenerate docs/reference.md after a change of a public signature or docstring'
+	@echo 'make manifests  regenerate deploy/kubernetes after a change of the Helm chart (needs make servers)'
 	@echo 'make screenshots  retake the console screenshots in README.md (needs Chromium, takes two minutes)'
 	@echo 'make clean      remove $(VENV) and caches'
 
@@ -142,6 +143,9 @@ openapi: $(DEV)
 
 reference: $(BASE)
 	@$(BIN)/python tests/docs/reference.py
+
+manifests: $(DEV)
+	@$(BIN)/python -m tests.docs.manifests
 
 screenshots: $(DEV)
 	@$(BIN)/python demo/screenshots.py

@@ -77,13 +77,14 @@ async def test_only_the_records_without_keys_are_blamed_for_a_refused_batch(same
         programs.create_topics(address, topic, {"cleanup.policy": "compact"})
         producer, errors = Producer({"bootstrap.servers": address, "linger.ms": 60_000}), []
         producer.list_topics(topic, 30)
-        for key in ("k", None, "k"):
+        # If only one record is at fault, librdkafka blames all of them, also on Kafka.
+        for key in ("k", None, "k", None):
             producer.produce(topic, "v", key, 0, lambda error, _: errors.append(error.name()))
         producer.flush(30)
         return errors
 
     errors = await same(partial(asyncio.to_thread, program), "keyless")
-    assert [one == "INVALID_RECORD" for one in errors] == [False, True, False]
+    assert [one == "INVALID_RECORD" for one in errors] == [False, True, False, True]
 
 
 def lines_of(argv, env=None):

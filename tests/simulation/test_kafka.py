@@ -12,7 +12,7 @@ LATE_CONSUMER = 286  # a consumer begins while its stream is ending
 SLOW_FETCH = 383  # one Fetch meets many native transactions, and none of them is cached
 
 FOUND_BY_SEED = {
-    "kafka_takes_abandoned_requests": 20,
+    "kafka_takes_abandoned_requests": 38,
     "kafka_timeout_keeps_the_epoch": 1,
     "kafka_shows_aborted_batches": 1,
     "kafka_archive_passes_open_transactions": 1,
