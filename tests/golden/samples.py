@@ -15,6 +15,7 @@ from tests.golden import (
     mirror_samples,
     queue_samples,
     share_samples,
+    split_samples,
     start_samples,
     stream_samples,
     subscription_samples,
@@ -411,6 +412,16 @@ BINARY = [
         value=mirror_samples.COLUMNS,
     ),
     Golden(
+        file="stream-split-columns.v1",
+        make=lambda: stream_samples.encode_columns(split_samples.COLUMNS),
+        value=split_samples.COLUMNS,
+    ),
+    Golden(
+        file="stream-split-checkpoint.v5",
+        make=lambda: encode_checkpoint(split_samples.folded()),
+        value=split_samples.folded(),
+    ),
+    Golden(
         file="stream-start-columns.v1",
         make=lambda: stream_samples.encode_columns(start_samples.COLUMNS),
         value=start_samples.COLUMNS,
@@ -485,6 +496,11 @@ JSON = [
         file="stream-defaults.v1.json",
         make=lambda: stream_records.encode(TOPIC_DEFAULTS, nonce="5" * 32),
         value=TOPIC_DEFAULTS,
+    ),
+    Golden(
+        file="stream-layout.v1.json",
+        make=lambda: stream_records.encode(split_samples.LAYOUT, nonce="5" * 32),
+        value=split_samples.LAYOUT,
     ),
     Golden(
         file="stream-catalog-page.v1.json",

@@ -30,6 +30,7 @@ from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.records import CatalogHead, CatalogPage
+from woodpecker.streaming.core.splits import LayoutRecord
 
 HERE = Path(__file__).parent
 DECODERS: dict[str, Callable[[bytes], Any]] = {
@@ -68,6 +69,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-subscription-columns.v1": decode_columns,
     "stream-subscription-checkpoint.v5": decode_checkpoint,
     "stream-mirror-columns.v1": decode_columns,
+    "stream-split-columns.v1": decode_columns,
+    "stream-split-checkpoint.v5": decode_checkpoint,
+    "stream-layout.v1.json": partial(stream_records.decode, type_=LayoutRecord, where="golden"),
     "stream-start-columns.v1": decode_columns,
     "stream-queue-columns.v1": decode_columns,
     "stream-queue-checkpoint.v4": decode_checkpoint,

@@ -35,6 +35,7 @@ from woodpecker.streaming.core.records import (
     CheckpointsRecord,
     TopicDefaults,
 )
+from woodpecker.streaming.core.splits import LayoutRecord
 
 DECODERS: dict[str, Callable[..., Any]] = {
     "manifest": records.decode_manifest,
@@ -48,6 +49,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "fork": forks.decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
+    "slayout": partial(stream_records.decode, type_=LayoutRecord, where="record"),
     "saccess": partial(stream_records.decode, type_=Rules, where="record"),
     "cataloghead": partial(stream_records.decode, type_=CatalogHead, where="record"),
     "catalogpage": partial(stream_records.decode, type_=CatalogPage, where="record"),

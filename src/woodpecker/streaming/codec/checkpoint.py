@@ -28,6 +28,7 @@ from woodpecker.streaming.core.group_members import ConsumerGroup
 from woodpecker.streaming.core.kept import Marks
 from woodpecker.streaming.core.queue_records import QueueRow
 from woodpecker.streaming.core.share_groups import ShareGroup
+from woodpecker.streaming.core.slots import Cession
 from woodpecker.streaming.core.subscription_records import SubscriptionRow
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.mirrors import LastCopy
@@ -85,6 +86,8 @@ class _Fold(msgspec.Struct, array_like=True):
     mirrors: list[msgspec.Raw] = []
     promotions: list[msgspec.Raw] = []
     mirrored_groups: list[msgspec.Raw] = []
+    parent: str = ""
+    ceded: tuple[Cession, ...] = ()
 
 
 # Each of these decodes one row of a table, as a key and a value.

@@ -23,6 +23,7 @@ from woodpecker.streaming.core import (
     group_members,
     queue_records,
     share_groups,
+    split_records,
     subscription_records,
     txn_records,
 )
@@ -251,6 +252,8 @@ _KINDS = (
     _kind(82 | REQUIRED, batch_meta.Gap, _Gap),
     _kind(83 | REQUIRED, batch_meta.MirroredCommit, _Commit),
     _kind(84 | REQUIRED, batch_meta.Promote),
+    _kind(90 | REQUIRED, split_records.Cede),
+    _kind(91 | REQUIRED, split_records.SharedBytes),
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}

@@ -32,6 +32,7 @@ from woodpecker.streaming.core.records import (
     TopicDefaults,
     VchannelRecord,
 )
+from woodpecker.streaming.core.splits import LayoutRecord
 
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
 ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive
@@ -57,6 +58,7 @@ _KINDS: dict[type[object], str] = {
     BroadcastKey: "broadcastkey",
     KafkaBrokers: "skafka",
     Rules: "saccess",
+    LayoutRecord: "slayout",
 }
 _NEWEST_FORMATS: dict[type[object], int] = {CheckpointsRecord: ARCHIVE_FORMAT, Rules: ACLS_FORMAT}
 
@@ -92,6 +94,7 @@ POLICY = Key(path=f"{ROOT}policy", type=Policy)
 TOPIC_DEFAULTS = Key(path=f"{ROOT}defaults", type=TopicDefaults)
 CATALOG_HEAD = Key(path=f"{CATALOG}head", type=CatalogHead)
 ACCESS = Key(path=f"{ROOT}access", type=Rules)
+LAYOUT = Key(path=f"{ROOT}layout", type=LayoutRecord)
 
 NODES = Table(prefix=f"{ROOT}node/", type=NodeRecord, what="node")
 PCHANNELS = Table(prefix=f"{ROOT}p/", type=PchannelRecord, what="pchannel")

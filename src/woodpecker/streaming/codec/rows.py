@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from woodpecker.streaming.core import groups, offsets, values
-from woodpecker.streaming.core.archive_records import Extension, Replacement, Slice
+from woodpecker.streaming.core.archive_records import ArchiveObject, Extension, Replacement, Slice
 from woodpecker.streaming.core.tables import broadcasts, channels, producers, transactions
 from woodpecker.streaming.core.tables.archive import Archive
 
@@ -163,12 +163,25 @@ def _slice_row(one: Slice) -> tuple[Any, ...]:
     return row if one.end_index else row[:-1]
 
 
+def _object_row(one: ArchiveObject) -> tuple[Any, ...]:
+    """Leave out the fields that only a split sets, which those formats do not have either."""
+    row = msgspec.structs.astuple(one)
+    return row if one.stored_in or one.others_bytes else row[:-2]
+
+
+_AS_TUPLE: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {
+    **_FLAT,
+    Slice: _slice_row,
+    ArchiveObject: _object_row,
+}
+
+
 def to_wire(value: Any) -> Any:  # noqa: ANN401 - rows of any table
     """A value of the core as what is encoded."""
     # Most calls are for single fields, and a checkpoint has several rows for each channel.
     if type(value) is int or type(value) is str or value is None:
         return value
-    flat = _slice_row if type(value) is Slice else _FLAT.get(type(value))
+    flat = _AS_TUPLE.get(type(value))
     if flat is not None:
         return flat(value)
     row = _ROWS.get(type(value))

@@ -14,6 +14,8 @@ here changes the fold.
   mistaken for a repeat.
 - [C8] An unknown anonymous producer whose id was granted at or below ``forgotten_tick`` is
   ``EXPIRED``, because it may have been forgotten. One granted later was never in the log.
+- [C207] A leader never judges a partition that it has ceded. Its copy of a session may be outdated,
+  and the channel is not gone.
 """
 
 from __future__ import annotations
@@ -119,6 +121,8 @@ def judge(
     Args:
         tick: the tick that the batch's first entry would get now (``Ticks.first``).
     """
+    if fold.ceded and (moved := ceded(fold, asked.vcid)):
+        return Refuse(refusal=moved)
     session = fold.sessions.get(asked.producer)
     first = _unknown(fold, asked, tick) if session is None else _known(session, asked)
     if first is None and asked.epoch:
@@ -234,6 +238,20 @@ def gone(vcid: int) -> Refusal:
     )
 
 
+def ceded(fold: Fold, vcid: int) -> Refusal | None:
+    """Return a refusal if a split has moved the channel to another log [C207]."""
+    child = fold.child_for(vcid)
+    if child is None:
+        return None
+    text = f"channel {vcid} has moved to pchannel {child}; look up its current leader"
+    return Refusal(kind=ErrorCode.MOVED, message=text)
+
+
+def absent(fold: Fold, vcid: int) -> Refusal:
+    """Return the refusal for a channel that the fold lacks: it has either moved or is gone."""
+    return ceded(fold, vcid) or gone(vcid)
+
+
 def read_only(name: str) -> Refusal:
     """Return the refusal for a write to a mirror."""
     return Refusal(
@@ -247,7 +265,7 @@ def read_only(name: str) -> Refusal:
 def write_refusal(fold: Fold, vcid: int) -> Refusal | None:
     """Return a refusal if a channel does not exist, or only copiers may write to it [C190]."""
     if vcid not in fold.vchannels:
-        return gone(vcid)
+        return absent(fold, vcid)
     return read_only(fold.vchannels[vcid].name) if vcid in fold.mirrors else None
 
 

@@ -59,11 +59,11 @@ def is_archived(fold: Fold) -> bool:
 
     A log that has only ever had one channel is read and trimmed in place, unless its policy needs
     slices or it has too many aborted transactions. Once anything has been copied, the answer stays
-    true.
+    true, also for both sides of a split.
     """
     if fold.features < ARCHIVE:
         return False
-    if len(fold.vchannels) > 1 or fold.deleted or fold.archives:
+    if len(fold.vchannels) > 1 or fold.deleted or fold.archives or fold.parent or fold.ceded:
         return True
     if len(fold.aborted_txns) > MOST_ABORTS:
         return True

@@ -90,6 +90,8 @@ class ArchiveObject(Struct, frozen=True, array_like=True, gc=False):
         storage: the index of the log's storage to which it was written.
         live_bytes: the size of its slices that are still listed. The fold computes this.
         dead_tick: since when it has had dead bytes, or 0. The fold computes this as well.
+        stored_in: the ancestor whose log stores it, or "" for this log [C213].
+        others_bytes: the size of the slices that other logs may still list after a split [C216].
     """
 
     token: int
@@ -98,6 +100,13 @@ class ArchiveObject(Struct, frozen=True, array_like=True, gc=False):
     size_bytes: int
     live_bytes: int = 0
     dead_tick: int = 0
+    stored_in: str = ""
+    others_bytes: int = 0
+
+    @property
+    def used_bytes(self) -> int:
+        """The size of the slices that any log may still list."""
+        return self.live_bytes + self.others_bytes
 
 
 class Extension(Struct, frozen=True, array_like=True):

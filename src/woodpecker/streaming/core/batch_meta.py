@@ -15,6 +15,7 @@ from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.groups import Committed, Generation
 from woodpecker.streaming.core.queue_records import QueueRecord
 from woodpecker.streaming.core.share_groups import ShareRecord
+from woodpecker.streaming.core.split_records import Cede, SharedBytes
 from woodpecker.streaming.core.subscription_records import SubscriptionRecord
 from woodpecker.streaming.core.txn_records import TxnRecord
 
@@ -245,6 +246,8 @@ Body = (
     | QueueRecord
     | ShareRecord
     | SubscriptionRecord
+    | Cede
+    | SharedBytes
 )  # fmt: skip
 
 

@@ -7,7 +7,8 @@
 3      the archive, compaction and retention by size; Kafka's transactions and its consumer protocol
 4      work queues: shared subscriptions and Kafka's share groups
 5      the progress of subscriptions in the log; where the removed messages of a channel end;
-       producers' names are scoped to their channel; the snapshot of the channels' records; mirrors
+       producers' names are scoped to their channel; the snapshot of the channels' records; mirrors;
+       splitting a log
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -32,6 +33,7 @@ CATALOG_SNAPSHOT = EXACT_STARTS = SUBSCRIPTIONS_IN_LOG = 5
 EXACT_STARTS = SUBSCRIPTIONS_IN_LOG = 5
 INDEXED_SEGMENTS = 5
 MIRRORS = 5
+SPLITS = 5
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

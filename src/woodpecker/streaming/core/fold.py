@@ -12,7 +12,7 @@ The tables are in ``core/tables/``, and ``codec/checkpoint.py`` turns a fold int
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 from typing import Any
 
@@ -26,6 +26,8 @@ from woodpecker.streaming.core.group_members import MemberRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
 from woodpecker.streaming.core.queue_records import QueueRecord
 from woodpecker.streaming.core.share_groups import ShareRecord
+from woodpecker.streaming.core.slots import Cession, child_for
+from woodpecker.streaming.core.split_records import Cede, SharedBytes
 from woodpecker.streaming.core.subscription_records import SubscriptionRecord
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
@@ -64,6 +66,9 @@ from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 
 __all__ = ["Fold", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
 
+# A row of these tables can serve several channels, so both sides of a split may keep it.
+SHARED_TABLES = ("sessions", "archive_objects")
+
 _ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord
 
 
@@ -76,6 +81,8 @@ class Fold:
         limit: the tick limit of the newest batch.
         counted_from: the seq of the term record with which the counting of Kafka offsets began,
             or -1 if they are not counted yet.
+        parent: the pchannel from which this log was split off, or "".
+        ceded: what this log has given to its children, oldest first.
     """
 
     next_seq: int = 0
@@ -87,6 +94,8 @@ class Fold:
     is_closed: bool = False
     limits: TableLimits = field(default_factory=TableLimits)
     counted_from: int = -1
+    parent: str = ""
+    ceded: tuple[Cession, ...] = ()
     vchannels: ChannelTable = field(default_factory=ChannelTable)
     sessions: ProducerTable = field(default_factory=ProducerTable)
     open: TransactionTable = field(default_factory=TransactionTable)
@@ -129,6 +138,10 @@ class Fold:
         if channel is None:
             return self.next_seq
         return max(channel.trim_before, self.archives.of(vcid).end_seq)
+
+    def child_for(self, vcid: int) -> str | None:
+        """Return the child to which this log has ceded a channel, or None if it has not."""
+        return child_for(self.ceded, vcid)
 
     def apply(self, meta: BatchMeta) -> None:
         """Apply the next batch of the log.
@@ -256,6 +269,10 @@ class Fold:
                 self.policies.set(vcid, body.policy)
             case ChangeArchives():
                 self._change_archives(body, meta.tick)
+            case SharedBytes():
+                self.archive_objects.lower_others(body.others, meta.tick)
+            case Cede():
+                self.cede(body.cession)
 
     def _begin_term(self, meta: BatchMeta, term: kinds.Term) -> None:
         self.term, self.incarnation, self.is_closed = meta.column.term, term.incarnation, False
@@ -290,6 +307,23 @@ class Fold:
         self.archives.pop(vcid, None)
         if self.offsets.pop(vcid, None) is not None:
             self.kafka_sessions.drop_channel(vcid)
+
+    def cede(self, cession: Cession) -> None:
+        """Remove the channels that a child has taken over, as the ``Cede`` record does."""
+        if cession not in self.ceded:
+            self.ceded = (*self.ceded, cession)
+            self.retain(lambda vcid: not cession.covers(vcid))
+
+    def retain(self, keeps: Callable[[int], bool]) -> None:
+        """Reduce the tables to one side of a split. The side that keeps vcid 0 keeps the groups.
+
+        Unlike ``drop_channel``, this aborts no transaction and counts no slice as dead.
+        """
+        for name in _TABLES:
+            if name not in SHARED_TABLES:
+                getattr(self, name).retain(keeps)
+        self.sessions.retain_sessions(keeps, self.open)
+        self.archive_objects.retain_slices(self.archives.values())
 
     def _raise_start(self, vcid: int, cut: kinds.Cut, tick: int) -> None:
         if (counted := self.offsets.get(vcid)) is not None:

@@ -60,7 +60,7 @@ def _run_length(slices: Sequence[Slice], most_bytes: int, most_us: int) -> int:
 
 def is_worth_rewriting(stored: ArchiveObject, now_us: int, settings: StreamSettings) -> bool:
     """Return whether half of an object is dead, or any of it has been for a long time."""
-    if 2 * stored.live_bytes <= stored.size_bytes:
+    if 2 * stored.used_bytes <= stored.size_bytes:
         return True
     return 0 < stored.dead_tick <= now_us - settings.archive_dead_age_ms * 1000
 

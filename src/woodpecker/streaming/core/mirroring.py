@@ -19,7 +19,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.admission import absent
 from woodpecker.streaming.core.batch_meta import Gap, MirroredRecords, Promote
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups import Committed, Group, changes
@@ -60,7 +60,7 @@ def with_gaps(batches: Iterable[Copied], first: int, end: int, leader_epoch: int
 def copy_refusal(fold: Fold, vcid: int, offset: int) -> Refusal | None:
     """Return why a copier may not append at ``offset`` now, or None if it may [C191, C192]."""
     if vcid not in fold.vchannels:
-        return gone(vcid)
+        return absent(fold, vcid)
     name = fold.vchannels[vcid].name
     if vcid not in fold.mirrors:
         state = "was promoted" if vcid in fold.promotions else "is not a mirror"
@@ -79,7 +79,7 @@ def judge_promotion(fold: Fold, vcid: int, end: int | None) -> Promote | Refusal
         end: where the partition must end, or None to promote it in any case.
     """
     if vcid not in fold.mirrors:
-        return None if vcid in fold.vchannels else gone(vcid)
+        return None if vcid in fold.vchannels else absent(fold, vcid)
     return Promote() if end is None else copy_refusal(fold, vcid, end) or Promote()
 
 

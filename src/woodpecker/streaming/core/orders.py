@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from woodpecker.streaming.core.admission import Refuse, gone, open_txn, write_refusal
+from woodpecker.streaming.core.admission import Refuse, absent, ceded, gone, open_txn, write_refusal
 from woodpecker.streaming.core.archive_records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
@@ -25,10 +25,11 @@ from woodpecker.streaming.core.batch_meta import (
     Trim,
 )
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.producer_names import name_of
+from woodpecker.streaming.core.producer_names import name_of, namesake_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.tables.broadcasts import Place
 from woodpecker.streaming.core.tables.producers import Verdict, order_of
+from woodpecker.streaming.core.tables.transactions import REPLACED
 from woodpecker.streaming.settings import StreamSettings
 
 OPEN, FORGOTTEN = "open", "forgotten"
@@ -83,6 +84,15 @@ def grant(fold: Fold, producer: str, *, tick: int) -> Grant | Refuse:
     return Refuse(refusal=refusal, rests_on=fold.next_seq)
 
 
+def aborts_before_grant(fold: Fold, producer: str) -> list[AbortTxn]:
+    """Return the records that end the transactions of the namesakes which a new epoch fences."""
+    return [
+        AbortTxn(txn=number, reason=REPLACED)
+        for number, txn in fold.open.items()
+        if namesake_of(txn.producer, txn.vcid) == producer
+    ]
+
+
 def granted(fold: Fold, producer: str) -> AttachedAs:
     """The session as it stands, after its Grant was applied."""
     session = fold.sessions[producer]
@@ -121,6 +131,8 @@ def judge_create(
     fold: Fold, vcid: int, create: Create, *, settings: StreamSettings
 ) -> Write | Written | Refuse:
     """AppendControl vc-create: GONE if it was deleted, LATER if the pchannel is full."""
+    if moved := ceded(fold, vcid):
+        return Refuse(refusal=moved)
     if vcid in fold.deleted:
         return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
     known = fold.vchannels.get(vcid)
@@ -133,8 +145,10 @@ def judge_create(
     return Write(body=create, vcid=vcid)
 
 
-def judge_delete(fold: Fold, vcid: int) -> Write | Written:
+def judge_delete(fold: Fold, vcid: int) -> Write | Written | Refuse:
     """AppendControl vc-delete. A channel that never was here is deleted too: its create may still be under way."""
+    if moved := ceded(fold, vcid):
+        return Refuse(refusal=moved)
     if vcid in fold.deleted:
         return _written(fold, Place(seq=-1))
     return Write(body=Delete(), vcid=vcid)
@@ -144,7 +158,7 @@ def judge_trim(fold: Fold, vcid: int, before: int) -> Write | Written | Refuse:
     """AppendControl vc-trim: hides what was delivered below the seq ``before``. INVALID above the tail."""
     known = fold.vchannels.get(vcid)
     if known is None:
-        return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
+        return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
     if before <= known.trim_before:
         return _written(fold, Place(seq=-1))
     if before > fold.next_seq:
@@ -160,7 +174,7 @@ def judge_keep(
     """AppendControl vc-keep: how long the channel keeps messages. ``version`` is as in C65."""
     known = fold.vchannels.get(vcid)
     if known is None:
-        return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
+        return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
     if version is not None and fold.policies.of(vcid).version > version:
         text = f"channel {vcid} has its age from a later change; repeat this one if it is wanted"
         return _refuse(fold, ErrorCode.INVALID, text)
@@ -172,7 +186,7 @@ def judge_keep(
 def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Refuse:
     """AppendControl vc-policy. An order that was delayed must not undo a later one [C65]."""
     if vcid not in fold.vchannels:
-        return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
+        return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
     known = fold.policies.of(vcid)
     if known.version > policy.version:
         text = f"channel {vcid} has its policy from a later change; repeat this one if it is wanted"
@@ -187,6 +201,8 @@ def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Writ
 
     Below the floor INVALID: such a broadcast is finished everywhere. Without the channel GONE.
     """
+    if moved := ceded(fold, vcid):
+        return Refuse(refusal=moved)
     known = fold.broadcasts.get((broadcast.id, vcid))
     if known is not None:
         return _written(fold, known)

@@ -8,10 +8,6 @@ only the one with the higher epoch may write. Epochs are seqs of one log, so the
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.batch_meta import AbortTxn
-from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.tables.transactions import REPLACED
-
 _SEPARATOR = "\x00@"
 _VCID_MAX_DIGITS = 19
 
@@ -33,10 +29,7 @@ def namesake_of(producer: str, vcid: int) -> str:
     return in_channel(name, vcid) if name == producer else name
 
 
-def aborts_before_grant(fold: Fold, producer: str) -> list[AbortTxn]:
-    """Return the records that end the transactions of the namesakes which a new epoch fences."""
-    return [
-        AbortTxn(txn=number, reason=REPLACED)
-        for number, txn in fold.open.items()
-        if namesake_of(txn.producer, txn.vcid) == producer
-    ]
+def channel_of(producer: str) -> int:
+    """Return the vcid in a producer's id, or 0 if it has none."""
+    vcid = producer[len(name_of(producer)) + len(_SEPARATOR) :]
+    return int(vcid) if vcid.isdecimal() else 0

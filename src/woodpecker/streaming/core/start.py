@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.admission import absent
 from woodpecker.streaming.core.archive_search import log_begins
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
 from woodpecker.streaming.core.features import EXACT_STARTS
@@ -58,10 +58,10 @@ class ChannelStart(Struct, frozen=True, kw_only=True):
 
 
 def channel_in(fold: Fold, vcid: int) -> Vchannel:
-    """Return a channel. Raises: Refused (GONE)."""
+    """Return a channel. Raises: Refused (GONE or MOVED)."""
     channel = fold.vchannels.get(vcid)
     if channel is None:
-        raise Refused(gone(vcid))
+        raise Refused(absent(fold, vcid))
     return channel
 
 

@@ -15,6 +15,8 @@ awaiting anything in between, and responds once the row is durable [C6]. A refus
   connection would otherwise end the next transaction halfway.
 - [C73] After a restore, an id gets a new producer id before it opens a transaction. Restored
   partitions may know later epochs than the coordinator, and would take new batches for retries.
+- [C209] A participant is identified by its name and vcid. Its pchannel is only where routing begins,
+  and two requests may name different ones after a split.
 """
 
 from __future__ import annotations
@@ -117,9 +119,8 @@ def add_participants(
         return concurrent(who)
     if row.phase is not Phase.OPEN and (row.log_id != log_id or row.epoch > LAST_EPOCH):
         return _unknown(who)
-    known = set(row.participants)
-    new = [one for one in dict.fromkeys(participants) if one not in known]
-    if sum(_size_of(one) for one in (*known, *new) if not one.vcid) > GROUPS_MAX_BYTES:
+    new = _not_added(row, participants)
+    if sum(_size_of(one) for one in (*row.participants, *new) if not one.vcid) > GROUPS_MAX_BYTES:
         text = f"the names of a transaction's groups may take at most {GROUPS_MAX_BYTES} bytes together"
         return Refusal(kind=ErrorCode.INVALID, message=text)
     return _additions(who, new)
@@ -161,11 +162,10 @@ def verify_write(
         return refusal
     if row.phase is not Phase.OPEN:
         return _bad_state(who, "has no open transaction")
-    missing = set(participants).difference(row.participants)
-    if not missing:
+    new = _not_added(row, participants)
+    if not new:
         return ()
     channels = {one.name for one in row.participants if one.vcid}
-    new = [one for one in dict.fromkeys(participants) if one in missing]
     for one in new:
         if not one.vcid or one.name not in channels:
             return _bad_state(who, f"has not added {one.name!r} to its transaction")
@@ -245,6 +245,14 @@ def concurrent(who: Holder) -> Refusal:
     """Return the refusal for a request that must wait for the markers of the last transaction."""
     text = f"the last transaction of {who.transactional_id!r} is still being ended; try again"
     return Refusal(kind=ErrorCode.LATER, message=text, reason=CONCURRENT)
+
+
+def _not_added(row: TransactionalId, participants: Sequence[Participant]) -> list[Participant]:
+    """Return the participants that the id's transaction lacks, each of them once [C209]."""
+    new = {(one.name, one.vcid): one for one in participants}
+    for one in row.participants:
+        new.pop((one.name, one.vcid), None)
+    return list(new.values())
 
 
 def _additions(who: Holder, new: Sequence[Participant]) -> Sequence[IdRecord]:

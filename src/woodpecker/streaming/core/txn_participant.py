@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from msgspec import Struct
 
+from woodpecker.streaming.core.admission import ceded
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.participants import OpenTxn
 from woodpecker.streaming.core.txn_coordinator import Holder
 from woodpecker.streaming.core.txn_records import GroupMarker, Marker, Target
@@ -100,7 +101,11 @@ def marker_for(
 
     With None, respond once all earlier records are durable. A channel that the log does not know
     counts as done, but only after a proof of ownership [C7].
+
+    Raises: Refused (MOVED): the partition, and with it the transaction, is in a child [C209].
     """
+    if isinstance(target, int) and (moved := ceded(fold, target)):
+        raise Refused(moved)
     txn = fold.open_txns.of(target, producer)
     closed = fold.closed_txns.get((target, producer))
     if (txn is not None and number < txn.number) or (closed and number <= closed.number):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from operator import attrgetter
 
@@ -16,7 +17,7 @@ from woodpecker.streaming.core.archive_records import (
     Replacement,
     Slice,
 )
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import Table, VcidTable
 
 _END_SEQ, _END_OFFSET = attrgetter("end_seq"), attrgetter("end_offset")
 
@@ -79,16 +80,41 @@ class ObjectTable(Table[int, ArchiveObject]):
         for one in slices:
             self._count(self[one.token], -one.size_bytes, tick)
 
+    def retain_slices(self, archives: Iterable[Archive]) -> None:
+        """Keep the objects of one side of a split. The other side's slices stay live [C216]."""
+        own = Counter[int]()
+        for archive in archives:
+            for one in archive.slices:
+                own[one.token] += one.size_bytes
+        for token, known in list(self.items()):
+            if token in own:
+                others = known.used_bytes - own[token]
+                self[token] = structs.replace(known, live_bytes=own[token], others_bytes=others)
+            else:
+                del self[token]
+
+    def inherit_from(self, parent: str) -> None:
+        """Note in a child's first fold that its objects are stored by its ancestors [C213]."""
+        for token, known in self.items():
+            self[token] = structs.replace(known, stored_in=known.stored_in or parent)
+
+    def lower_others(self, others: Iterable[tuple[int, int]], tick: int) -> None:
+        """Count slices of other logs as dead, given by token the bytes that they still use."""
+        for token, others_bytes in others:
+            if (known := self.get(token)) and others_bytes < known.others_bytes:
+                self._count(structs.replace(known, others_bytes=others_bytes), 0, tick)
+
     def _count(self, known: ArchiveObject, more_bytes: int, tick: int) -> None:
         live_bytes = known.live_bytes + more_bytes
         if not live_bytes:
             del self[known.token]
             return
-        dead_tick = (known.dead_tick or tick) if live_bytes < known.size_bytes else 0
+        has_dead = live_bytes + known.others_bytes < known.size_bytes
+        dead_tick = (known.dead_tick or tick) if has_dead else 0
         self[known.token] = structs.replace(known, live_bytes=live_bytes, dead_tick=dead_tick)
 
 
-class ArchiveTable(Table[int, Archive]):
+class ArchiveTable(VcidTable[Archive]):
     """Holds the archives by vcid. A channel has no row before its first round."""
 
     def of(self, vcid: int) -> Archive:
@@ -134,7 +160,7 @@ class ArchiveTable(Table[int, Archive]):
         return old
 
 
-class UncopiedTable(Table[int, int]):
+class UncopiedTable(VcidTable[int]):
     """Holds by vcid the seq from which the log must be read to get a channel's uncopied messages.
 
     A channel has a row only while it has messages beyond the end of its archive. This is a table of
@@ -142,7 +168,7 @@ class UncopiedTable(Table[int, int]):
     """
 
 
-class PolicyTable(Table[int, Policy]):
+class PolicyTable(VcidTable[Policy]):
     """Holds by vcid the policies that differ from the default."""
 
     def of(self, vcid: int) -> Policy:

@@ -33,6 +33,35 @@ class Table(dict[K, V]):
         for name in vars(self):
             setattr(self, name, stored[name])
 
+    def vcid_of(self, key: K) -> int:
+        """Return the channel that a row follows in a split, or 0 if it stays in its log."""
+        raise NotImplementedError
+
+    def retain(self, keeps: Callable[[int], bool]) -> None:
+        """Remove the rows that belong to the other side of a split."""
+        for key in [key for key in self if not keeps(self.vcid_of(key))]:
+            self.remove(key)
+
+    def remove(self, key: K) -> V:
+        """Remove a row and return it. A table with an index overrides this."""
+        return self.pop(key)
+
+
+class VcidTable(Table[int, V]):
+    """A table with at most one row for each channel, whose key is the vcid."""
+
+    def vcid_of(self, key: int) -> int:
+        """Return the key."""
+        return key
+
+
+class CoordinatorTable(Table[str, V]):
+    """A table of groups or transactional ids by name."""
+
+    def vcid_of(self, key: str) -> int:
+        """Return 0, because the name alone decides which log coordinates it [C35]."""
+        return 0
+
 
 class PerChannelTable(Table[tuple[int, K], V]):
     """A table whose keys begin with a vcid. It finds a channel's rows without visiting the others.
@@ -43,6 +72,10 @@ class PerChannelTable(Table[tuple[int, K], V]):
     # The index is built when it is first needed. As a slot it is neither copied nor stored.
     __slots__ = ("_index",)
     _index: dict[int, dict[K, None]]
+
+    def vcid_of(self, key: tuple[int, K]) -> int:
+        """Return the first part of the key."""
+        return key[0]
 
     def keys_of(self, vcid: int) -> list[tuple[int, K]]:
         """Return the keys of one channel."""

@@ -30,6 +30,10 @@ class BroadcastTable(Table[tuple[int, int], Place]):
         super().__init__(rows or ())
         self.broadcast_floor = broadcast_floor
 
+    def vcid_of(self, key: tuple[int, int]) -> int:
+        """Return the channel to which the broadcast was written."""
+        return key[1]
+
     def add(self, meta: BatchMeta, broadcast: Broadcast) -> None:
         """Record a broadcast, and drop those that it reports as finished."""
         if broadcast.floor > self.broadcast_floor:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Create
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import VcidTable
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,7 +22,7 @@ class Vchannel:
     retention_bytes: int | None = None
 
 
-class ChannelTable(Table[int, Vchannel]):
+class ChannelTable(VcidTable[Vchannel]):
     """Holds the existing channels by vcid, and the vcids of the deleted ones.
 
     Deleted vcids are remembered forever [C11]. Otherwise a delayed order to create the channel
@@ -79,3 +79,8 @@ class ChannelTable(Table[int, Vchannel]):
         """Change how long the channel keeps messages. None means forever."""
         if vcid in self:
             self[vcid] = replace(self[vcid], retention_age_s=age_s)
+
+    def remove(self, key: int) -> Vchannel:
+        """Remove a channel that continues in another log, and so does not count as deleted."""
+        self._sorted = None
+        return self.pop(key)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
 from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord, after_record
 from woodpecker.streaming.core.groups import Generation
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import CoordinatorTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 
 _WITHOUT_MEMBERS = Generation(number=0, protocol_type="consumer")
 
 
-class ConsumerGroupTable(Table[str, ConsumerGroup]):
+class ConsumerGroupTable(CoordinatorTable[ConsumerGroup]):
     """Has a row for each group whose latest members used that protocol, even if all have left."""
 
     def apply(self, record: MemberRecord, groups: GroupTable, tick: int) -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
 from woodpecker.streaming.core.groups import Group, committed, forgotten, rebalanced
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import CoordinatorTable
 
 
-class GroupTable(Table[str, Group]):
+class GroupTable(CoordinatorTable[Group]):
     """Holds the generation and the committed offsets of each consumer group by name."""
 
     def apply(self, record: Commit | Rebalance | Forget, tick: int) -> None:

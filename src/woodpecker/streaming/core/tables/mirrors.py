@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import Struct
 
 from woodpecker.streaming.core.batch_meta import Commit, Forget, MirroredCommit, Rebalance
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import CoordinatorTable, VcidTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 
 
@@ -16,15 +16,15 @@ class LastCopy(Struct, frozen=True, array_like=True, gc=False):
     leader_epoch: int = -1
 
 
-class MirrorTable(Table[int, LastCopy]):
+class MirrorTable(VcidTable[LastCopy]):
     """Has a row by vcid for each partition that only a copier may write to."""
 
 
-class PromotionTable(Table[int, int]):
+class PromotionTable(VcidTable[int]):
     """Holds by vcid the offset at which a mirrored partition became writable."""
 
 
-class MirroredGroupTable(Table[str, int]):
+class MirroredGroupTable(CoordinatorTable[int]):
     """Holds by name the tick of a copier's last commit for a consumer group."""
 
     def follow(self, record: Commit | Rebalance | Forget, groups: GroupTable, tick: int) -> None:

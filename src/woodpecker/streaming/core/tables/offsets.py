@@ -6,10 +6,10 @@ from msgspec import structs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.offsets import Offsets, counted, delivered
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import VcidTable
 
 
-class OffsetTable(Table[int, Offsets]):
+class OffsetTable(VcidTable[Offsets]):
     """Holds the next offset of each channel by vcid. It is empty until counting begins."""
 
     def advance(self, meta: BatchMeta) -> None:

@@ -21,7 +21,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.isolation import may_forget_abort
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import CoordinatorTable, Table
 from woodpecker.streaming.core.txn_records import PendingOffset, Target, TxnOffsets
 
 
@@ -60,6 +60,10 @@ class AbortedTxn(Struct, frozen=True, array_like=True):
 class OpenTxnTable(Table[Target, tuple[OpenTxn, ...]]):
     """Holds the open transactions of each participant that has any, oldest first."""
 
+    def vcid_of(self, key: Target) -> int:
+        """Return the participant's vcid, or 0 for a group."""
+        return key if isinstance(key, int) else 0
+
     def of(self, target: Target, producer: int) -> OpenTxn | None:
         """Return the producer's open transaction at a participant, or None."""
         for txn in self.get(target, ()):
@@ -92,6 +96,10 @@ class ClosedTxnTable(Table[tuple[Target, int], ClosedTxn]):
     Rows are evicted like the sessions of producers, so none goes while it is young.
     """
 
+    def vcid_of(self, key: tuple[Target, int]) -> int:
+        """Return the participant's vcid, or 0 for a group."""
+        return key[0] if isinstance(key[0], int) else 0
+
     def add(self, key: tuple[Target, int], closed: ClosedTxn, limits: TableLimits) -> None:
         """Record a marker."""
         if self.pop(key, None) is None:
@@ -121,6 +129,16 @@ class AbortedTxnTable(Table[_AbortedKey, AbortedTxn]):
     __slots__ = ("_index",)
     _index: dict[int, deque[_AbortedKey]]
 
+    def vcid_of(self, key: _AbortedKey) -> int:
+        """Return the first part of the key."""
+        return key[0]
+
+    def remove(self, key: _AbortedKey) -> AbortedTxn:
+        """Remove a row out of order, after which the index must be built again."""
+        if hasattr(self, "_index"):
+            del self._index
+        return self.pop(key)
+
     def add(self, vcid: int, txn: OpenTxn, marker: BatchMeta) -> None:
         """Record that ``marker`` aborted a transaction."""
         key = vcid, txn.producer, txn.number
@@ -144,7 +162,7 @@ class AbortedTxnTable(Table[_AbortedKey, AbortedTxn]):
         return self._index
 
 
-class PendingOffsetTable(Table[str, tuple[PendingOffset, ...]]):
+class PendingOffsetTable(CoordinatorTable[tuple[PendingOffset, ...]]):
     """Holds the pending offsets of each consumer group that has any, in the order of writing.
 
     Of two commits for one partition, the one that was written later wins [C75]. So an offset that

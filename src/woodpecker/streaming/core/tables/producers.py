@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from dataclasses import dataclass
 
 from msgspec import Struct, structs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, TableLimits
+from woodpecker.streaming.core.producer_names import channel_of
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.values import Position
 
@@ -147,6 +148,18 @@ class ProducerTable(Table[str, Session]):
         self[producer] = structs.replace(
             session, epoch=meta.seq, last_tick=meta.tick, last_number=-1
         )
+
+    def retain_sessions(self, keeps: Callable[[int], bool], open_txns: Container[int]) -> None:
+        """Keep the sessions of one side of a split, each with its transactions on that side.
+
+        A session whose id names no channel may write to either side, so both keep it [C210].
+        """
+        for producer, session in list(self.items()):
+            still_open = tuple(one for one in session.open if one in open_txns)
+            if (vcid := channel_of(producer)) and not keeps(vcid) and not still_open:
+                del self[producer]
+            elif still_open != session.open:
+                self[producer] = structs.replace(session, open=still_open)
 
     def has_room(self, tick: int, limits: TableLimits) -> bool:
         """Return whether a batch at ``tick`` may introduce a new producer."""

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord, after_record
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import CoordinatorTable
 
 
-class ShareGroupTable(Table[str, ShareGroup]):
+class ShareGroupTable(CoordinatorTable[ShareGroup]):
     """Has a row for each share group, and for each name that has settings."""
 
     def apply(self, record: ShareRecord) -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.kept import Marks, left, written
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import VcidTable
 
 
-class SizeTable(Table[int, Marks]):
+class SizeTable(VcidTable[Marks]):
     """Holds by vcid what was written since offsets are counted and may still be stored."""
 
     def add_batch(self, meta: BatchMeta, retention_age_s: int | None) -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import VcidTable
 
 
-class StartTable(Table[int, tuple[int, int]]):
+class StartTable(VcidTable[tuple[int, int]]):
     """Holds by vcid the seq and index after the last removed message, if a record has named them."""
 
     def apply(self, vcid: int, cut: Cut, seq: int, offset: int) -> None:

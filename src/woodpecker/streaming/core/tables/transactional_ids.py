@@ -10,7 +10,7 @@ from enum import IntEnum
 from msgspec import Struct
 from msgspec.structs import replace
 
-from woodpecker.streaming.core.tables.base import Table
+from woodpecker.streaming.core.tables.base import CoordinatorTable
 from woodpecker.streaming.core.txn_records import (
     NO_NUMBER,
     NO_PRODUCER,
@@ -63,7 +63,7 @@ class TransactionalId(Struct, frozen=True, array_like=True):
         return self.phase in (Phase.OPEN, Phase.ENDING)
 
 
-class TransactionalIdTable(Table[str, TransactionalId]):
+class TransactionalIdTable(CoordinatorTable[TransactionalId]):
     """Holds the row of each transactional id, longest idle first."""
 
     def apply(self, record: IdRecord, seq: int, tick: int) -> None:

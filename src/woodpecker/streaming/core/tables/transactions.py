@@ -40,6 +40,10 @@ class TransactionTable(Table[int, Txn]):
         super().__init__(rows or ())
         self.ignored = ignored
 
+    def vcid_of(self, key: int) -> int:
+        """Return the transaction's channel."""
+        return self[key].vcid
+
     def add_batch(self, meta: BatchMeta, data: Data, sessions: ProducerTable) -> int | None:
         """Add a batch to its transaction. If it commits, return the number of all its messages."""
         if data.begin:

@@ -22,9 +22,9 @@ from woodpecker.streaming.core.admission import (
 )
 from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
-from woodpecker.streaming.core.orders import AttachedAs, attach, grant, granted
+from woodpecker.streaming.core.orders import AttachedAs, aborts_before_grant, attach, grant, granted
 from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.producer_names import aborts_before_grant, in_channel, name_of
+from woodpecker.streaming.core.producer_names import in_channel, name_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
 from woodpecker.streaming.node.leader import PchannelLeader
