@@ -41,6 +41,7 @@ from woodpecker.streaming import (
     mirror_requests,
     requests,
     retention_requests,
+    split_requests,
     work_frames,
 )
 from woodpecker.streaming.core.groups import home_of
@@ -324,6 +325,7 @@ GRPC = {
     "Drain": (OPERATE, fixed(requests.Drain(node=NODE, draining=False))),
     "SetPolicy": (OPERATE, fixed(requests.SetPolicy(expected_nodes=1))),
     "AddPchannels": (OPERATE, fixed(requests.AddPchannels(count=4))),
+    "Rebalance": (OPERATE, fixed(split_requests.Rebalance(dry_run=True))),
     "GetDefaultRetention": (OPERATE, fixed(retention_requests.GetDefaultRetention())),
     "SetDefaultRetention": (NO_USER, fixed(retention_requests.SetDefaultRetention())),
     "ListBroadcasts": (OPERATE, fixed(requests.ListBroadcasts())),
@@ -333,6 +335,7 @@ GRPC = {
     "Assign": (NO_USER, fixed(requests.Assign(log="none", log_id="none", **LIFE))),
     "Release": (NO_USER, fixed(requests.Release(**LIFE))),
     "Roll": (NO_USER, fixed(requests.Roll(pchannel="p0"))),
+    "SplitLog": (NO_USER, fixed(split_requests.SplitLog(pchannel="p0", term=0, portions=()))),
     "VerifyTxn": (NO_USER, fixed(requests.VerifyTxn(**OF_TXN, epoch=0, participants=[]))),
     "FindTxn": (NO_USER, fixed(requests.FindTxn(**OF_TXN, number=1))),
     "WriteTxnMarkers": (

@@ -14,6 +14,7 @@ from msgspec import Struct
 from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.slots import Cession
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
@@ -53,6 +54,7 @@ class ProduceHello:
     term: int
     incarnation: str
     client: str = ""
+    splits: int = 0  # how many children of this pchannel the client routes to directly
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -190,6 +192,7 @@ class ConsumeHello:
     term: int
     incarnation: str
     client: str = ""
+    splits: int = 0  # how many children of this pchannel the client routes to directly
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -313,6 +316,8 @@ class PchannelStatus:
     archive_bytes: int = 0  # the objects of its archive
     archive_backlog_bytes: int = 0  # messages that are not in the archive yet
     archive_lag_ms: int = 0  # how long the oldest of them have been due
+    splits: int = 0  # how many splits of any log its leader knows
+    split_state: str = ""  # of a split in this term: preparing, paused or over
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -380,6 +385,7 @@ class MapChange:
 
     ``digest``: of the whole map at ``version`` (core/assignment_map.py); a mismatch asks for the whole again.
     ``grown`` has the vcids of the channels that have gained partitions since that version.
+    ``cessions`` has all splits, in a whole map and whenever there is a new one. The digest ignores them.
     """
 
     version: MapVersion
@@ -388,6 +394,7 @@ class MapChange:
     since: MapVersion | None = None
     removed: Sequence[str] = ()
     grown: Sequence[int] = ()
+    cessions: Sequence[Cession] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

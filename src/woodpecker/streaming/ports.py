@@ -14,6 +14,7 @@ from woodpecker.streaming import (
     mirror_requests,
     requests,
     retention_requests,
+    split_requests,
     work_frames,
 )
 from woodpecker.streaming.requests import Request
@@ -148,6 +149,7 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ConfigureShareGroup,
     requests.ListEnds,
     mirror_requests.PromotePartitions,
+    split_requests.SplitLog,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,
@@ -163,6 +165,7 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Drain,
     requests.SetPolicy,
     requests.AddPchannels,
+    split_requests.Rebalance,
     retention_requests.GetDefaultRetention,
     retention_requests.SetDefaultRetention,
     requests.Broadcast,

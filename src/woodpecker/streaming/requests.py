@@ -59,6 +59,7 @@ class DescribeTransaction(Request["TransactionState"]):
     producer: str
     epoch: int
     txn_number: int
+    vcid: int = 0  # the producer's channel, which tells the log after a split
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -427,6 +428,9 @@ class ClusterState:
     nodes: Sequence[NodeInfo]
     pchannels: Sequence[PchannelInfo]
     bill: Bill | None = None  # None where requests are free
+    rebalance_advice: str = ""  # why a rebalance would help, if it would
+    is_rebalancing: bool = False
+    rebalance_fault: str = ""  # why the last rebalance left something undone
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -57,6 +57,7 @@ class WorkHello:
     term: int
     incarnation: str
     client: str = ""
+    splits: int = 0  # how many children of this pchannel the client routes to directly
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

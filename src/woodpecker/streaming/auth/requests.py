@@ -26,6 +26,7 @@ from woodpecker.streaming.retention_requests import (
     GetDefaultRetention,
     SetDefaultRetention,
 )
+from woodpecker.streaming.split_requests import Rebalance
 
 _OF_OPERATORS = (
     requests.DescribeCluster,
@@ -34,6 +35,7 @@ _OF_OPERATORS = (
     requests.Drain,
     requests.SetPolicy,
     requests.AddPchannels,
+    Rebalance,
     requests.ListBroadcasts,
     requests.ResumeBroadcast,
     GetDefaultRetention,
@@ -60,6 +62,7 @@ ACTS: dict[type[Request[Any]], str] = {
     requests.Drain: "drain node",
     requests.SetPolicy: "set policy",
     requests.AddPchannels: "add pchannels",
+    Rebalance: "rebalance",
     requests.ResumeBroadcast: "resume broadcast",
     SetDefaultRetention: "set default retention",
 }
@@ -88,7 +91,7 @@ async def ask_as(
             what = ACTS.get(kind, kind.__name__)
             authorizer.note(what, about, principal=principal, refused=str(error))
         raise
-    if kind in ACTS:
+    if kind in ACTS and not (isinstance(request, Rebalance) and request.dry_run):
         authorizer.note(ACTS[kind], about, principal=principal)
     return reply
 

@@ -95,6 +95,10 @@ class Routing:
         entry = self.map.entries.get(pchannel)
         return entry if entry is not None and entry.serving and entry.address else None
 
+    def holder(self, pchannel: str, vcid: int) -> str:
+        """Return the log that has a partition now, given any log that had it before [C200]."""
+        return self.map.holders.of(pchannel, vcid)
+
     def candidates(self) -> Iterator[str]:
         """Addresses to ask, each once: the leader, those given, those of nodes that own something."""
         known = (entry.address for entry in self.map.entries.values())

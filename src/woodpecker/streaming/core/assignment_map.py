@@ -7,10 +7,11 @@ The digest is the XOR of the digests of all entries, so a change costs what chan
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import blake2b
 
+from woodpecker.streaming.core.slots import NO_SPLITS, Cession, Holders
 from woodpecker.streaming.frames import MapChange, MapEntry, MapVersion
 
 DIGEST_BYTES = 16
@@ -24,6 +25,7 @@ class AssignmentMap:
     version: MapVersion = NO_VERSION
     entries: Mapping[str, MapEntry]
     checksum: int = 0
+    holders: Holders = NO_SPLITS
 
     @property
     def digest(self) -> str:
@@ -31,9 +33,13 @@ class AssignmentMap:
         return f"{self.checksum:032x}"
 
     def changed(
-        self, version: MapVersion, entries: Iterable[MapEntry], removed: Iterable[str] = ()
+        self,
+        version: MapVersion,
+        entries: Iterable[MapEntry],
+        removed: Iterable[str] = (),
+        cessions: Sequence[Cession] = (),
     ) -> AssignmentMap:
-        """The next version, in which these entries are so and those are gone."""
+        """Return the next version. ``cessions`` has all splits, or none if they are unchanged."""
         assert version > self.version, "versions grow"
         after, checksum = dict(self.entries), self.checksum
         for entry in entries:
@@ -46,12 +52,20 @@ class AssignmentMap:
             gone = after.pop(name, None)
             if gone is not None:
                 checksum ^= _digest(gone)
-        return AssignmentMap(version=version, entries=after, checksum=checksum)
+        holders = self.holders
+        if cessions and tuple(cessions) != holders.cessions:
+            holders = Holders(cessions)
+        return AssignmentMap(version=version, entries=after, checksum=checksum, holders=holders)
 
     def whole(self) -> MapChange:
         """All of it, as a frame."""
         entries = tuple(self.entries.values())
-        return MapChange(version=self.version, entries=entries, digest=self.digest)
+        return MapChange(
+            version=self.version,
+            entries=entries,
+            digest=self.digest,
+            cessions=self.holders.cessions,
+        )
 
     def since(self, before: AssignmentMap) -> MapChange:
         """What leads from ``before`` to this one, as a frame."""
@@ -61,6 +75,7 @@ class AssignmentMap:
             removed=tuple(name for name in before.entries if name not in self.entries),
             digest=self.digest,
             since=before.version,
+            cessions=() if self.holders is before.holders else self.holders.cessions,
         )
 
 
@@ -75,9 +90,9 @@ def applied(before: AssignmentMap, change: MapChange) -> AssignmentMap | None:
     if change.version <= before.version:
         return before
     if change.since is None:
-        after = EMPTY_MAP.changed(change.version, change.entries)
+        after = EMPTY_MAP.changed(change.version, change.entries, cessions=change.cessions)
     elif change.since == before.version:
-        after = before.changed(change.version, change.entries, change.removed)
+        after = before.changed(change.version, change.entries, change.removed, change.cessions)
     else:
         return None
     return after if after.digest == change.digest else None

@@ -24,6 +24,7 @@ from woodpecker.streaming import (
     mirror_requests,
     requests,
     retention_requests,
+    split_requests,
     work_frames,
 )
 from woodpecker.streaming.core import refusals, values
@@ -121,6 +122,7 @@ def _named() -> dict[str, type[Any]]:
             retention_requests,
             work_frames,
             mirror_requests,
+            split_requests,
         )
         for kind in vars(module).values()
         if dataclasses.is_dataclass(kind) and isinstance(kind, type)

@@ -62,20 +62,34 @@ class MapVersion(_message.Message):
     def __init__(self, epoch: _Optional[int] = ..., counter: _Optional[int] = ...) -> None: ...
 
 class MapChange(_message.Message):
-    __slots__ = ("version", "entries", "digest", "since", "removed", "grown")
+    __slots__ = ("version", "entries", "digest", "since", "removed", "grown", "cessions")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     ENTRIES_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
     REMOVED_FIELD_NUMBER: _ClassVar[int]
     GROWN_FIELD_NUMBER: _ClassVar[int]
+    CESSIONS_FIELD_NUMBER: _ClassVar[int]
     version: MapVersion
     entries: _containers.RepeatedCompositeFieldContainer[MapEntry]
     digest: str
     since: MapVersion
     removed: _containers.RepeatedScalarFieldContainer[str]
     grown: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, version: _Optional[_Union[MapVersion, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[MapEntry, _Mapping]]] = ..., digest: _Optional[str] = ..., since: _Optional[_Union[MapVersion, _Mapping]] = ..., removed: _Optional[_Iterable[str]] = ..., grown: _Optional[_Iterable[int]] = ...) -> None: ...
+    cessions: _containers.RepeatedCompositeFieldContainer[Cession]
+    def __init__(self, version: _Optional[_Union[MapVersion, _Mapping]] = ..., entries: _Optional[_Iterable[_Union[MapEntry, _Mapping]]] = ..., digest: _Optional[str] = ..., since: _Optional[_Union[MapVersion, _Mapping]] = ..., removed: _Optional[_Iterable[str]] = ..., grown: _Optional[_Iterable[int]] = ..., cessions: _Optional[_Iterable[_Union[Cession, _Mapping]]] = ...) -> None: ...
+
+class Cession(_message.Message):
+    __slots__ = ("parent", "child", "below", "slots")
+    PARENT_FIELD_NUMBER: _ClassVar[int]
+    CHILD_FIELD_NUMBER: _ClassVar[int]
+    BELOW_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    parent: str
+    child: str
+    below: int
+    slots: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, parent: _Optional[str] = ..., child: _Optional[str] = ..., below: _Optional[int] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Report(_message.Message):
     __slots__ = ("pchannel", "term", "kind", "resend_map")
@@ -308,20 +322,26 @@ class PchannelInfo(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ...) -> None: ...
 
 class ClusterState(_message.Message):
-    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill")
+    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault")
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     PCHANNELS_FIELD_NUMBER: _ClassVar[int]
     BILL_FIELD_NUMBER: _ClassVar[int]
+    REBALANCE_ADVICE_FIELD_NUMBER: _ClassVar[int]
+    IS_REBALANCING_FIELD_NUMBER: _ClassVar[int]
+    REBALANCE_FAULT_FIELD_NUMBER: _ClassVar[int]
     coordinator: str
     epoch: int
     features: int
     nodes: _containers.RepeatedCompositeFieldContainer[NodeInfo]
     pchannels: _containers.RepeatedCompositeFieldContainer[PchannelInfo]
     bill: _manager_pb2.Bill
-    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ...) -> None: ...
+    rebalance_advice: str
+    is_rebalancing: bool
+    rebalance_fault: str
+    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ...) -> None: ...
 
 class MoveRequest(_message.Message):
     __slots__ = ("pchannel", "node")
@@ -360,6 +380,46 @@ class AddPchannelsRequest(_message.Message):
     COUNT_FIELD_NUMBER: _ClassVar[int]
     count: int
     def __init__(self, count: _Optional[int] = ...) -> None: ...
+
+class RebalanceRequest(_message.Message):
+    __slots__ = ("dry_run",)
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    dry_run: bool
+    def __init__(self, dry_run: bool = ...) -> None: ...
+
+class RebalancePlan(_message.Message):
+    __slots__ = ("steps", "processes", "added_per_month")
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    PROCESSES_FIELD_NUMBER: _ClassVar[int]
+    ADDED_PER_MONTH_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[RebalanceStep]
+    processes: _containers.RepeatedCompositeFieldContainer[ProcessShare]
+    added_per_month: float
+    def __init__(self, steps: _Optional[_Iterable[_Union[RebalanceStep, _Mapping]]] = ..., processes: _Optional[_Iterable[_Union[ProcessShare, _Mapping]]] = ..., added_per_month: _Optional[float] = ...) -> None: ...
+
+class RebalanceStep(_message.Message):
+    __slots__ = ("pchannel", "source", "target", "partitions", "slots")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    SLOTS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    source: str
+    target: str
+    partitions: int
+    slots: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, pchannel: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., partitions: _Optional[int] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class ProcessShare(_message.Message):
+    __slots__ = ("node", "before", "after")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_FIELD_NUMBER: _ClassVar[int]
+    AFTER_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    before: int
+    after: int
+    def __init__(self, node: _Optional[str] = ..., before: _Optional[int] = ..., after: _Optional[int] = ...) -> None: ...
 
 class GetDefaultRetentionRequest(_message.Message):
     __slots__ = ()

@@ -48,16 +48,18 @@ class ProduceDown(_message.Message):
     def __init__(self, produce_ready: _Optional[_Union[ProduceReady, _Mapping]] = ..., attached: _Optional[_Union[Attached, _Mapping]] = ..., ack: _Optional[_Union[Ack, _Mapping]] = ..., batch_refused: _Optional[_Union[BatchRefused, _Mapping]] = ..., credit: _Optional[_Union[Credit, _Mapping]] = ..., rate: _Optional[_Union[Rate, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ProduceHello(_message.Message):
-    __slots__ = ("pchannel", "term", "incarnation", "client")
+    __slots__ = ("pchannel", "term", "incarnation", "client", "splits")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SPLITS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     incarnation: str
     client: str
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ...) -> None: ...
+    splits: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ...) -> None: ...
 
 class ProduceReady(_message.Message):
     __slots__ = ("credit_bytes", "rate_bytes_s", "batch_max_bytes", "message_max_bytes")
@@ -230,16 +232,18 @@ class ConsumeDown(_message.Message):
     def __init__(self, consume_ready: _Optional[_Union[ConsumeReady, _Mapping]] = ..., started: _Optional[_Union[Started, _Mapping]] = ..., data: _Optional[_Union[Data, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., consumer_ended: _Optional[_Union[ConsumerEnded, _Mapping]] = ..., consumer_refused: _Optional[_Union[ConsumerRefused, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ConsumeHello(_message.Message):
-    __slots__ = ("pchannel", "term", "incarnation", "client")
+    __slots__ = ("pchannel", "term", "incarnation", "client", "splits")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SPLITS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     incarnation: str
     client: str
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ...) -> None: ...
+    splits: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ...) -> None: ...
 
 class ConsumeReady(_message.Message):
     __slots__ = ("term",)
@@ -410,16 +414,18 @@ class ReadPoint(_message.Message):
     def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ...) -> None: ...
 
 class DescribeTransactionRequest(_message.Message):
-    __slots__ = ("pchannel", "producer", "epoch", "txn_number")
+    __slots__ = ("pchannel", "producer", "epoch", "txn_number", "vcid")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     PRODUCER_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     TXN_NUMBER_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     producer: str
     epoch: int
     txn_number: int
-    def __init__(self, pchannel: _Optional[str] = ..., producer: _Optional[str] = ..., epoch: _Optional[int] = ..., txn_number: _Optional[int] = ...) -> None: ...
+    vcid: int
+    def __init__(self, pchannel: _Optional[str] = ..., producer: _Optional[str] = ..., epoch: _Optional[int] = ..., txn_number: _Optional[int] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class TransactionState(_message.Message):
     __slots__ = ("state", "position", "reason")

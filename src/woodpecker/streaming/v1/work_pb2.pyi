@@ -59,16 +59,18 @@ class SharedState(_message.Message):
     def __init__(self, ack_wait_ms: _Optional[int] = ..., max_deliveries: _Optional[int] = ..., dead_letters: _Optional[str] = ..., ordered: bool = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ...) -> None: ...
 
 class WorkHello(_message.Message):
-    __slots__ = ("pchannel", "term", "incarnation", "client")
+    __slots__ = ("pchannel", "term", "incarnation", "client", "splits")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     CLIENT_FIELD_NUMBER: _ClassVar[int]
+    SPLITS_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     incarnation: str
     client: str
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ...) -> None: ...
+    splits: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ...) -> None: ...
 
 class WorkReady(_message.Message):
     __slots__ = ("term",)

@@ -8,6 +8,7 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.bill import Bill, Pacing
 from woodpecker.streaming.core.quotas import Use
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.slots import Cession
 from woodpecker.streaming.core.values import (
     EndForm,
     Position,
@@ -26,6 +27,7 @@ from woodpecker.streaming.retention_requests import (
 from woodpecker.testing.conformance import work_samples
 from woodpecker.testing.conformance.mirror_samples import MIRROR_EXCHANGES
 from woodpecker.testing.conformance.queue_samples import QUEUE_EXCHANGES
+from woodpecker.testing.conformance.split_samples import SPLIT_EXCHANGES
 
 PLACE = Position(7, 2, tick=1_700_000_000_000_000, low=5, term=3)
 BARE = Position(9)
@@ -61,6 +63,8 @@ STATUS = frames.PchannelStatus(
     vchannels=7,
     vchannels_limit=100,
     messages_s=300,
+    splits=2,
+    split_state="paused",
     delivered_s=900,
     ticks_ahead_min=-480,
     archive_bytes=1 << 40,
@@ -74,7 +78,7 @@ NOBODY = frames.MapEntry(pchannel="p1", term=0)
 VERSION = frames.MapVersion(epoch=2, counter=9)
 
 PRODUCE_UP: tuple[frames.ProduceUp, ...] = (
-    frames.ProduceHello(pchannel="p0", term=3, incarnation="f" * 32, client="c"),
+    frames.ProduceHello(pchannel="p0", term=3, incarnation="f" * 32, client="c", splits=2),
     frames.Attach(session=1, producer="billing", epoch=4),
     frames.Attach(session=2),
     frames.Attach(session=3, producer="billing", vcid=7),
@@ -106,7 +110,7 @@ PRODUCE_DOWN: tuple[frames.ProduceDown, ...] = (
     frames.Closed(),
 )
 CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
-    frames.ConsumeHello(pchannel="p0", term=3, incarnation="f" * 32, client="c"),
+    frames.ConsumeHello(pchannel="p0", term=3, incarnation="f" * 32, client="c", splits=2),
     frames.Subscribe(consumer=1, vcid=5, start=Start(form=StartForm.EARLIEST)),
     frames.Subscribe(
         consumer=2,
@@ -194,6 +198,7 @@ DISCOVER_DOWN: tuple[frames.DiscoverDown, ...] = (
         digest="e",
         since=frames.MapVersion(epoch=0, counter=0),
         removed=["p9"],
+        cessions=[Cession(parent="p0", child="p5000", below=13, slots=(0, 250))],
     ),
     frames.Close(),
 )
@@ -245,6 +250,9 @@ _CLUSTER = requests.ClusterState(
     epoch=2,
     features=1,
     nodes=[_NODE],
+    rebalance_advice="n2 is idle",
+    is_rebalancing=True,
+    rebalance_fault="why",
     bill=BILL,
     pchannels=[
         _PCHANNEL,
@@ -279,7 +287,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         requests.TransactionState(state="committed", position=PLACE, reason="r"),
     ),
     (
-        requests.DescribeTransaction(pchannel="p0", producer="b", epoch=1, txn_number=3),
+        requests.DescribeTransaction(pchannel="p0", producer="b", epoch=1, txn_number=3, vcid=5),
         requests.TransactionState(state="open"),
     ),
     (
@@ -365,6 +373,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (requests.Roll(pchannel="p0"), _DONE),
     *QUEUE_EXCHANGES,
     *MIRROR_EXCHANGES,
+    *SPLIT_EXCHANGES,
     (
         requests.VerifyTxn(
             pchannel="p0",

@@ -1,0 +1,72 @@
+"""The requests that spread existing partitions over more processes, by splitting and moving logs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from woodpecker.streaming.requests import Done, Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Portion:
+    """The slots for one new log, and the node that should lead it first."""
+
+    node: str
+    slots: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SplitLog(Request[Done]):
+    """The coordinator's order to give each portion of a log to a new log.
+
+    It is answered when the split has begun. Repeating it in the same term does nothing.
+    """
+
+    pchannel: str
+    term: int
+    portions: Sequence[Portion]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RebalanceStep:
+    """Takes partitions from the node ``source`` to the node ``target``.
+
+    Attributes:
+        slots: the slots that are split off the log. If there are none, the whole log moves.
+    """
+
+    pchannel: str
+    source: str
+    target: str
+    partitions: int
+    slots: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessShare:
+    """How many partitions a process leads before and after a plan."""
+
+    node: str
+    before: int
+    after: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RebalancePlan:
+    """The steps that even out the partitions.
+
+    Attributes:
+        added_per_month: what the new logs can add to the bill in dollars, or None if requests are free.
+    """
+
+    steps: Sequence[RebalanceStep]
+    processes: Sequence[ProcessShare]
+    added_per_month: float | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rebalance(Request[RebalancePlan]):
+    """Makes a plan, and starts it unless ``dry_run`` is set. ``ClusterState`` shows when it has ended."""
+
+    dry_run: bool = False

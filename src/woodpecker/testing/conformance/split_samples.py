@@ -1,0 +1,26 @@
+"""The requests that split logs, with their replies, for the suite of transports."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from woodpecker.streaming.requests import Done, Request
+from woodpecker.streaming.split_requests import (
+    Portion,
+    ProcessShare,
+    Rebalance,
+    RebalancePlan,
+    RebalanceStep,
+    SplitLog,
+)
+
+_PLAN = RebalancePlan(
+    steps=[RebalanceStep(pchannel="p0", source="n1", target="n2", partitions=2, slots=[0, 250])],
+    processes=[ProcessShare(node="n1", before=4, after=2)],
+    added_per_month=0.0,
+)
+SPLIT_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
+    (SplitLog(pchannel="p0", term=3, portions=[Portion(node="n2", slots=[0, 250])]), Done()),
+    (Rebalance(dry_run=True), _PLAN),
+    (Rebalance(), RebalancePlan(steps=[], processes=[])),
+)
