@@ -15,6 +15,8 @@ KILLS ?= 500
 SEEDS ?= 400
 FIRST ?= 0
 ARGS ?=
+# Many images set this. Each process that a test starts would then compile Woodpecker again.
+unexport PYTHONDONTWRITEBYTECODE
 
 MADE := $(VENV)/.made
 BASE := $(VENV)/.base

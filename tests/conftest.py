@@ -13,6 +13,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 import hypothesis
@@ -84,8 +85,17 @@ def pytest_runtest_makereport(
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
-    report = yield
+def pytest_make_collect_report(
+    collector: pytest.Collector,
+) -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    with ExitStack() as stack:
+        # In a new clone, one worker compiles the file, and the others then load its bytecode.
+        is_shared = hasattr(collector.config, "workerinput") and not sys.dont_write_bytecode
+        if is_shared and isinstance(collector, pytest.Module) and os.name == "posix":
+            import fcntl
+
+            fcntl.flock(stack.enter_context(collector.path.open("rb")), fcntl.LOCK_EX)
+        report = yield
     _fail_if_skipped(report)
     return report
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 from collections.abc import Generator
+from contextlib import contextmanager
 
 import pytest
 
@@ -11,16 +12,22 @@ import pytest
 YOUNG_OBJECTS = 50_000
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_collection() -> Generator[None, object, object]:
-    """Nearly everything that is created while tests are imported stays until the end."""
+@contextmanager
+def long_lived() -> Generator[None]:
+    """Keeps the collector away from the objects created here, which stay until the end."""
     gc.disable()
     try:
-        return (yield)
+        yield
     finally:
         gc.freeze()
-        gc.set_threshold(YOUNG_OBJECTS)
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    gc.set_threshold(YOUNG_OBJECTS)
+    with long_lived():
+        return (yield)
 
 
 @pytest.hookimpl(wrapper=True)

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
+from tests.garbage import long_lived
+
 ROOT = Path(__file__).resolve().parents[2]
 SRC = ROOT / "src"
 
@@ -51,6 +53,7 @@ def _module_name(path: Path) -> str:
 
 
 @cache
+@long_lived()
 def modules() -> tuple[Module, ...]:
     """Every Python file of the package, sorted; generated protobuf files left out."""
     found = []

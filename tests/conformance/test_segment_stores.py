@@ -103,10 +103,12 @@ class TestQuorum(SegmentStoreSuite):
     async def open_store(self, request):  # type: ignore[override]
         cluster = FakeCluster(3, runtime=RUNTIME)
         forgets = "dropped" in request.node.name
+        # Zeroing large files would take longer than the other tests themselves.
+        file_bytes = 16 << 20 if "every_size" in request.node.name else 1 << 20
         nodes: list[Node] = []
         for name, fake in cluster.nodes.items():
             disk = SimDisk(random.Random(0), capacity_bytes=1 << 28)
-            settings = NodeSettings(node=name, file_bytes=16 << 20, keep_free_bytes=0)
+            settings = NodeSettings(node=name, file_bytes=file_bytes, keep_free_bytes=0)
             nodes.append(await Node.open(disk.open(), RUNTIME, settings=settings))
             fake.disk.incarnation = nodes[-1].identity.incarnation
             cluster.network.serve(name, Forgetful(nodes[-1]) if forgets else nodes[-1])

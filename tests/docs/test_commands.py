@@ -137,12 +137,12 @@ def test_it_reads_many_calls_and_finds_what_is_wrong() -> None:
 
 
 def test_the_page_has_the_json_of_every_command() -> None:
-    have = documents()
+    have, paths = documents(), commands()
     without = {"read", "consume", "subscribe"}  # they print entries and messages
     assert [
         name
-        for path in commands()
+        for path in paths
         if (name := path.removeprefix("woodpecker ")) not in {*have, *without, "woodpecker"}
         and name.split()[0] not in ("bench", "sim")
-        and f"woodpecker {name} " not in " ".join(commands())  # a group
+        and f"woodpecker {name} " not in " ".join(paths)  # a group
     ] == []
