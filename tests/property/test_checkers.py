@@ -6,6 +6,7 @@ import random
 from dataclasses import dataclass, replace
 from itertools import permutations, product
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -124,6 +125,7 @@ def _spoil(rng: random.Random, ops: list[Op], log: list[str]) -> tuple[list[Op],
     return ops, log
 
 
+@pytest.mark.deep
 @settings(max_examples=1500, deadline=None)
 @given(st.integers(0, 1 << 40))
 def test_both_judges_agree(seed: int) -> None:

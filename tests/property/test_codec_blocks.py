@@ -8,6 +8,7 @@ from itertools import pairwise
 from typing import Any
 
 import lz4.block
+import pytest
 import xxhash
 import zstandard
 from hypothesis import given, settings
@@ -231,6 +232,7 @@ def test_the_callers_buffer_makes_no_difference(draft: Draft, compression: str) 
     assert given_.header == own.header
 
 
+@pytest.mark.deep
 @given(drafts(), st.sampled_from(["none", "zstd", "lz4"]), st.data())
 @settings(max_examples=300, deadline=None)
 def test_a_forged_block_is_read_or_refused(

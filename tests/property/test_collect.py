@@ -359,6 +359,7 @@ def test_nothing_needed_is_ever_deleted(steps: bytes) -> None:
     world.nothing_is_left_over()
 
 
+@pytest.mark.deep
 def test_walks_reach_what_they_are_about() -> None:
     """Random walks see pages in pages, dropped segments, registers, and sweeps that delete."""
     chance = random.Random(7)
@@ -425,6 +426,7 @@ def test_a_rule_left_out_is_caught(mutant: type[Collector]) -> None:
     assert first_failure(lambda: World(mutant)) is not None
 
 
+@pytest.mark.deep
 def test_the_verdict_of_an_older_manifest_is_right_too() -> None:
     """The facts used never change back, so that even a sweeper that reads too early does no harm."""
     assert first_failure(lambda: World(is_stale=True), walks=500) is None

@@ -150,6 +150,7 @@ def test_the_choice_is_as_good_as_the_best_of_all_sets(cluster, rule, seed):
 cells = st.tuples(st.sampled_from("abcde"), st.sampled_from("vwxyz"))
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(nodes=st.lists(cells, min_size=2, max_size=9), seed=st.integers(0, 2**32))
 def test_both_dimensions_are_kept_wherever_that_can_be_done(nodes, seed):
@@ -164,6 +165,7 @@ def test_both_dimensions_are_kept_wherever_that_can_be_done(nodes, seed):
         assert (None if isinstance(chosen, str) else -len(chosen)) == (best and best[1])
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_the_same_chances_give_the_same_choice(cluster, rule, seed):
@@ -171,6 +173,7 @@ def test_the_same_chances_give_the_same_choice(cluster, rule, seed):
     assert choose(cluster, rule, drawn) == choose(list(cluster), rule, list(drawn))
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_what_was_just_chosen_is_not_bettered(cluster, rule, seed):
@@ -182,6 +185,7 @@ def test_what_was_just_chosen_is_not_bettered(cluster, rule, seed):
     assert not has_better_ensemble(cluster, rule, members)
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(
     cluster=clusters(standings=st.just(FINE)),
@@ -198,6 +202,7 @@ def test_soft_always_finds_a_full_ensemble_where_enough_live(cluster, strategy, 
         assert len(chosen) == min(3, len(cluster))
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_a_refusal_names_every_node_that_is_out(cluster, rule, seed):

@@ -104,6 +104,7 @@ def test_a_subscription_that_has_acknowledged_everything_holds_nothing(quick):
     run_on_stores(Kind.OBJECT, main)
 
 
+@pytest.mark.deep
 def test_blocks_in_a_bucket_are_not_sealed_before_they_are_trimmed():
     async def main(stores):
         written = set()

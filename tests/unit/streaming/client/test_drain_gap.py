@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from tests.unit.streaming.client.test_storms import CLIENT, SETTINGS, Town
 
 from woodpecker.streaming import Channel, StreamingClient
@@ -82,6 +83,7 @@ async def _drain() -> list[float]:
     return gaps
 
 
+@pytest.mark.deep
 def test_nobody_waits_for_a_clock_while_a_node_is_drained() -> None:
     gaps = run(_drain())
     assert 0.005 < max(gaps) < GAP_S, gaps

@@ -7,6 +7,7 @@ import random
 from typing import Any
 
 import pytest
+from tests.tiers import seeds
 from tests.unit.streaming.node.kit import (
     EARLIEST,
     Cluster,
@@ -144,7 +145,7 @@ async def follow(
         stream.cut()
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", seeds(15, fast=4))
 @on_virtual_time
 async def test_every_view_is_the_same(seed: int) -> None:
     rng = random.Random(seed)
