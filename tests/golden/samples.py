@@ -299,6 +299,7 @@ CURSOR = records.Cursor(
     position=42, generation=7, nonce=TOKEN, data=b"\x00opaque\xff", updated_at_ms=1_700_000_000_000
 )
 STORE_MARKER = records.StoreMarker(store_id=LOG_ID)
+UPGRADED_MARKER = records.StoreMarker(store_id=LOG_ID, sealing="auto")
 PAGE = (SEGMENT,)
 UPPER_PAGE = (PAGE_REF,)
 
@@ -463,6 +464,11 @@ JSON = [
         file="store.v1.json",
         make=lambda: records.encode_store_marker(STORE_MARKER),
         value=STORE_MARKER,
+    ),
+    Golden(
+        file="store-sealing.v1.json",
+        make=lambda: records.encode_store_marker(UPGRADED_MARKER),
+        value=UPGRADED_MARKER,
     ),
     Golden(
         file="manifest-quorum.v1.json",

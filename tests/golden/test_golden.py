@@ -56,6 +56,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "register.v1.json": records.decode_register,
     "cursor.v1.json": records.decode_cursor,
     "store.v1.json": records.decode_store_marker,
+    "store-sealing.v1.json": records.decode_store_marker,
     "endmark.v1": endmark.parse,
     "stream-columns.v1": decode_columns,
     "stream-broadcast-sized.v1": decode_column,

@@ -8,6 +8,7 @@ import pytest
 from tests.integration.released_kit import released_env
 
 import woodpecker as wp
+from woodpecker.cli.cluster.upgrade import _raise_level
 from woodpecker.core import indexing
 
 OLD_PROGRAM = """
@@ -19,6 +20,19 @@ async def main():
         print((await client.run_background()).errors["indexed"])
         async with await (await client.open_log("shared")).open_writer() as writer:
             await writer.append(b"old")
+
+asyncio.run(main())
+"""
+OLD_SERVICE = """
+import asyncio, sys
+import woodpecker as wp
+from woodpecker.streaming import Standalone
+
+async def main():
+    async with wp.connect(sys.argv[1], background=False) as client:
+        async with Standalone(client) as service, service.connect() as streaming:
+            await streaming.create_channel("orders", exist_ok=True)
+        print(*await client.list_logs())
 
 asyncio.run(main())
 """
@@ -44,3 +58,31 @@ async def test_a_released_version_shares_the_store(release, tmp_path, monkeypatc
         await client.import_log("copy", str(tmp_path / "export"))
         for log in (indexed, await client.open_log("copy")):
             assert [entry.payload async for entry in log.read()] == [b"new"]
+
+
+async def test_a_released_store_has_no_indexed_segment_until_it_is_upgraded(tmp_path, monkeypatch):
+    monkeypatch.setattr(indexing, "LARGE_BLOCK_BYTES", 0)
+    monkeypatch.setattr(indexing, "LARGE_SEGMENT_BYTES", 0)
+    url, env = f"file://{tmp_path}/store", released_env(tmp_path, "27bd2caa")
+
+    async def listed_by_the_release():
+        command = [sys.executable, "-c", OLD_SERVICE, url]
+        output = await asyncio.to_thread(subprocess.check_output, command, env=env, text=True)
+        return set(output.split())
+
+    of_service = await listed_by_the_release()
+    async with wp.connect("memory://") as other:
+        await (await other.create_log("any", mode="object")).export(str(tmp_path / "export"))
+    async with wp.connect(url, background=False) as client:
+        await client.import_log("imported", str(tmp_path / "export"))
+        await client.create_log("created", mode="object")
+        for name in ("imported", "created"):
+            async with await (await client.open_log(name)).open_writer() as writer:
+                await writer.append(b"new")
+        assert (await client.run_background()).sealed >= 2
+        assert await listed_by_the_release() >= {"imported", "created"}
+        await _raise_level(client)
+    async with wp.connect(url, background=False) as client:
+        await client.create_log("later")
+        found = [await client.environment.catalog.read(name) for name in await client.list_logs()]
+    assert {one.name for one in found if one.options.sealing == "auto"} == {"later", *of_service}

@@ -24,6 +24,7 @@ from woodpecker.app.store.places import Claims, GuardedStore
 from woodpecker.app.store.urls import as_url
 from woodpecker.client.client import Client
 from woodpecker.client.environment import Environment
+from woodpecker.codec.records import StoreMarker
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import file_system_of, is_local
@@ -232,15 +233,15 @@ class _Parts:
     async def open(self) -> Environment:
         try:
             if self._store_id is None:
-                metadata, store_id = await self._open_named()
+                metadata, marker = await self._open_named()
             else:
-                metadata, store_id = await self._open_told(self._store_id), self._store_id
+                metadata, marker = await self._open_told(self._store_id)
         except BaseException:
             await self.close()
             raise
         catalog = Catalog(metadata, self._runtime, read_only=self._read_only)
         self._claims = Claims(
-            catalog, self.objects(""), self._runtime, store_id, writes=not self._read_only
+            catalog, self.objects(""), self._runtime, marker.store_id, writes=not self._read_only
         )
         return Environment(
             url=self._settings.url,
@@ -250,11 +251,12 @@ class _Parts:
             places=self,
             read_only=self._read_only,
             has_rights=self._has_rights,
+            default_sealing=marker.sealing,
             has_storage_class=lambda storage: bool(self._settings_of(storage).storage_class),
         )
 
-    async def _open_named(self) -> tuple[MetadataStore, str]:
-        """Open the store that the caller named, creating it if allowed. Also returns its id."""
+    async def _open_named(self) -> tuple[MetadataStore, StoreMarker]:
+        """Open the store that the caller named, creating it if allowed."""
         if self._settings.scheme == "file":
             check_directory(
                 Path(self._settings.path), read_only=self._read_only, may_create=self._may_create
@@ -263,12 +265,12 @@ class _Parts:
         metadata = self._open_metadata(objects)
         if not self._read_only:
             await self._probe(objects)
-        store_id = await check_store(
+        marker = await check_store(
             objects, metadata, new_id=self._runtime.token(), may_create=self._may_create
         )
-        return metadata, store_id
+        return metadata, marker
 
-    async def _open_told(self, store_id: str) -> MetadataStore:
+    async def _open_told(self, store_id: str) -> tuple[MetadataStore, StoreMarker]:
         """Open the store that the nodes reported, without creating anything.
 
         If this client cannot access the objects, it reads them through the nodes.
@@ -288,8 +290,7 @@ class _Parts:
                 f"{refusal}. Give this client the same credentials or directory as the nodes have, or keep metadata "
                 "in etcd"
             ) from refusal
-        await check_metadata(metadata, store_id)
-        return metadata
+        return metadata, await check_metadata(metadata, store_id)
 
     async def _refusal(self, store_id: str) -> WoodpeckerError | None:
         """Return why this client cannot use the store that the nodes reported, or None."""

@@ -84,7 +84,8 @@ class Client:
         """
         env = self._env
         check_name(name)
-        wanted = make_options(Options(mode=env.places.default_kind), options)
+        defaults = Options(mode=env.places.default_kind, sealing=env.default_sealing)
+        wanted = make_options(defaults, options)
         env.places.check_kind(wanted.mode, "")
         command = CreateLog(
             name=name,

@@ -93,6 +93,7 @@ class Environment:
     has_rights: bool = True  # False: sealed data is read through nodes, nothing is written
     # Whether long-lived objects get a class of their own in a storage of ``Manifest.storages``.
     has_storage_class: Callable[[str], bool] = lambda _: False
+    default_sealing: str = "auto"  # "rewrite" while older versions may be using the store [L36]
     is_closed: bool = False
     hub: Hub = field(default_factory=Hub)
     levels: Levels = field(init=False)

@@ -81,7 +81,9 @@ async def import_log(
 
 
 def _fitting(env: Environment, options: Options) -> Options:
-    """Return the exported log's options, with the default mode if this store cannot use its mode."""
+    """Return the exported log's options, with this store's defaults for those that it cannot use."""
+    if env.default_sealing == "rewrite":
+        options = replace(options, sealing="rewrite")
     try:
         env.places.check_kind(options.mode, "")
     except InvalidRequest:

@@ -69,10 +69,16 @@ class Cursor:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreMarker:
-    """Says that a bucket or directory belongs to Woodpecker, and which store it is."""
+    """Says that a bucket or directory belongs to Woodpecker, and which store it is.
+
+    Attributes:
+        sealing: the default of that option for new logs [L36]. Only the marker in the metadata has
+            it, and older versions ignore it.
+    """
 
     store_id: str
     format: int = 1
+    sealing: str = "rewrite"
 
 
 _OBJECT = Decoder(dict[str, Any])
@@ -206,7 +212,11 @@ def decode_disk(data: Buffer, *, where: str = "disk") -> DiskState:
 
 def encode_store_marker(value: StoreMarker) -> bytes:
     """Encode a store marker. Raises: nothing."""
-    return encode("store", msgspec.to_builtins(value), MAX_RECORD_BYTES)
+    plain = msgspec.to_builtins(value)
+    # All versions must write the same bytes when they mark a storage.
+    if value.sealing == "rewrite":
+        del plain["sealing"]
+    return encode("store", plain, MAX_RECORD_BYTES)
 
 
 def decode_store_marker(data: Buffer, *, where: str = "store marker") -> StoreMarker:

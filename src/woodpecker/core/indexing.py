@@ -5,7 +5,8 @@ blocks, because it saves readers many requests. Large blocks take one request ea
 
 [L36] A segment is indexed only while its log has the option ``sealing=auto``, and the same CAS
 permanently raises the manifest to format 3. Older versions would delete the blocks of any SEALED
-segment, but they refuse that format.
+segment, but they refuse that format. They then cannot list the store's logs either, so in a store
+that one of them has created, the option is not the default until the store is upgraded.
 """
 
 from __future__ import annotations

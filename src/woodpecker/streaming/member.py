@@ -207,8 +207,8 @@ class PchannelLogs:
         """Create the log unless it exists, and return its id. Raises: WoodpeckerError."""
         options = {**self._options, **await self._mode()}
         env = self._client.environment
-        if await find_level(StreamRecords(env.catalog.store, env.runtime)) < INDEXED_SEGMENTS:
-            options["sealing"] = "rewrite"
+        level = await find_level(StreamRecords(env.catalog.store, env.runtime))
+        options["sealing"] = "auto" if level >= INDEXED_SEGMENTS else "rewrite"
         log = await self._client.create_log(name, exist_ok=True, **options)
         return log.log_id
 

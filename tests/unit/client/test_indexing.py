@@ -190,6 +190,8 @@ async def test_a_damaged_index_is_repaired_and_a_damaged_block_is_reported(env, 
     damage(env, keys.block(log.log_id, 1, 2), how)
     with pytest.raises(Corrupt):
         await log.verify()
+    with pytest.raises(Corrupt):
+        _ = [entry async for entry in log.read()]
     with pytest.raises(Corrupt, match="cannot be repaired: entries 4 to 7"):
         await log.verify(repair=True)
 

@@ -6,6 +6,9 @@ when a bucket is paired with the wrong metadata, or when two stores share one ro
 
 from __future__ import annotations
 
+from contextlib import suppress
+from dataclasses import replace
+
 from woodpecker.codec import keys, records
 from woodpecker.codec.records import StoreMarker
 from woodpecker.errors import (
@@ -25,10 +28,10 @@ TRIES = 5
 
 async def check_store(
     objects: ObjectStore, metadata: MetadataStore, *, new_id: str, may_create: bool
-) -> str:
+) -> StoreMarker:
     """Check that objects and metadata belong to one store, and create it if both are empty.
 
-    Returns: the store's id.
+    Returns: the marker in the metadata.
 
     Raises:
         NotFound: there is no store and none may be created.
@@ -38,9 +41,10 @@ async def check_store(
     """
     for _ in range(TRIES):
         in_objects = await store_at(objects)
-        in_metadata = await _in_metadata(metadata)
-        if in_objects is not None and in_objects == in_metadata:
-            return in_objects
+        marker = await _in_metadata(metadata)
+        in_metadata = None if marker is None else marker.store_id
+        if marker is not None and in_objects == in_metadata:
+            return marker
         _refuse_strangers(objects, metadata, in_objects, in_metadata)
         if not may_create:
             raise NotFound(
@@ -56,17 +60,33 @@ async def check_store(
     raise Unavailable(f"{objects.url}: the store could not be set up; try again")
 
 
-async def check_metadata(metadata: MetadataStore, store_id: str) -> None:
-    """Check that the metadata belongs to store ``store_id``.
+async def check_metadata(metadata: MetadataStore, store_id: str) -> StoreMarker:
+    """Check that the metadata belongs to store ``store_id``, and return its marker.
 
     Raises: InvalidRequest, Unavailable.
     """
-    found = await _in_metadata(metadata)
-    if found != store_id:
+    marker = await _in_metadata(metadata)
+    if marker is None or marker.store_id != store_id:
+        found = marker and marker.store_id
         raise InvalidRequest(
             f"the metadata at {metadata.url} belongs to store {found}, but the nodes that were asked serve store "
             f"{store_id}: use the metadata= that they use"
         )
+    return marker
+
+
+async def allow_indexing(metadata: MetadataStore) -> None:
+    """Make ``sealing=auto`` the default of new logs, for clients that connect from now on [L36].
+
+    Raises: Unavailable, OutcomeUnknown.
+    """
+    while record := await metadata.get(METADATA_KEY):
+        marker = records.decode_store_marker(record.value, where=f"{metadata.url}#{METADATA_KEY}")
+        if marker.sealing == "auto":
+            return
+        value = records.encode_store_marker(replace(marker, sealing="auto"))
+        with suppress(Conflict):
+            await metadata.put(METADATA_KEY, value, expect=record.version)
 
 
 def _refuse_strangers(
@@ -103,12 +123,12 @@ async def store_at(objects: ObjectStore) -> str | None:
     return records.decode_store_marker(data, where=where).store_id
 
 
-async def _in_metadata(metadata: MetadataStore) -> str | None:
+async def _in_metadata(metadata: MetadataStore) -> StoreMarker | None:
     record = await metadata.get(METADATA_KEY)
     if record is None:
         return None
     where = f"{metadata.url}#{METADATA_KEY}"
-    return records.decode_store_marker(record.value, where=where).store_id
+    return records.decode_store_marker(record.value, where=where)
 
 
 async def _refuse_occupied(objects: ObjectStore) -> None:
@@ -133,7 +153,7 @@ async def _refuse_other_root(objects: ObjectStore, metadata: MetadataStore) -> N
 
 
 async def _put_metadata(metadata: MetadataStore, store_id: str) -> None:
-    value = records.encode_store_marker(StoreMarker(store_id=store_id))
+    value = records.encode_store_marker(StoreMarker(store_id=store_id, sealing="auto"))
     try:
         await metadata.put(METADATA_KEY, value, expect=None)
     except (Conflict, OutcomeUnknown):

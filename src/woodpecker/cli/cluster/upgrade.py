@@ -71,7 +71,19 @@ async def _raise_level(client: Client) -> tuple[int, Settings]:
         level = (await raise_level(records)).level
     except Refused as error:
         raise InvalidRequest(error.refusal.message) from None
+    await _allow_indexing(client, records)
     return level, await _inactive(records)
+
+
+async def _allow_indexing(client: Client, records: StreamRecords) -> None:
+    """Let the service's logs, and the logs that users create from now on, keep large blocks."""
+    from woodpecker.app.store.marker import allow_indexing
+    from woodpecker.streaming.codec.records import PCHANNELS
+
+    await allow_indexing(records.store)
+    for stored in (await records.all(PCHANNELS)).values():
+        log = await client.open_log(stored.record.log)
+        await log.alter(sealing="auto")
 
 
 async def _inactive(records: StreamRecords) -> Settings:
