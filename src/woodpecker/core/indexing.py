@@ -22,19 +22,27 @@ LARGE_BLOCK_BYTES = REQUEST_BYTES // 2
 LARGE_SEGMENT_BYTES = 64 << 20
 
 
-def should_index(manifest: Manifest, segment: Segment, *, has_storage_class: bool) -> bool:
-    """Whether a CLOSED segment keeps its blocks when it is sealed.
+def is_large(size_bytes: float, blocks: float) -> bool:
+    """Whether a segment and its blocks are so large that a rewrite does not pay off."""
+    return size_bytes >= max(LARGE_SEGMENT_BYTES, blocks * LARGE_BLOCK_BYTES)
+
+
+def may_index(manifest: Manifest, *, has_storage_class: bool) -> bool:
+    """Whether a log's large segments of kind ``object`` keep their blocks.
 
     Args:
         has_storage_class: long-lived objects of its storage get a class of their own. Blocks do not
             have that class, so only a rewrite moves the data there.
     """
+    needs_class = has_storage_class and SHORT_LIVED not in manifest.attributes
+    return manifest.options.sealing == "auto" and not needs_class
+
+
+def should_index(manifest: Manifest, segment: Segment, *, has_storage_class: bool) -> bool:
+    """Whether a CLOSED segment keeps its blocks when it is sealed."""
     assert segment.end is not None
-    if has_storage_class and SHORT_LIVED not in manifest.attributes:
-        return False
-    least_bytes = max(LARGE_SEGMENT_BYTES, (segment.end.block + 1) * LARGE_BLOCK_BYTES)
     return (
-        manifest.options.sealing == "auto"
+        may_index(manifest, has_storage_class=has_storage_class)
         and segment.kind is Kind.OBJECT
-        and segment.bytes >= least_bytes
+        and is_large(segment.bytes, segment.end.block + 1)
     )

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from woodpecker.core.costs import LONGEST_WAIT_MS, MONTH_S, RequestPrices, block_every_ms
+from woodpecker.core.indexing import is_large
 from woodpecker.core.manifest import Options
 from woodpecker.core.window import MOST_WRITING_SLOTS, REQUEST_BYTES
 
@@ -127,16 +128,19 @@ def _kept_gib(load: Workload) -> float:
 
 
 def _sealing_usd(load: Workload, blocks_s: float, prices: Prices) -> float:
-    """Return the monthly cost of sealing: one read per block object, and multipart uploads."""
+    """Return the monthly cost of sealing: one read per block object, and an index or a rewrite."""
     options = Options()
     segments = MONTH_S * max(
         load.bytes_s / options.segment_max_bytes,
         blocks_s / options.segment_max_blocks,
         1 / options.segment_max_age_s,
     )
-    parts = MONTH_S * load.bytes_s / PART_BYTES
-    # Two requests start and complete a multipart upload.
-    puts = parts + segments * (SEGMENT_PUTS + 2)
+    month_bytes = MONTH_S * load.bytes_s
+    if blocks_s and is_large(month_bytes / segments, MONTH_S * blocks_s / segments):
+        puts = segments * (SEGMENT_PUTS + 1)
+    else:
+        # Two requests start and complete a multipart upload.
+        puts = month_bytes / PART_BYTES + segments * (SEGMENT_PUTS + 2)
     return (puts * prices.requests.puts + MONTH_S * blocks_s * prices.requests.gets) / 1e6
 
 

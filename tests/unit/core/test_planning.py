@@ -50,6 +50,11 @@ def test_under_load_blocks_are_full_whatever_the_linger():
     assert slow.puts_s == pytest.approx(100 * MB / CUT_BYTES)
 
 
+def test_full_blocks_are_not_paid_for_a_second_time():
+    one = of_object(200 * MB)
+    assert one.requests_usd == pytest.approx(one.puts_s * MONTH_S * (5 + 0.4) / 1e6, rel=0.1)
+
+
 def test_a_log_that_is_too_fast_for_one_pipeline_is_told_so():
     assert "too fast" in of_object(2000 * MB).note
     assert not of_object(100 * MB).note
