@@ -211,11 +211,12 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
     term = _next_term(backup.records, env.runtime.now_us())
     copied = [
         CopiedLog(
-            log=logs[name],
-            checkpoints=backup.checkpoints.get(name, ()),
-            tail_before=backup.tails.get(name),
+            pchannel=record.name,
+            log=logs[record.log],
+            checkpoints=backup.checkpoints.get(record.log, ()),
+            tail_before=backup.tails.get(record.log),
         )
-        for name in (record.log for record in pchannels)
+        for record in pchannels
     ]
     counters = _one(backup.records, codec.COUNTERS) or Counters()
     prepared = await Restoring(StreamRecords(env.catalog.store, env.runtime), env.runtime).prepare(

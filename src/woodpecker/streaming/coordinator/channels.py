@@ -343,10 +343,7 @@ class ChannelManager:
     async def _finish_once(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
         record = seen.record
         if record is not None and record.state is Life.CREATING:
-            if record.partitions > 1:
-                await self._make_partitions(name, seen)
-            is_mirror = begins_mirrored(record.attributes)
-            await self._append(record, "vc-mirror" if is_mirror else "vc-create")
+            await self._create_in_logs(name, seen)
             if policy_of(record.attributes) != DEFAULT_POLICY:
                 others = await self._partitions.of(record) if record.partitions > 1 else ()
                 policy = policy_of(record.attributes, record.policy_version)
@@ -364,16 +361,20 @@ class ChannelManager:
         self._unfinished.pop(name, None)
         return seen.record
 
-    async def _make_partitions(self, name: str, seen: Seen[VchannelRecord]) -> None:
-        """Create the partitions above 0. If one of their names is taken, delete the topic.
+    async def _create_in_logs(self, name: str, seen: Seen[VchannelRecord]) -> None:
+        """Create all partitions, or delete the topic if that can never succeed.
 
-        Raises: Refused: EXISTS.
+        Raises: Refused: EXISTS if a partition's name is taken. GONE if the creation has taken so
+            long that a log no longer accepts its vcid [C11].
         """
         assert seen.record is not None
         try:
-            await self._partitions.make(seen.record, 1, seen.record.partitions)
+            if seen.record.partitions > 1:
+                await self._partitions.make(seen.record, 1, seen.record.partitions)
+            is_mirror = begins_mirrored(seen.record.attributes)
+            await self._append(seen.record, "vc-mirror" if is_mirror else "vc-create")
         except Refused as error:
-            if error.refusal.kind is ErrorCode.EXISTS:
+            if error.refusal.kind in (ErrorCode.EXISTS, ErrorCode.GONE):
                 await self._finish_once(name, await self._advance(name, seen, Life.DELETING))
             raise
 

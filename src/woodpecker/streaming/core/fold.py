@@ -129,7 +129,7 @@ class Fold:
 
     @property
     def deleted(self) -> set[int]:
-        """The vcids of all channels that were ever deleted."""
+        """The vcids of deleted channels. The lowest may be missing [C11]."""
         return self.vchannels.deleted
 
     def passed(self, vcid: int) -> int:
@@ -292,7 +292,7 @@ class Fold:
     def drop_channel(self, vcid: int, tick: int) -> None:
         """Remove a channel from all tables, as its ``Delete`` record does."""
         self.open.abort_in_channel(vcid, self.sessions)
-        self.vchannels.delete(vcid)
+        self.vchannels.delete(vcid, self.features)
         self.kept.pop(vcid, None)
         self.starts.pop(vcid, None)
         self.mirrors.pop(vcid, None)

@@ -133,7 +133,7 @@ def judge_create(
     """AppendControl vc-create: GONE if it was deleted, LATER if the pchannel is full."""
     if moved := ceded(fold, vcid):
         return Refuse(refusal=moved)
-    if vcid in fold.deleted:
+    if fold.vchannels.is_retired(vcid):
         return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
     known = fold.vchannels.get(vcid)
     if known is not None:

@@ -304,7 +304,7 @@ async def test_after_a_restore_or_a_loss_no_old_acknowledgement_finishes_a_new_m
         if how == "loss":
             await restoring.rewind_after_loss(log)
         else:
-            copied = CopiedLog(log=log, checkpoints=(), tail_before=None)
+            copied = CopiedLog(pchannel="p0", log=log, checkpoints=(), tail_before=None)
             prepared = await restoring.prepare([copied], [], term=cluster.term + 1, next_vcid=0)
             assert not prepared.broken
         member = await next_leader(cluster)

@@ -5,9 +5,14 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
+from heapq import nsmallest
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Create
+from woodpecker.streaming.core.features import BOUNDED_DELETIONS
 from woodpecker.streaming.core.tables.base import VcidTable
+
+# This is part of the format. With a higher number, a full table would no longer seem full.
+MOST_DELETED = 10_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,8 +30,9 @@ class Vchannel:
 class ChannelTable(VcidTable[Vchannel]):
     """Holds the existing channels by vcid, and the vcids of the deleted ones.
 
-    Deleted vcids are remembered forever [C11]. Otherwise a delayed order to create the channel
-    would bring it back, and only its old producers would know about it.
+    A deleted vcid is refused forever [C11]. Otherwise a delayed order to create the channel would
+    bring it back, and only its old producers would know about it. From feature level 5 on,
+    ``deleted`` has only the highest vcids, and every lower one without a channel counts as deleted.
     """
 
     # The order is found when it is first needed. As a slot it is neither copied nor stored.
@@ -61,11 +67,19 @@ class ChannelTable(VcidTable[Vchannel]):
         )
         return True
 
-    def delete(self, vcid: int) -> None:
+    def delete(self, vcid: int, level: int) -> None:
         """Remove the channel for good."""
         self._sorted = None
         self.pop(vcid, None)
         self.deleted.add(vcid)
+        if level >= BOUNDED_DELETIONS and (surplus := len(self.deleted) - MOST_DELETED) > 0:
+            self.deleted.difference_update(nsmallest(surplus, self.deleted))
+
+    def is_retired(self, vcid: int) -> bool:
+        """Whether a vcid must never get a channel, because it was or may have been deleted."""
+        if vcid in self or len(self.deleted) < MOST_DELETED:
+            return vcid in self.deleted
+        return vcid in self.deleted or all(vcid < other for other in self.deleted)
 
     def trim(self, vcid: int, before: int) -> bool:
         """Move the channel's trim point forward to ``before``. Return whether it moved."""

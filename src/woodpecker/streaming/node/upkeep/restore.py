@@ -59,6 +59,7 @@ class CopiedLog:
         tail_before: its tail before any log was copied. Older backups do not have it.
     """
 
+    pchannel: str
     log: Log
     checkpoints: Sequence[CheckpointRef]
     tail_before: int | None
@@ -108,6 +109,7 @@ class Restoring:
         ends = {one.vcid: 0 for one in channels if one.state is not Life.DELETED}
         held: dict[int, reconciling.Retention] = {}
         deleted: set[int] = set()
+        retired: set[int] = set()
         groups: dict[str, ShareGroup] = {}
         queues: dict[tuple[int, str], QueueSettings] = {}
         usable: list[CopiedLog] = []
@@ -126,9 +128,13 @@ class Restoring:
             await save_fork(log, fold, term, is_loss=False)
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
             held |= reconciling.retention_in(fold)
+            placed = (one.vcid for one in channels if one.pchannel == copied.pchannel)
             deleted |= fold.deleted
+            retired.update(filter(fold.vchannels.is_retired, placed))
             groups |= fold.share_groups
             queues |= {key: row.settings for key, row in fold.queues.items()}
+        # A log also counts an old vcid as retired if its channel is in another log [C11].
+        deleted |= retired.difference(held)
         marked = {one.name: one for one in reconciling.marked_records(channels, held, deleted)}
         missing = missing_queues(groups, queues, marked)
         prepared = Prepared(channels=marked, ends=ends, queues=missing, broken=broken)

@@ -91,5 +91,5 @@ class LateAborts(TransactionTable):
 class ForgetsDeleted(ChannelTable):
     """A deleted channel leaves nothing behind."""
 
-    def delete(self, vcid: int) -> None:
+    def delete(self, vcid: int, level: int) -> None:
         self.pop(vcid, None)
