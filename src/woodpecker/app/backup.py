@@ -48,6 +48,7 @@ from woodpecker.streaming.core.records import (
     Life,
 )
 from woodpecker.streaming.core.restoring import can_open, missing_objects
+from woodpecker.streaming.metadata.catalog import stored_channels
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, read_checkpoint
 from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
@@ -56,6 +57,7 @@ FORMAT = 1
 INDEX, LOGS = "backup.json", "logs"
 COPY_TRIES = 3
 RECORDS_AT_ONCE = 64
+LISTED_AT_ONCE = 1_000
 
 Values = Mapping[str, bytes]  # The records of the streaming service, by key.
 Told = Callable[[str, ExportReport], None]
@@ -88,8 +90,8 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
     Cancellation: leaves a directory without ``backup.json``, which is never taken for a backup.
     """
     _make_empty(directory / LOGS)
-    store = client.environment.catalog.store
-    before = await _values(store)
+    stored = StreamRecords(client.environment.catalog.store, client.environment.runtime)
+    before = await _values(stored, {})
     of_service = {record.log for record in _all(before, codec.PCHANNELS)}
     logs: list[str] = []
     checkpoints: dict[str, tuple[CheckpointRef, ...]] = {}
@@ -119,7 +121,7 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
                 continue  # The log was deleted in the meantime.
             told(name, report)
             logs.append(name)
-    records = _merged(before, await _values(store))
+    records = _merged(before, await _values(stored, before))
     for record in _all(records, codec.PCHANNELS):
         if record.log not in logs:
             raise NotFound(
@@ -192,7 +194,7 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
     """
     backup = _read(directory / INDEX)
     env = client.environment
-    if await client.list_logs() or await _values(env.catalog.store):
+    if await client.list_logs() or await env.catalog.store.list(codec.ROOT, limit=1):
         raise InvalidRequest(
             f"{env.url} has logs or channels already: restore into a new store, or import single logs with "
             f"`woodpecker import NAME {directory / LOGS}/NAME.wal`"
@@ -257,12 +259,31 @@ async def _do_without_journals(client: Client, logs: Sequence[Log]) -> None:
 # --- records of the service ---
 
 
-async def _values(store: MetadataStore) -> dict[str, bytes]:
+async def _values(records: StreamRecords, earlier: Values) -> dict[str, bytes]:
+    """Read the service's records, without most tombstones if the channels have a snapshot.
+
+    A channel that is in ``earlier`` is read even if it has been deleted since.
+    """
+    store, table = records.store, codec.VCHANNELS
+    found = await _listed(store, codec.ROOT, skipped=table.prefix)
+    wanted = [codec.name_of(key, table) for key in earlier if key.startswith(table.prefix)]
+    channels = await stored_channels(records, wanted)
+    if channels is None:
+        return found | await _listed(store, table.prefix)
+    return found | {table.key(name).path: _encoded(one) for name, one in channels.items()}
+
+
+async def _listed(store: MetadataStore, prefix: str, *, skipped: str = "") -> dict[str, bytes]:
+    """Read the records under ``prefix``, but not those under ``skipped``."""
     found: dict[str, bytes] = {}
     start_after = ""
-    while page := await store.list(codec.ROOT, start_after=start_after):
-        found.update((record.key, record.value) for record in page)
-        start_after = page[-1].key
+    while page := await store.list(prefix, start_after=start_after, limit=LISTED_AT_ONCE):
+        for record in page:
+            if skipped and record.key.startswith(skipped):
+                # Every name begins with a character that sorts before this one.
+                start_after = max(record.key, f"{skipped}~")
+            else:
+                found[record.key], start_after = record.value, record.key
     return found
 
 

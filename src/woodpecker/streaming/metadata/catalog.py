@@ -23,6 +23,7 @@ from woodpecker.streaming.codec.records import (
     VCHANNELS,
     Key,
     catalog_page,
+    name_of,
     size_of,
 )
 from woodpecker.streaming.core import catalog
@@ -42,21 +43,25 @@ R = TypeVar("R")
 _log = logging.getLogger("woodpecker.streaming")
 
 
-async def stored_channels(records: StreamRecords) -> Records:
-    """Return the records of all channels that are not deleted, sorted by name.
+async def stored_channels(records: StreamRecords, wanted: Iterable[str] = ()) -> Records | None:
+    """Read the records of all channels without a coordinator, or return None if they must be listed.
 
-    This is for tools that work without a coordinator, and writes nothing. Raises: Unavailable.
+    The result has the tombstones of recent deletions and of the names in ``wanted``, but no others.
+
+    Raises: Unavailable. Corrupt: a channel would be missing, because its record is damaged.
     """
     head = (await _load_or_skip(records, CATALOG_HEAD)).record
-    if head is None or (pages := await _read_pages(records, head)) is None:
-        return await listed_channels(records)
+    if head is None or not head.is_checked or (pages := await _read_pages(records, head)) is None:
+        return None
     changed = set(head.pending)
     found = {name: one for page in pages for name, one in page.items() if name not in changed}
-    return dict(sorted((found | await _read_each(records, head.pending)).items()))
+    others = sorted(changed.union(wanted, _unreadable(records)).difference(found))
+    seen = await in_waves(records.load, map(VCHANNELS.key, others), RECORDS_AT_ONCE)
+    return found | {one.record.name: one.record for one in seen if one.record is not None}
 
 
 async def listed_channels(records: StreamRecords, prefix: str = "") -> Records:
-    """Do the same without the snapshot, which costs a bucket one read for each record."""
+    """List the channels that are not deleted, which costs a bucket one read for each record."""
     return existing(one.record for one in (await records.all(VCHANNELS, prefix)).values())
 
 
@@ -195,7 +200,9 @@ class Snapshot:
             raise Unavailable(f"the catalog of channels cannot be written: {error}") from error
 
     async def _write_head(self) -> None:
-        pending = catalog.pending(self._unsaved, self._writing)
+        # Whoever reads the snapshot must notice the channels that it lacks because of damage.
+        damaged = [name for name in _unreadable(self._records) if name not in self._channels]
+        pending = catalog.pending((*self._unsaved, *damaged[:PAGE_CHANNELS]), self._writing)
         own = self._own_versions
         self._own_versions = {name: own[name] for name in pending if name in own}
         head = self._head = replace(self._head, pending=pending, writes=self._head.writes + 1)
@@ -291,7 +298,14 @@ async def _load_or_skip(records: StreamRecords, key: Key[R]) -> Seen[R]:
         return await records.load(key)
     except Corrupt as error:
         _log.error("a damaged record is left out: %s", error)
+        records.unreadable.add(key.path)
         return await _version_of(records, key)
+
+
+def _unreadable(records: StreamRecords) -> list[str]:
+    """Return the names of the channels whose records were found damaged."""
+    paths = sorted(path for path in records.unreadable if path.startswith(VCHANNELS.prefix))
+    return [name_of(path, VCHANNELS) for path in paths]
 
 
 async def _version_of(records: StreamRecords, key: Key[R]) -> Seen[R]:

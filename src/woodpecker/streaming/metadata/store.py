@@ -50,7 +50,7 @@ class StreamRecords:
     def __init__(self, store: MetadataStore, runtime: Runtime) -> None:
         self.store = store
         self._runtime = runtime
-        self._unreadable: set[str] = set()
+        self.unreadable: set[str] = set()  # the paths of the records that were left out
 
     async def load(self, key: Key[R]) -> Seen[R]:
         """Linearizable read.
@@ -173,7 +173,7 @@ class StreamRecords:
                 try:
                     record = records.decode(item.value, table.type, where=where)
                 except (Corrupt, InvalidRequest) as error:
-                    self._cannot_read(table, where, error)
+                    self._cannot_read(table, item.key, error)
                     continue
                 name = records.name_of(item.key, table)
                 found[name] = Stored(record=record, version=item.version)
@@ -183,7 +183,7 @@ class StreamRecords:
     def _where(self, path: str) -> str:
         return f"{self.store.url}#{path}"
 
-    def _cannot_read(self, table: Table[R], where: str, error: WoodpeckerError) -> None:
-        if where not in self._unreadable:
-            self._unreadable.add(where)
+    def _cannot_read(self, table: Table[R], path: str, error: WoodpeckerError) -> None:
+        if path not in self.unreadable:
+            self.unreadable.add(path)
             _log.error("a %s is left out: %s", table.what, error)

@@ -25,7 +25,7 @@ from woodpecker.streaming.core import catalog as rules
 from woodpecker.streaming.core.election import elected
 from woodpecker.streaming.core.records import Features, Life, VchannelRecord
 from woodpecker.streaming.metadata import catalog as snapshot
-from woodpecker.streaming.metadata.catalog import listed_channels, stored_channels
+from woodpecker.streaming.metadata.catalog import existing, listed_channels, stored_channels
 from woodpecker.streaming.metadata.catalog_copy import CatalogCopy, as_channel
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.faulty import Fault, Faults, FaultyMetadata
@@ -206,7 +206,9 @@ async def test_memory_snapshot_and_copy_agree_with_the_records_after_faults(seed
     await terms[-1].maintain()
     await asyncio.sleep(5)
     stored = await listed_channels(store.records)
-    assert terms[-1].channels == await stored_channels(store.records) == stored
+    assert terms[-1].channels == stored
+    saved = await stored_channels(store.records)
+    assert saved is None or existing(saved.values()) == stored
     await copy.sync(terms[-1].sync)
     active = [one for one in stored.values() if one.state is Life.ACTIVE]
     assert copy.channels == {one.name: as_channel(one) for one in active}
