@@ -38,7 +38,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 TIMEOUT_S = 60.0
-CREATE_AT_ONCE = 128
+CREATE_AT_ONCE, PARTITIONS_AT_ONCE = 128, 1_024
 
 
 class StreamingClient:
@@ -239,7 +239,11 @@ class StreamingClient:
                 )
 
         spawn = self._env.runtime.spawn
-        tasks = [spawn(work(), "create channels") for _ in wanted[:CREATE_AT_ONCE]]
+        at_once = CREATE_AT_ONCE
+        # An invalid number is left for ``create_channel`` to report.
+        if isinstance(partitions, int) and partitions * at_once > PARTITIONS_AT_ONCE:
+            at_once = max(1, PARTITIONS_AT_ONCE // partitions)
+        tasks = [spawn(work(), "create channels") for _ in wanted[:at_once]]
         try:
             await asyncio.gather(*tasks)
         finally:
