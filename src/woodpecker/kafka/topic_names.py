@@ -7,6 +7,7 @@ from collections.abc import Collection
 from woodpecker.kafka.ports import Topics
 
 DELETED = ""
+SPARE_NAMES = 10_000
 
 
 class TopicNames:
@@ -35,12 +36,14 @@ class TopicNames:
             }
             # A partition that is no longer listed never comes back.
             deleted = [vcid for vcid, name in self._names.items() if name == DELETED]
-            self._names = dict.fromkeys([*deleted, *vcids], DELETED) | listed
+            self._names = dict.fromkeys([*deleted[-SPARE_NAMES:], *vcids], DELETED) | listed
         return sorted({self._names[vcid] for vcid in vcids} - {DELETED})
 
     async def of_claimed(self, vcids: Collection[int], topics: Topics) -> list[str]:
         """Do the same for vcids that a client names, which may not have been given out yet."""
         if not all(vcid in self._names for vcid in vcids):
             listed = await topics.list(confirm=True)
-            self._names |= {one.vcid: topic.name for topic in listed for one in topic.partitions}
+            names = {one.vcid: topic.name for topic in listed for one in topic.partitions}
+            is_full = len(self._names) > len(names) + SPARE_NAMES
+            self._names = names if is_full else self._names | names
         return sorted({self._names.get(vcid, DELETED) for vcid in vcids} - {DELETED})

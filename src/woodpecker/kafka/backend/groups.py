@@ -40,6 +40,8 @@ from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import CommittedOffsets, GetCommitted, ListEnds
 
 EXPIRE_MS = 3_600_000.0
+# The catalog also lacks a topic whose record is damaged, and this leaves time to repair that.
+MISSING_KEPT_MS = 86_400_000.0
 LISTING_WAIT_S = 3.0
 LAST_VCID = 2**63 - 1
 NOBODY = "no node is the coordinator of group {!r} now"
@@ -50,6 +52,7 @@ class LedGroupLog:
 
     def __init__(self, leader: PchannelLeader) -> None:
         self.leader = leader
+        self._missing_since_ms: dict[int, float] = {}  # by vcid
 
     @property
     def groups(self) -> Mapping[str, Group]:
@@ -151,6 +154,8 @@ class LedGroupLog:
             if self.leader.runtime.monotonic_ms() >= expire_ms:
                 expire_ms += EXPIRE_MS
                 await self._expire()
+                with suppress(KafkaRefusal):
+                    await self._forget_deleted_topics()
 
     def _has_members(self, name: str) -> bool:
         generation, consumers = self.groups[name].generation, self.consumer_groups.get(name)
@@ -166,6 +171,20 @@ class LedGroupLog:
                 await self.forget(name)
             except KafkaRefusal:
                 return  # the next round tries again
+
+    async def _forget_deleted_topics(self) -> None:
+        """Delete the offsets of deleted topics, which a lasting group would collect forever."""
+        catalog, now_ms = self.leader.context.catalog, self.leader.runtime.monotonic_ms()
+        # These partitions existed before the sync, so none can be too new for the copy.
+        vcids = {vcid for group in self.groups.values() for vcid, _ in group.offsets}
+        if not vcids or not await catalog.sync(confirm=True):
+            return
+        vcids.difference_update(one.vcid for one in catalog.copy.channels.values())
+        since_ms = {vcid: self._missing_since_ms.get(vcid, now_ms) for vcid in vcids}
+        self._missing_since_ms = since_ms
+        due = {vcid for vcid in vcids if now_ms - since_ms[vcid] >= MISSING_KEPT_MS}
+        for name, group in list(self.groups.items()) if due else ():
+            await self.forget(name, [vcid for vcid, _ in group.offsets if vcid in due])
 
     # --- internals ---
 

@@ -13,6 +13,8 @@ from woodpecker.codec.block import PackedBlock
 from woodpecker.core.manifest import Segment
 
 KEPT_BYTES = 32 << 20
+# Python's objects for one block, which outweigh the bytes of a small one.
+OVERHEAD_BYTES = 512
 
 
 class ObjectTail:
@@ -73,10 +75,10 @@ class Tails:
     def keep(self, key: tuple[str, int, int], buffer: memoryview) -> None:
         """Remember the newest block, forget the oldest ones beyond the bound."""
         self._recent[key] = buffer
-        self._bytes += len(buffer)
+        self._bytes += len(buffer) + OVERHEAD_BYTES
         while self._bytes > KEPT_BYTES:
             _, old = self._recent.popitem(last=False)
-            self._bytes -= len(old)
+            self._bytes -= len(old) + OVERHEAD_BYTES
 
     def recent(self, key: tuple[str, int, int]) -> memoryview | None:
         """Bytes of a block that is still remembered."""

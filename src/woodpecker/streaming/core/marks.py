@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
 from typing import Protocol
@@ -208,6 +208,10 @@ class Marking:
     def cut(self, seq: int) -> None:
         """Set the seq at which ``part`` and ``rest`` split. Call it before that seq is added."""
         self._cut = seq
+
+    def keep_only(self, vcids: Container[int]) -> None:
+        """Drop the marks of the other channels, which must have been deleted before the cut."""
+        self._courses = {vcid: one for vcid, one in self._courses.items() if vcid in vcids}
 
     def part(self) -> Part:
         """Return the part before the cut. All batches before the cut must have been added."""

@@ -70,6 +70,9 @@ class ChannelAuthorizer:
                 channel.name, self.principal
             ):
                 return _NOT_LOOKED_UP
+            # A stream may outlive any number of channels.
+            if len(self._known) > len(Action) * len(fold.vchannels):
+                self._known = {k: v for k, v in self._known.items() if k[1] in fold.vchannels}
             self._known[action, vcid] = self._judge(action, channel.name, vcid)
         return self._known[action, vcid]
 

@@ -172,6 +172,7 @@ class OffsetIndex:
     def cut(self, fold: Fold) -> None:
         """Mark the current end of ``fold`` as the point up to which the next ``save`` writes."""
         self._marking.cut(fold.next_seq)
+        self._marking.keep_only(fold.vchannels)
 
     async def save(self, fold: Fold, *, earliest: int, token: str) -> None:
         """Write the index up to the cut, which must be acknowledged by now.
