@@ -24,7 +24,12 @@ from woodpecker.core.lone_append import LoneStreak
 from woodpecker.core.manifest import End
 from woodpecker.core.options import is_chosen
 from woodpecker.core.timestamps import raised
-from woodpecker.core.window import REQUEST_BYTES, USUAL_SLOTS
+from woodpecker.core.window import (
+    MOST_SLOTS_WITH_REWRITES,
+    MOST_WRITING_SLOTS,
+    REQUEST_BYTES,
+    USUAL_SLOTS,
+)
 from woodpecker.errors import Closed, Fenced, LogEnded, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.host.memory import Loan
 from woodpecker.observability.base import SILENT
@@ -502,11 +507,13 @@ class QueueGrowth:
         self._queue = queue
         self._chain = chain
         self._loan = Loan()
+        self._most_slots = USUAL_SLOTS
 
     def take_options(self) -> None:
         """Apply the log's options at the start of a segment."""
         chain, was_on = self._chain, self.is_on
         self.is_on = chain.kind is Kind.OBJECT and not is_chosen(chain.options, "queue_max_bytes")
+        self._most_slots = MOST_WRITING_SLOTS if chain.may_index else MOST_SLOTS_WITH_REWRITES
         if not (was_on and self.is_on):
             self.extra_bytes = self._loan.resize(0)
             self._queue.max_bytes = chain.options.queue_max_bytes
@@ -515,7 +522,7 @@ class QueueGrowth:
         """Follow the window, after a block has freed ``freed_bytes`` of the queue."""
         queue, segment = self._queue, self._chain.current
         is_idle = not queue.taken_bytes
-        slots = 0 if segment is None or is_idle else segment.slots
+        slots = 0 if segment is None or is_idle else min(segment.slots, self._most_slots)
         self.extra_bytes = self._loan.resize(max(0, slots - USUAL_SLOTS) * REQUEST_BYTES)
         # Space that was promised to an append must stay free, so the queue shrinks only by what
         # has just left it.

@@ -6,7 +6,6 @@ An index object has the bytes that would follow the blocks in the segment's seal
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from functools import partial
 
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import last_closed, register_after, register_before, scan_blocks
@@ -20,7 +19,7 @@ from woodpecker.core.register import Register
 from woodpecker.core.window import MOST_READING_SLOTS
 from woodpecker.errors import Corrupt, OutcomeUnknown
 from woodpecker.runtime.retry import with_retries
-from woodpecker.segments.prefetch import PrefetchLoad, Width, closing, in_width
+from woodpecker.runtime.waves import in_pool
 from woodpecker.storage.base import ObjectStore, WideStream
 
 WRITE_TRIES = 5
@@ -89,15 +88,9 @@ async def _scan_headers(env: Environment, manifest: Manifest, segment: Segment) 
             raise Corrupt(f"{where} has {info.size} bytes, not {header.size_bytes}", where=where)
         return header, where
 
-    loads = (
-        PrefetchLoad(size_bytes=0, start=partial(read, number))
-        for number in range(segment.end.block + 1)
-    )
-    width = Width(loads=MOST_READING_SLOTS, bytes=0, starts_gently=False)
     scan = ChainScan(manifest.log_id, segment, f"log {manifest.name!r} segment {segment.id}")
-    async with closing(in_width(env.runtime, loads, width)) as headers:
-        async for header, where in headers:
-            scan.add_header(header, where)
+    for header, where in await in_pool(read, range(segment.end.block + 1), MOST_READING_SLOTS):
+        scan.add_header(header, where)
     scan.finish()
     return scan
 

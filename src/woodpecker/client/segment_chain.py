@@ -19,6 +19,7 @@ from woodpecker.core.batcher import Draft
 from woodpecker.core.commands import CloseSegment, OpenSegment
 from woodpecker.core.costs import budget
 from woodpecker.core.ids import Kind, State
+from woodpecker.core.indexing import may_index
 from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, is_young, next_scale, should_prepare
@@ -140,6 +141,13 @@ class SegmentChain:
     def has_blocks(self) -> bool:
         """Whether the open segment has any block."""
         return self._open is not None and self._open.blocks > 0
+
+    @property
+    def may_index(self) -> bool:
+        """Whether large segments in a bucket will be sealed without being rewritten."""
+        manifest = self._manifest
+        has_class = self._env.has_storage_class(manifest.storages[manifest.storage])
+        return may_index(manifest, has_storage_class=has_class)
 
     # --- writing ---
 

@@ -17,7 +17,9 @@ GROWTH_LIMIT = 4
 # A roll in a bucket stops the writer for some round trips, so an ``object`` segment that fills up
 # faster than this may become larger.
 QUICK_MS = 5_000.0
-MOST_SCALE = 16
+MOST_SCALE = 32
+# A rewrite that fails starts again from the segment's first block.
+MOST_SCALE_WITH_REWRITES = 16
 # A takeover reads all blocks that change the register, so their segments stay smaller.
 MOST_SCALE_WITH_FACTS = 4
 # Retention frees whole segments, so at least this many must fit into ``retention_bytes``.
@@ -37,7 +39,8 @@ def next_scale(
         return scale
     if is_chosen(options, "segment_max_bytes"):
         return scale
-    if scale >= (MOST_SCALE_WITH_FACTS if has_facts else MOST_SCALE):
+    most_scale = MOST_SCALE if options.sealing == "auto" else MOST_SCALE_WITH_REWRITES
+    if scale >= (MOST_SCALE_WITH_FACTS if has_facts else most_scale):
         return scale
     kept_bytes = options.retention_bytes
     if kept_bytes is not None and 2 * limit_bytes * RETAINED_SEGMENTS > kept_bytes:

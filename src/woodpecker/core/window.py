@@ -17,8 +17,9 @@ from woodpecker.core.manifest import Segment
 
 REQUEST_BYTES = 4 << 20  # the size of a full block, and of a range that is read
 LEAST_SLOTS, USUAL_SLOTS = 2, 8
-# Readers may go wider than writers, because sealing reads every byte twice and must keep up.
-MOST_WRITING_SLOTS, MOST_READING_SLOTS = 64, 112
+MOST_WRITING_SLOTS, MOST_READING_SLOTS = 96, 112
+# A rewrite reads every byte twice and must keep up, so its writer gets memory for fewer slots.
+MOST_SLOTS_WITH_REWRITES = 64
 
 # A request has waited for the link if it took this many times as long as the fastest, or this long.
 CROWDED_FACTOR, CROWDED_MS = 4.0, 1_000.0
@@ -26,6 +27,8 @@ CROWDED_FACTOR, CROWDED_MS = 4.0, 1_000.0
 SLOW_MS = 4_000.0
 # The fastest latency is forgotten by this factor per request, in case the path has become longer.
 FORGETTING = 1.02
+# The weight of one request in the mean latency, and the widest window that sends without pauses.
+SMOOTHING, UNPACED_SLOTS = 1 / 64, 64
 # A sealed object is uploaded with as many bytes in flight as its writer sent in this time. A part
 # takes about a quarter of it, which leaves sealing the time to read the object back.
 UPLOAD_MS, UPLOAD_MOST_BYTES = 800, 512 << 20
@@ -37,11 +40,22 @@ class Window(Struct, frozen=True, kw_only=True, gc=False):
     most_slots: int
     width: float = USUAL_SLOTS
     fastest_ms: float = math.inf
+    mean_ms: float = 0.0
 
     @property
     def slots(self) -> int:
         """The number of requests that may be in flight."""
         return int(self.width)
+
+    def gap_ms(self, size_bytes: int) -> float:
+        """Return the time between the start of a PUT of this size and the start of the next.
+
+        Blocks are acknowledged in order, so slots become free in bursts. PUTs that start together
+        share the link and end together, and the link is then idle while they wait for responses.
+        """
+        if self.slots <= UNPACED_SLOTS:
+            return 0.0
+        return self.mean_ms / self.slots * min(1.0, size_bytes / REQUEST_BYTES)
 
     @property
     def extra_bytes(self) -> int:
@@ -75,7 +89,8 @@ def after_request(
         width = max(USUAL_SLOTS, width - 0.5)
     else:
         width = min(window.most_slots, width + 1)
-    return Window(most_slots=window.most_slots, width=width, fastest_ms=fastest_ms)
+    mean_ms = window.mean_ms + SMOOTHING * (min(latency_ms, CROWDED_MS) - window.mean_ms)
+    return Window(most_slots=window.most_slots, width=width, fastest_ms=fastest_ms, mean_ms=mean_ms)
 
 
 def upload_bytes(segment: Segment) -> int:

@@ -41,7 +41,7 @@ def test_the_window_the_queue_and_the_segment_grow_and_the_memory_comes_back():
                 async with flooding(writer, [ENTRY]):
                     await asyncio.sleep(1.3)
                     assert slots_of(writer) == MOST_WRITING_SLOTS
-                    assert WINDOWS.lent_bytes == growth_of(writer).extra_bytes == 224 * MIB
+                    assert WINDOWS.lent_bytes == growth_of(writer).extra_bytes == 352 * MIB
                     assert await acknowledged_mb_s(writer, len(ENTRY), 0.5) > 800
                 await writer.flush()
                 assert WINDOWS.lent_bytes == 0
@@ -50,6 +50,18 @@ def test_the_window_the_queue_and_the_segment_grow_and_the_memory_comes_back():
             assert segment.bytes > 512 * MIB
 
     run_model(work)
+
+
+@pytest.mark.deep
+def test_a_log_that_is_rewritten_leaves_memory_for_the_rewrite():
+    async def work(bucket):
+        async with bucket.connect(background=False) as client:
+            writer = await new_writer(client, sealing="rewrite")
+            async with writer, flooding(writer, [ENTRY]):
+                await asyncio.sleep(1.5)
+                return WINDOWS.lent_bytes
+
+    assert run_model(work) == 224 * MIB
 
 
 def test_sizes_that_the_user_has_chosen_stay():

@@ -56,7 +56,7 @@ def test_full_blocks_are_not_paid_for_a_second_time():
 
 
 def test_a_log_that_is_too_fast_for_one_pipeline_is_told_so():
-    assert "too fast" in of_object(2000 * MB).note
+    assert "too fast" in of_object(3000 * MB).note
     assert not of_object(100 * MB).note
 
 

@@ -37,6 +37,14 @@ def test_it_narrows_when_requests_queue_or_it_is_not_used_but_not_for_stragglers
     assert voted(WIDE, [1500, *[150] * 9] * 20).slots == 64
 
 
+def test_only_a_wide_window_spreads_its_puts_over_one_latency():
+    wider = voted(Window(most_slots=96), [150] * 500)
+    assert 96 * wider.gap_ms(REQUEST_BYTES) == pytest.approx(150, rel=0.01)
+    assert voted(wider, [60_000]).gap_ms(REQUEST_BYTES) < 2
+    assert wider.gap_ms(100) < 0.001
+    assert WIDE.gap_ms(REQUEST_BYTES) == 0
+
+
 def test_it_recovers_from_a_slow_link_and_from_a_longer_path():
     narrow = voted(WIDE, [9000] * 100)
     assert narrow.slots == 2
@@ -49,7 +57,8 @@ def test_it_recovers_from_a_slow_link_and_from_a_longer_path():
     [
         (Options(), 30, False, 1),
         (Options(), 100, False, 4),
-        (Options(), 5000, False, 16),
+        (Options(), 5000, False, 32),
+        (Options(sealing="rewrite"), 5000, False, 16),
         (Options(), 5000, True, 4),
         (Options(segment_max_bytes=128 * MIB), 5000, False, 1),
         (Options(retention_bytes=1024 * MIB), 5000, False, 1),

@@ -21,12 +21,15 @@ class BucketLink:
         self._hedging = hedging.Hedging()
         self._objects = objects
         self._runtime = runtime
+        self._next_start_ms = 0.0
 
     async def create(self, key: str, data: Buffer, may_repeat: Callable[[], bool]) -> float:
         """Create an object, with a second request if the first is late. Return the latency in ms.
 
         Raises: as ``ObjectStore.create``. Of two failed requests, one that may have taken effect decides.
         """
+        if gap_ms := self.window.gap_ms(len(data)):
+            await self._wait_for_turn(gap_ms)
         begin_ms = self._runtime.monotonic_ms()
         delay_ms = hedging.delay_ms(self._hedging, len(data))
         # A second write would only make a slow disk slower.
@@ -53,6 +56,12 @@ class BucketLink:
             slots_then=slots_then,
             is_limit=is_limit,
         )
+
+    async def _wait_for_turn(self, gap_ms: float) -> None:
+        now_ms = self._runtime.monotonic_ms()
+        start_ms = max(now_ms, self._next_start_ms)
+        self._next_start_ms = start_ms + gap_ms
+        await self._runtime.sleep_ms(start_ms - now_ms)
 
     async def _create_hedged(
         self, key: str, data: Buffer, delay_ms: float, may_repeat: Callable[[], bool]
