@@ -16,10 +16,11 @@ GOALS_BY_NODES = {
 
 async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
     """Measure the modes ``file`` and ``quorum``."""
+    wanted = AppendPlan(plan=plan, sizes=(), in_flight=(1,), background=True)
     found = []
     for nodes, goal in GOALS_BY_NODES.items():
         async with open_target(base, nodes=nodes) as target:
-            _, row = await append.run(target, AppendPlan(plan=plan, sizes=(), in_flight=(1,)), say)
+            _, row = await append.run(target, wanted, say)
         ours, limit = (f"{side['p50_ms']:.2f} ms" for side in (row.figures, row.limit))
         found.append(Found(goal=goal, value=row.ratio or 0.0, ours=ours, limit=limit))
     return found
