@@ -18,6 +18,7 @@ from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txns
 
 GROUP, MISSING, TXN_ID = "pay.group", "pay.missing", made.TXN_ID
+SPARE = "pay.spare"  # is created again for each row
 OF_TOPIC, OF_BROKERS, OF_GROUP = (2, TOPIC), (4, ""), (32, MISSING)
 
 
@@ -52,7 +53,8 @@ REQUESTS = {
     "produce": produce_request(TOPIC, batch(b"x", time_ms=-1)),
     "producer-id": records.InitProducerIdRequest(transaction_timeout_ms=1),
     "create": create(MISSING, validate_only=True),
-    "delete": topics.DeleteTopicsRequest(topic_names=[MISSING], timeout_ms=30_000),
+    "delete": topics.DeleteTopicsRequest(topic_names=[SPARE], timeout_ms=30_000),
+    "delete-missing": topics.DeleteTopicsRequest(topic_names=[MISSING], timeout_ms=30_000),
     "trim": made.delete_records(),
     "grow": replace(made.grow(TOPIC), validate_only=True),
     "settings": settings(*OF_TOPIC),
@@ -76,7 +78,8 @@ REQUESTS = {
     "end-txn": txns.EndTxnRequest(**made.STRANGER, committed=False),
     "add-to-txn": made.add_partitions(TOPIC),
     "acls": replace(made.ALL_ACLS, principal_filter="User:none"),
-    "passwords": passwords_api.DescribePasswordsRequest(),
+    # Kafka 4.1 sends no response if it refuses this request and the list of users is null.
+    "passwords": passwords_api.DescribePasswordsRequest(users=[]),
     "log-dirs": cluster_api.DescribeLogDirsRequest(),
     "reassign": replicas_api.AlterReassignmentsRequest(topics=[]),
     "delete-acls": made.DELETE_ACLS,
@@ -91,7 +94,7 @@ LISTINGS = {
 }
 
 _SEE_ONE = "metadata offsets epoch list-topics"
-_SEE = f"{_SEE_ONE} metadata-of-missing"
+_SEE = f"{_SEE_ONE} metadata-of-missing delete-missing"
 _READ = f"{_SEE} fetch producers"
 _WRITE = f"{_SEE} produce producer-id"
 _MANAGE = "create delete trim grow settings configure"

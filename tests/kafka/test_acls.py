@@ -97,8 +97,8 @@ async def kafka(tmp_path):
         yield Server(f"{HOST}:{port}", ("admin", PASSWORD))
 
 
-async def check_table(server):
-    """Check every row, and return its error codes and its authorized operations."""
+async def run_table(server):
+    """Return all error codes and authorized operations, and the decisions that contradict the table."""
     rows = {f"user{number}": text for number, text in enumerate(table.ALLOWED)}
     await server.add_users(rows)
     async with server.connect(*server.admin) as admin, asyncio.timeout(TIMEOUT_S):
@@ -107,7 +107,8 @@ async def check_table(server):
                 await asyncio.sleep(0.1)
     answers, wrong = {}, {}
     for user, text in rows.items():
-        async with server.connect(user) as broker:
+        async with server.connect(*server.admin) as admin, server.connect(user) as broker:
+            await admin.ask(table.create(table.SPARE))
             for name, request in table.REQUESTS.items():
                 answers[text, name] = error_codes(await broker.ask(request)) & DENIALS
             allowed = {name for name in table.REQUESTS if not answers[text, name]}
@@ -117,8 +118,7 @@ async def check_table(server):
             answers[text, "operations"] = await authorized_operations(broker)
         if difference := allowed ^ set(table.ALLOWED[text].split()):
             wrong[text] = difference
-    assert not wrong, str(wrong)
-    return answers
+    return answers, wrong
 
 
 async def authorized_operations(broker):
@@ -138,7 +138,8 @@ async def authorized_operations(broker):
 
 
 async def test_acls_allow_what_the_table_says(woodpecker):
-    answers = await check_table(woodpecker)
+    answers, wrong = await run_table(woodpecker)
+    assert not wrong, str(wrong)
     read, alter, describe = 1 << 3, 1 << 7, 1 << 8
     reader = answers["allow read group *; allow read topic *", "operations"]
     assert reader == (read | describe, read | describe, 0)
@@ -209,7 +210,7 @@ REFUSED = (
 
 
 async def run_tools(tools, server, directory):
-    """Return the sorted output of each command, because Kafka lists ACLs in no fixed order."""
+    """Return the sorted output of each command, because Kafka's lists have no fixed order."""
 
     async def run(command, user, password, mechanism="SCRAM-SHA-256"):
         file = directory / "client.properties"
@@ -227,7 +228,8 @@ async def run_tools(tools, server, directory):
         async with server.connect(f"u{number}"):
             result = await run(command, *server.admin)
         assert result.ok == (number < len(COMMANDS)), (command, result.text)
-        outputs.append((command, sorted(line.strip() for line in result.lines if result.ok)))
+        lines = [sorted(line.replace(",", " ").split()) for line in result.lines if result.ok]
+        outputs.append((command, sorted(lines)))
     assert (await run("topics --list", "ann", "second", "SCRAM-SHA-512")).lines == [TOPIC]
     assert not (await run("acls --list", "ann", "second", "SCRAM-SHA-512")).ok
     assert not (await run("topics --list", "ann", "first")).ok
@@ -246,6 +248,6 @@ async def test_kafkas_tools_print_the_same(kafka, woodpecker, tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_kafka_decides_the_same(kafka, woodpecker):
-    theirs, ours = await check_table(kafka), await check_table(woodpecker)
+    (theirs, wrong), (ours, _) = await run_table(kafka), await run_table(woodpecker)
     different = {key: (one, ours[key]) for key, one in theirs.items() if one != ours[key]}
-    assert not different, str(different)
+    assert not wrong | different, str(wrong | different)

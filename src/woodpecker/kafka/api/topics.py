@@ -289,7 +289,9 @@ async def delete_topics(
 
 
 async def _delete(context: RequestContext, name: str) -> None:
-    check(context, Action.DELETE, name)
+    # Kafka reports a missing topic before a missing ACL. The deletion itself checks that ACL.
+    if not permissions_of(context).has_only_acls:
+        check(context, Action.DELETE, name)
     await permitted_topic(context, Action.SEE, name)
     await context.topics.delete(name)
 
