@@ -49,7 +49,7 @@ class AccessRecords:
         """Store the rules that ``decide`` returns. On a member they take effect at once.
 
         Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
-            higher feature level.
+            higher feature level [C187].
         """
         needs_level = False
 
