@@ -254,7 +254,11 @@ def describe_transaction(
 
         info = await admin.channel(name)
         request = DescribeTransaction(
-            pchannel=info.pchannel, producer=producer, epoch=epoch, txn_number=number
+            pchannel=info.pchannel,
+            producer=producer,
+            epoch=epoch,
+            txn_number=number,
+            vcid=info.vcid,
         )
         return await admin.ask_owner(info.pchannel, request, f"describe transaction {number}")
 

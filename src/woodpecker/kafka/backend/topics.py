@@ -225,7 +225,8 @@ class ChannelTopics:
         return topic
 
     def _partition(self, index: int, channel: Channel) -> PartitionInfo:
-        owner = self._env.routing.owner(channel.pchannel)
+        routing = self._env.routing
+        owner = routing.owner(routing.holder(channel.pchannel, channel.vcid))
         return PartitionInfo(
             index=index,
             vcid=channel.vcid,

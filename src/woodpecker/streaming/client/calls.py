@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Generic, TypeVar
+from dataclasses import replace
+from typing import Any, Generic, TypeVar
 
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.streaming.client.environment import Environment
@@ -13,6 +14,7 @@ from woodpecker.streaming.client.failures import HANDLED, as_error
 from woodpecker.streaming.client.routing import Route, pause_ms
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
+from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.requests import Request
 
 # For who has reached nobody of the service yet.
@@ -28,23 +30,29 @@ Reply = TypeVar("Reply")
 async def ask_owner(
     env: Environment,
     pchannel: str,
-    request: Request[Reply] | Callable[[int], Request[Reply]],
+    request: Request[Reply] | Callable[[MapEntry], Request[Reply]],
     what: str,
     *,
     changes: bool = False,
+    vcid: int = 0,
 ) -> Reply:
     """Ask whoever owns ``pchannel``. ``changes``: doing it twice is no harm, but it does something.
 
+    A request about one partition goes to the log that holds it at the time of each try.
+
     Args:
-        request: or what makes it for the term of the owner.
+        request: or what makes it for the owner that is asked.
+        vcid: the partition, if the request has no field that names it.
     Raises: what ``failures.as_error`` makes of refusals; Unavailable, OutcomeUnknown: no answer in time.
     """
-    route = Route(env.routing, env.runtime, pchannel)
+    route = Route(env.routing, env.runtime, pchannel, getattr(request, "vcid", vcid))
     question: _Question[Reply] = _Question(env, what, changes=changes)
 
     async def once() -> Reply:
         entry = await route.next()
-        asked = request if isinstance(request, Request) else request(entry.term)
+        asked: Any = request if isinstance(request, Request) else request(entry)
+        if entry.pchannel != pchannel:
+            asked = replace(asked, pchannel=entry.pchannel)
         try:
             return await question.put(entry.address, asked)
         except Refused as error:

@@ -87,8 +87,9 @@ class Channel(ChannelAdmin):
         """The name of the channel's log. With several partitions, it is the log of partition 0.
 
         Channels in one log have the same leader, and their ticks come from the same clock.
+        ``woodpecker cluster rebalance`` can give a channel another log.
         """
-        return self._info.pchannel
+        return self._env.routing.holder(self._info.pchannel, self._info.vcid)
 
     @property
     def partition_number(self) -> int:
@@ -139,7 +140,7 @@ class Channel(ChannelAdmin):
         """
         if self._layout.is_whole:
             return PartitionedProducer(self._env, self._lanes, self._layout, name)
-        return Producer(self._env, self._lanes.produce(self.pchannel), self._info, name)
+        return Producer(self._env, self._lanes.produce(self._info.pchannel), self._info, name)
 
     @overload
     def consume(
@@ -355,7 +356,7 @@ class Channel(ChannelAdmin):
             lane_of = self._lanes.consume
             return Subscription(
                 self._env,
-                lane_of(self.pchannel),
+                lane_of(self._info.pchannel),
                 self._info,
                 cursor,
                 begin,

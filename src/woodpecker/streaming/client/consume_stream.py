@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Self
+
 from woodpecker.streaming.client.consumer import Asked, Consumer, share_of
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import HANDLED, as_error
 from woodpecker.streaming.client.following import follow_owner, greet, moved
+from woodpecker.streaming.client.lane_group import LaneGroup
 from woodpecker.streaming.client.receiving_lane import ReceivingLane
 from woodpecker.streaming.core.quotas import QUOTA
 from woodpecker.streaming.core.refusals import Refusal, Refused
@@ -38,34 +41,35 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
     stream is read continuously, and only credit limits how much arrives.
     """
 
-    def __init__(self, env: Environment, pchannel: str) -> None:
-        super().__init__(env, pchannel)
+    def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
+        super().__init__(env, pchannel, group)
         self._asks_progress = False
 
-    @property
-    def reason(self) -> str:
-        """Why the leader cannot be reached, for error messages."""
-        met = self._route.refusal
-        return "it has no known leader" if met is None else met.message
-
     def open(self, asked: Asked, credit_bytes: int | None) -> Consumer:
-        """Add a consumer. The first one starts the stream."""
+        """Add a consumer to the lane that holds its partition."""
+        number, lane = self._group.place(self._pchannel, asked.vcid)
+        consumer = Consumer(number, asked, lane.window_for(credit_bytes))
+        lane.carry(consumer)
+        return consumer
+
+    def window_for(self, credit_bytes: int | None) -> int:
+        """Return how much of the wanted credit one more consumer gets on this stream."""
         settings = self._env.settings
         others = self._readers.values()
-        window = share_of(
+        return share_of(
             credit_bytes or settings.credit_bytes,
             sum(other.window_bytes for other in others),
             len(others),
             settings.stream_credit_bytes,
         )
-        consumer = Consumer(next(self._numbers), asked, window)
-        self._add(consumer)
-        return consumer
 
-    def ask_progress(self) -> None:
-        """Ask the leader to report its progress at once."""
-        self._asks_progress = True
-        self._wakeup.wake()
+    def ask_progress(self, vcid: int) -> None:
+        """Ask the leader of a partition to report its progress at once."""
+        if (lane := self._group.holding(self._pchannel, vcid)) is self:
+            self._asks_progress = True
+            self._wakeup.wake()
+        else:
+            lane.ask_progress(vcid)
 
     # --- the stream to the current leader ---
 

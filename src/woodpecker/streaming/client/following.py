@@ -66,7 +66,11 @@ async def greet(
 ) -> Ready:
     """Send the first frame, and return the response. Raises: Refused: the node is not the leader."""
     hello = hello_type(
-        pchannel=entry.pchannel, term=entry.term, incarnation=entry.incarnation, client=env.name
+        pchannel=entry.pchannel,
+        term=entry.term,
+        incarnation=entry.incarnation,
+        client=env.name,
+        splits=len(env.routing.map.holders.children(entry.pchannel)),
     )
     try:
         async with asyncio.timeout(HELLO_MS / 1000):

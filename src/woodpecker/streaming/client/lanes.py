@@ -5,6 +5,7 @@ from __future__ import annotations
 from woodpecker.errors import Closed
 from woodpecker.streaming.client.consume_stream import ConsumeLane
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.lane_group import LaneGroup
 from woodpecker.streaming.client.produce_stream import ProduceLane
 from woodpecker.streaming.client.work_stream import WorkLane
 
@@ -14,17 +15,15 @@ class Lanes:
 
     def __init__(self, env: Environment) -> None:
         self.is_closed = False
-        self._env = env
-        self._produce: dict[str, ProduceLane] = {}
-        self._consume: dict[tuple[str, bool], ConsumeLane] = {}
-        self._work: dict[str, WorkLane] = {}
+        self._produce = LaneGroup(env, ProduceLane)
+        self._consume = LaneGroup(env, ConsumeLane)
+        self._consume_to_end = LaneGroup(env, ConsumeLane)
+        self._work = LaneGroup(env, WorkLane)
 
     def produce(self, pchannel: str) -> ProduceLane:
         """Where producers of a pchannel send. Raises: Closed."""
         self.check()
-        if pchannel not in self._produce:
-            self._produce[pchannel] = ProduceLane(self._env, pchannel)
-        return self._produce[pchannel]
+        return self._produce.of(pchannel)
 
     def consume(self, pchannel: str, *, has_end: bool = False) -> ConsumeLane:
         """Where consumers of a pchannel receive. Raises: Closed.
@@ -33,27 +32,18 @@ class Lanes:
         which the new messages of other consumers would have to wait.
         """
         self.check()
-        key = pchannel, has_end
-        if key not in self._consume:
-            self._consume[key] = ConsumeLane(self._env, pchannel)
-        return self._consume[key]
+        return (self._consume_to_end if has_end else self._consume).of(pchannel)
 
     def work(self, pchannel: str) -> WorkLane:
         """Where the workers of a pchannel's shared subscriptions receive. Raises: Closed."""
         self.check()
-        if pchannel not in self._work:
-            self._work[pchannel] = WorkLane(self._env, pchannel)
-        return self._work[pchannel]
+        return self._work.of(pchannel)
 
     async def close(self) -> None:
         """End all of them."""
         self.is_closed = True
-        for producing in self._produce.values():
-            await producing.close()
-        for consuming in self._consume.values():
-            await consuming.close()
-        for working in self._work.values():
-            await working.close()
+        for group in (self._produce, self._consume, self._consume_to_end, self._work):
+            await group.close()
 
     def check(self) -> None:
         """Raise Closed if the client is closed."""

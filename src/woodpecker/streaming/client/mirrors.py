@@ -16,6 +16,7 @@ from woodpecker.streaming.client.failures import as_error
 from woodpecker.streaming.core.groups import Committed, home_of
 from woodpecker.streaming.core.mirror_source import MirrorSource, source_of
 from woodpecker.streaming.core.records import partition_name
+from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.mirror_requests import (
     AppendMirrored,
     CommitMirrored,
@@ -149,6 +150,7 @@ class Mirrors:
             [(partition, _without_overlap(one)) for partition, one in ranges],
             lambda pchannel, own: AppendMirrored(pchannel=pchannel, ranges=own),
             "append to mirrored partitions",
+            changes=True,
         )
 
     async def _ask_leaders(
@@ -156,19 +158,34 @@ class Mirrors:
         items: Sequence[tuple[Channel, T]],
         make: Callable[[str, list[T]], Request[MirroredPartitions]],
         what: str,
+        *,
+        changes: bool = False,
     ) -> list[MirroredPartition]:
-        by_log = defaultdict[str, list[T]](list)
-        for partition, item in items:
-            by_log[partition.pchannel].append(item)
+        """Send one request to each log. Items that a split takes away meanwhile are sent afterwards."""
+        states: dict[int, MirroredPartition] = {}
 
-        async def ask(pchannel: str) -> MirroredPartitions:
-            request = make(pchannel, by_log[pchannel])
-            changes = isinstance(request, AppendMirrored)
-            return await ask_owner(self._env, pchannel, request, what, changes=changes)
+        async def ask(numbers: list[int]) -> None:
+            first, sent = items[numbers[0]][0], list[int]()
 
-        replies = await together(ask, list(by_log))
-        states = {log: iter(one.partitions) for log, one in zip(by_log, replies, strict=True)}
-        return [next(states[partition.pchannel]) for partition, _ in items]
+            def request(owner: MapEntry) -> Request[MirroredPartitions]:
+                sent[:] = [at for at in numbers if self._holder(items[at][0]) == owner.pchannel]
+                return make(owner.pchannel, [items[at][1] for at in sent])
+
+            reply = await ask_owner(
+                self._env, first.pchannel, request, what, changes=changes, vcid=first.vcid
+            )
+            states.update(zip(sent, reply.partitions, strict=True))
+
+        while len(states) < len(items):
+            by_log = defaultdict[str, list[int]](list)
+            for at, (partition, _) in enumerate(items):
+                if at not in states:
+                    by_log[self._holder(partition)].append(at)
+            await together(ask, list(by_log.values()))
+        return [states[at] for at in range(len(items))]
+
+    def _holder(self, partition: Channel) -> str:
+        return self._env.routing.holder(partition.pchannel, partition.vcid)
 
     # --- consumer groups ---
 

@@ -40,7 +40,10 @@ class Moves:
     def _note_map(self) -> None:
         now_ms = self._runtime.monotonic_ms()
         served = set(filter(self._routing.owner, self._routing.map.entries))
-        moving = (self._served | self._began_ms.keys()) - served
+        known = self._served | self._began_ms.keys()
+        # The partitions of a log that was just split off are between two leaders too.
+        children = {one.child for one in self._routing.map.holders.cessions if one.parent in known}
+        moving = (known | children) - served
         self._began_ms = {name: self._began_ms.get(name, now_ms) for name in sorted(moving)}
         self._served = served
         self._changed.set()

@@ -253,7 +253,7 @@ class PartitionSubscription:
         self.check()
         if position < acks.done:
             return
-        self._lane.ask_progress()
+        self._lane.ask_progress(self._info.vcid)
         entry = (position, asyncio.get_running_loop().create_future())
         self._waiting.append(entry)
         try:

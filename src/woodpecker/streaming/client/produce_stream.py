@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from itertools import count
 
 from woodpecker.errors import Aborted, OutcomeUnknown, Overloaded, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -16,6 +15,7 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import HANDLED, ROUTING, as_error, unknown
 from woodpecker.streaming.client.following import follow_owner, greet, moved
 from woodpecker.streaming.client.in_flight import RETRY_MS, BatchVerdict, Draft
+from woodpecker.streaming.client.lane_group import LaneGroup
 from woodpecker.streaming.client.routing import Route
 from woodpecker.streaming.client.session import AttachState, ProducerSession
 from woodpecker.streaming.client.wakeup import Wakeup
@@ -81,34 +81,40 @@ class _Link:
 class ProduceLane:
     """Sends for all of this client's producers of one pchannel, on one shared stream."""
 
-    def __init__(self, env: Environment, pchannel: str) -> None:
+    def __init__(self, env: Environment, pchannel: str, group: LaneGroup[ProduceLane]) -> None:
         self._env = env
         self._pchannel = pchannel
+        self._group = group
         self._route = Route(env.routing, env.runtime, pchannel)
         self._sessions: dict[int, ProducerSession] = {}
-        self._numbers = count(1)
         self._dirty: dict[int, None] = {}  # sessions that may have something to send, in turn
         self._resting: dict[int, None] = {}  # sessions that wait for a time or a new rate
         self._keep_alives: dict[tuple[int, int], None] = {}  # due, as (session, transaction)
         self._wakeup = Wakeup()
+        self._earlier_deadline = Wakeup()
         self._link: _Link | None = None
         self._tasks: list[asyncio.Task[None]] = []
-        self._asking: dict[int, asyncio.Task[None]] = {}
 
-    @property
-    def reason(self) -> str:
-        """Why the leader cannot be reached, for error messages."""
-        return self._route.reason
+    def reason(self, vcid: int) -> str:
+        """Return why the leader of a partition cannot be reached, for error messages."""
+        lane = self._group.holding(self._pchannel, vcid)
+        return self._route.reason if lane is self else lane.reason(vcid)
 
     # --- opening and closing producers ---
 
     def open(self, channel: str, vcid: int, name: str | None) -> ProducerSession:
-        """Add a session. The caller should await its ``opened``."""
+        """Add a session to the lane that holds its partition. The caller awaits its ``opened``."""
+        number, lane = self._group.place(self._pchannel, vcid)
         session = ProducerSession(
-            self._env, number=next(self._numbers), channel=channel, vcid=vcid, name=name,
-            wake=self._wake,
-        )  # fmt: skip
+            self._env, number=number, channel=channel, vcid=vcid, name=name, wake=self._wake
+        )
+        lane.carry(session)
+        return session
+
+    def carry(self, session: ProducerSession) -> None:
+        """Take a session that the group has placed here. The first one starts the stream."""
         self._sessions[session.number] = session
+        session.wake = self._wake
         self._wake(session)
         if not self._tasks:
             spawn = self._env.runtime.spawn
@@ -116,19 +122,35 @@ class ProduceLane:
                 spawn(self._follow(), f"produce to {self._pchannel}"),
                 spawn(self._watch_deadlines(), f"deadlines of {self._pchannel}"),
             ]
-        return session
+        elif any(session.window.drafts()):
+            self._earlier_deadline.wake()
+
+    def hand_over(self, number: int, to: ProduceLane) -> None:
+        """Give a session to another lane, where it resumes as after a broken stream [C2]."""
+        session = self._sessions[number]
+        self._detach(session)
+        for task in self._remove(session):
+            task.cancel()
+        to.carry(session)
 
     async def leave(self, session: ProducerSession) -> None:
         """End a session and fail its pending batches. Removing the last one ends the stream."""
-        session.end(None, "this producer was closed")
-        self._sessions.pop(session.number, None)
+        if session.number in self._sessions:
+            session.end(None, "this producer was closed")
+            self._group.forget(session.number)
+            await cancel_and_wait(session.asking, *self._remove(session))
+        elif lane := self._group.carrier(session.number):
+            await lane.leave(session)
+
+    def _remove(self, session: ProducerSession) -> list[asyncio.Task[None]]:
+        """Take a session off this lane, and return the tasks that are no longer needed."""
+        del self._sessions[session.number]
         self._dirty.pop(session.number, None)
         self._resting.pop(session.number, None)
-        asking = self._asking.pop(session.number, None)
-        tasks = [] if asking is None else [asking]
-        if not self._sessions:
-            tasks, self._tasks = [*tasks, *self._tasks], []
-        await cancel_and_wait(*tasks)
+        if self._sessions:
+            return []
+        tasks, self._tasks = self._tasks, []
+        return tasks
 
     async def close(self) -> None:
         """End all sessions, because the client is closing."""
@@ -137,7 +159,10 @@ class ProduceLane:
 
     def keep_alive(self, session: ProducerSession, txn: int) -> None:
         """Queue a keep-alive for a transaction, if the session is attached to a stream."""
-        if self._link is not None and session.standing is AttachState.ATTACHED:
+        lane = self._group.carrier(session.number) or self
+        if lane is not self:
+            lane.keep_alive(session, txn)
+        elif self._link is not None and session.standing is AttachState.ATTACHED:
             self._keep_alives[session.number, txn] = None
             self._wakeup.wake()
 
@@ -165,10 +190,13 @@ class ProduceLane:
             sender.cancel()
             self._keep_alives.clear()
             for session in self._sessions.values():
-                session.standing = AttachState.AWAY
-                session.lose(session.window.on_break())
-                self._leave_hole(session)
+                self._detach(session)
             await asyncio.gather(sender, return_exceptions=True)
+
+    def _detach(self, session: ProducerSession) -> None:
+        session.standing = AttachState.AWAY
+        session.lose(session.window.on_break())
+        self._leave_hole(session)
 
     async def _send(self, link: _Link) -> None:
         while True:
@@ -357,7 +385,7 @@ class ProduceLane:
         session.end(refusal)
         if commits:
             work = self._ask(session, commits, refusal)
-            self._asking[session.number] = self._env.runtime.spawn(work, "describe transactions")
+            session.asking = self._env.runtime.spawn(work, "describe transactions")
 
     async def _ask(self, session: ProducerSession, commits: list[Draft], refusal: Refusal) -> None:
         try:
@@ -381,6 +409,7 @@ class ProduceLane:
             producer=session.producer,
             epoch=session.epoch,
             txn_number=draft.txn,
+            vcid=session.vcid,
         )
         try:
             found = await ask_owner(self._env, self._pchannel, request, session.what)
@@ -409,7 +438,7 @@ class ProduceLane:
                 session.give_up_late(now_ms, self._route.refusal)
                 self._leave_hole(session)
                 due_ms = min([due_ms, *(draft.deadline_ms for draft in session.window.drafts())])
-            await self._env.runtime.sleep_ms(max(1.0, due_ms - now_ms))
+            await self._earlier_deadline.wait(max(1.0, due_ms - now_ms))
 
 
 def _may_pass_reject(draft: Draft) -> bool:

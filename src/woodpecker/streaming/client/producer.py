@@ -113,7 +113,7 @@ class Producer:
             await self._leave()
             seconds = self._env.timeout_ms / 1000
             text = f"no leader served channel {self._info.name!r} within {seconds:g} s"
-            raise Unavailable(f"{text}: {self._lane.reason}") from None
+            raise Unavailable(f"{text}: {self._lane.reason(self._info.vcid)}") from None
         except BaseException:
             await self._leave()
             raise

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from itertools import count
-from typing import Generic, TypeVar
+from typing import Generic, Self, TypeVar
 
 from woodpecker.errors import Closed
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.consumer import Consumer
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import ROUTING
+from woodpecker.streaming.client.lane_group import LaneGroup
 from woodpecker.streaming.client.routing import Route, pause_ms
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.client.worker import Worker
@@ -27,12 +27,12 @@ Down = TypeVar("Down")
 class ReceivingLane(ABC, Generic[Reader, Up, Down]):
     """Keeps one stream to a pchannel's leader for as long as it has readers: consumers or workers."""
 
-    def __init__(self, env: Environment, pchannel: str) -> None:
+    def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
         self._env = env
         self._pchannel = pchannel
+        self._group: LaneGroup[Self] = group
         self._route = Route(env.routing, env.runtime, pchannel)
         self._readers: dict[int, Reader] = {}
-        self._numbers = count(1)
         self._dirty: dict[int, None] = {}  # readers that may have frames to send
         self._paused: dict[int, float] = {}  # when refused readers may try again
         self._gone: list[int] = []  # removed readers that the leader still knows
@@ -63,11 +63,34 @@ class ReceivingLane(ABC, Generic[Reader, Up, Down]):
         if reader.number in self._readers:
             self._dirty[reader.number] = None
             self._wakeup.wake()
+        elif lane := self._group.carrier(reader.number):
+            lane.wake(reader)
 
     def leave(self, reader: Reader) -> None:
         """Remove a reader if it is still there. Removing the last one ends the stream."""
-        if self._readers.pop(reader.number, None) is None:
-            return
+        if reader.number in self._readers:
+            self._group.forget(reader.number)
+            self._remove(reader)
+        elif lane := self._group.carrier(reader.number):
+            lane.leave(reader)
+
+    def hand_over(self, number: int, to: Self) -> None:
+        """Give a reader to another lane, where it resumes as after a broken stream."""
+        reader = self._readers[number]
+        self._remove(reader)
+        to.carry(reader)
+        if reader.is_on:
+            reader.on_detached()
+
+    def carry(self, reader: Reader) -> None:
+        """Take a reader that the group has placed here. The first one starts the stream."""
+        self._readers[reader.number] = reader
+        if self._task is None:
+            self._task = self._env.runtime.spawn(self._follow(), f"receive from {self._pchannel}")
+        self.wake(reader)
+
+    def _remove(self, reader: Reader) -> None:
+        del self._readers[reader.number]
         self._dirty.pop(reader.number, None)
         self._paused.pop(reader.number, None)
         if reader.is_on:
@@ -76,12 +99,6 @@ class ReceivingLane(ABC, Generic[Reader, Up, Down]):
         if not self._readers and self._task is not None:
             self._task.cancel()
             self._task = None
-
-    def _add(self, reader: Reader) -> None:
-        self._readers[reader.number] = reader
-        if self._task is None:
-            self._task = self._env.runtime.spawn(self._follow(), f"receive from {self._pchannel}")
-        self.wake(reader)
 
     async def _exchange(self, stream: Stream[Up, Down], entry: MapEntry) -> None:
         """Send and receive until the stream ends, after which the leader knows no reader."""

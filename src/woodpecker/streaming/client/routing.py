@@ -193,12 +193,16 @@ class Routing:
 
 
 class Route:
-    """The way to one pchannel's owner, for one who goes there again and again."""
+    """The way to one pchannel's owner, for one who goes there again and again.
 
-    def __init__(self, routing: Routing, runtime: Runtime, pchannel: str) -> None:
+    With a ``vcid``, it follows that partition into the logs that are split off the pchannel.
+    """
+
+    def __init__(self, routing: Routing, runtime: Runtime, pchannel: str, vcid: int = 0) -> None:
         self._routing = routing
         self._runtime = runtime
-        self._pchannel = pchannel
+        self._origin = pchannel
+        self._vcid = vcid
         self._wakeup = Wakeup()
         self._failed: MapEntry | None = None
         self._again_at_ms = 0.0
@@ -253,14 +257,20 @@ class Route:
         self._attempt = 0
         self.refusal = None
 
+    @property
+    def _pchannel(self) -> str:
+        return self._routing.holder(self._origin, self._vcid)
+
     def _owner(self) -> MapEntry | None:
         """Who serves as far as the map knows; nobody, if it names one that was replaced by whom we met since."""
         owner, met = self._routing.owner(self._pchannel), self._failed
-        return None if owner is None or (met is not None and owner.term < met.term) else owner
+        if owner is None or met is None or owner.pchannel != met.pchannel:
+            return owner
+        return None if owner.term < met.term else owner
 
     def _is_failed(self, owner: MapEntry) -> bool:
         return self._failed is not None and _life(owner) == _life(self._failed)
 
 
-def _life(entry: MapEntry) -> tuple[int, str, str]:
-    return entry.term, entry.incarnation, entry.address
+def _life(entry: MapEntry) -> tuple[str, int, str, str]:
+    return entry.pchannel, entry.term, entry.incarnation, entry.address

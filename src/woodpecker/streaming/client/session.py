@@ -103,6 +103,7 @@ class ProducerSession:
         number: identifies the session on the lane's streams.
         channel: the name of the channel, for error messages.
         ended_by: the error that every later call raises, or None while the session is open.
+        wake: tells its present lane that it may have something to send.
     """
 
     def __init__(
@@ -129,8 +130,9 @@ class ProducerSession:
         self.ended_by: WoodpeckerError | None = None
         self.transactions: set[int] = set()  # the open transactions that have a batch
         self.attach_at_ms = 0.0
+        self.asking: asyncio.Task[None] | None = None  # about its last commits, after it ended
+        self.wake = wake
         self._env = env
-        self._wake = wake
         limits = env.settings
         self._join_bytes = min(
             limits.message_max_bytes, limits.batch_max_bytes, limits.chunk_from_bytes
@@ -174,7 +176,7 @@ class ProducerSession:
         tail = self.window.put(draft)
         first = len(tail.messages) - added
         tail.waiters.append(Waiter(future, first, count))
-        self._wake(self)
+        self.wake(self)
         return future
 
     def join(self, payload: bytes) -> asyncio.Future[Any] | None:
@@ -271,7 +273,7 @@ class ProducerSession:
         if self.is_anonymous and not self.window.has_cut and not self.transactions:
             self.window.is_forgotten = True
             self.standing = AttachState.AWAY
-            self._wake(self)
+            self.wake(self)
             return None
         return refusal
 
@@ -285,7 +287,7 @@ class ProducerSession:
         may_renew = self.is_anonymous and not self.transactions
         if self.window.leave_hole(may_renew=may_renew):
             self.standing = AttachState.AWAY
-            self._wake(self)
+            self.wake(self)
             return None
         text = "a batch was abandoned while later ones were in flight on a stream that broke"
         return Refusal(kind=ErrorCode.INVALID, message=text)
@@ -316,7 +318,7 @@ class ProducerSession:
         if is_unknown:
             self.end(met)
         elif late:
-            self._wake(self)
+            self.wake(self)
 
     def end(self, refusal: Refusal | None, closed: str = "") -> None:
         """End the session, and fail each pending draft as either unknown or not written."""

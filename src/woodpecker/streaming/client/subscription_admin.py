@@ -26,6 +26,7 @@ from woodpecker.streaming.core.values import (
     Stop,
     Where,
 )
+from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.requests import (
     AppendControl,
     CommitCursor,
@@ -261,17 +262,19 @@ class SubscriptionAdmin:
     async def trim(self, before: int) -> None:
         """Hide the channel's messages below the seq ``before``."""
 
-        def make(term: int) -> AppendControl:
+        def make(owner: MapEntry) -> AppendControl:
             return AppendControl(
-                pchannel=self._info.pchannel,
-                term=term,
+                pchannel=owner.pchannel,
+                term=owner.term,
                 kind="vc-trim",
                 vcid=self._info.vcid,
                 trim_before=before,
             )
 
         what = f"trim of channel {self._info.name!r}"
-        await ask_owner(self._env, self._info.pchannel, make, what, changes=True)
+        await ask_owner(
+            self._env, self._info.pchannel, make, what, changes=True, vcid=self._info.vcid
+        )
 
     async def delete(self, name: str) -> None:
         """Delete a subscription. It is not an error if there is none of that name."""

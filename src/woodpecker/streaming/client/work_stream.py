@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from typing import Self
 
 from woodpecker import errors
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.failures import HANDLED, as_error
 from woodpecker.streaming.client.following import follow_owner, greet, moved
+from woodpecker.streaming.client.lane_group import LaneGroup
 from woodpecker.streaming.client.receiving_lane import ReceivingLane
 from woodpecker.streaming.client.worker import Worker
 from woodpecker.streaming.core.quotas import QUOTA
@@ -34,23 +36,27 @@ LINGER_S = 0.002  # how long an acknowledgement waits for others while the progr
 class WorkLane(ReceivingLane[Worker, WorkUp, WorkDown]):
     """Carries all of this client's workers of one pchannel on one stream, and follows its leader."""
 
-    def __init__(self, env: Environment, pchannel: str) -> None:
-        super().__init__(env, pchannel)
+    def __init__(self, env: Environment, pchannel: str, group: LaneGroup[Self]) -> None:
+        super().__init__(env, pchannel, group)
         self._linger: asyncio.TimerHandle | None = None
 
     def add(self, worker: Worker) -> None:
-        """Add a worker. The first one starts the stream."""
-        worker.number = next(self._numbers)
-        self._add(worker)
+        """Add a worker to the lane that holds its partition."""
+        worker.number, lane = self._group.place(self._pchannel, worker.vcid)
+        lane.carry(worker)
 
     def remove(self, worker: Worker) -> None:
         """Remove and end a worker if it is still there."""
-        if worker.number in self._readers:
+        if self._group.carrier(worker.number):
             self.leave(worker)
             worker.end(errors.Closed(f"subscription {worker.name!r} is closed: open a new one"))
 
     def wake_soon(self, worker: Worker) -> None:
         """Send its frames within moments, so that more acknowledgements can share a frame."""
+        if worker.number not in self._readers:
+            if lane := self._group.carrier(worker.number):
+                lane.wake_soon(worker)
+            return
         self._dirty[worker.number] = None
         if self._linger is None and not self._wakeup.is_woken:
             self._linger = asyncio.get_running_loop().call_later(LINGER_S, self._lingered)

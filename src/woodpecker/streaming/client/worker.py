@@ -114,6 +114,7 @@ class Worker:
     ) -> None:
         self.number = 0  # set by the stream
         self.receiver = receiver
+        self.vcid = vcid
         self.name = name
         self.partition = partition
         self.generation = 0
@@ -122,7 +123,6 @@ class Worker:
         self.attempt = self.max_deliveries = 0
         self.error: WoodpeckerError | None = None
         self._sender = sender
-        self._vcid = vcid
         self._held: dict[int, float] = {}  # when each offset was locked or last extended
         self._unsent: list[tuple[Settle, list[int]]] = []  # a frame, and its growing offsets
         self._unconfirmed: deque[Settle] = deque()
@@ -329,7 +329,7 @@ class Worker:
                 held.update(frame.offsets)
         yield Join(
             worker=self.number,
-            vcid=self._vcid,
+            vcid=self.vcid,
             name=self.name,
             generation=self.generation,
             held=sorted(held),

@@ -3,6 +3,9 @@
 Maps are values. The coordinator publishes one after another, and says of each what has changed since the
 one before and the digest of the whole; a client that reaches another digest asks for the whole again.
 The digest is the XOR of the digests of all entries, so a change costs what changed, not what is there.
+
+[C208] The map also carries the splits of logs. It shows a leader as serving only together with all
+splits which that leader knows, so a client never takes it for the leader of a partition that has left.
 """
 
 from __future__ import annotations

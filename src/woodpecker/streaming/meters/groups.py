@@ -77,11 +77,14 @@ class GroupMeter:
     async def _partitions(self) -> tuple[Mapping[int, _Partition], Mapping[str, int]]:
         """Return all partitions by vcid, and the number of offsets that each topic keeps."""
         partitions, kept = dict[int, _Partition](), Counter[str]()
-        for page in [page for pages in self._pages.values() for page in pages]:
+        holders = self._env.routing.map.holders
+        for log, page in [(log, page) for log, pages in self._pages.items() for page in pages]:
             columns = zip(page.vcids, page.topics, page.starts, page.ends, strict=True)
             for vcid, topic, start, end in columns:
-                partitions[vcid] = topic, start, end
-                kept[topic] += end - start
+                # An answer from before a split also lists the partitions that have left.
+                if holders.of(log, vcid) == log:
+                    partitions[vcid] = topic, start, end
+                    kept[topic] += end - start
             await self._turns.step(len(page.vcids))
         return partitions, kept
 

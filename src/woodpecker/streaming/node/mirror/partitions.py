@@ -11,7 +11,7 @@ from woodpecker.codec.kafka_records import BadBatch, OpenBatch, check, with_span
 from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.auth.requests import members_only
-from woodpecker.streaming.core.admission import PRESSED_MS, SPARED_SHARE, gone
+from woodpecker.streaming.core.admission import PRESSED_MS, SPARED_SHARE, ceded, gone
 from woodpecker.streaming.core.batch_meta import MirroredRecords, Promote
 from woodpecker.streaming.core.mirroring import Copied, copy_refusal, judge_promotion, with_gaps
 from woodpecker.streaming.core.offsets import Offsets
@@ -63,7 +63,14 @@ class PartitionRequests:
             raise Refused(self._leader.refusal)
         return MirroredPartitions(partitions=states)
 
+    def _check_held(self, vcids: Sequence[int]) -> None:
+        """Refuse the whole request if a split has taken a partition, so that it is routed again."""
+        for vcid in vcids:
+            if refusal := ceded(self._fold, vcid):
+                raise Refused(refusal)
+
     async def _look_up(self, vcids: Sequence[int]) -> None:
+        self._check_held(vcids)
         for vcid in vcids:
             await self._caller.look_up(self._leader.context.catalog, self._fold, vcid)
 
@@ -190,6 +197,7 @@ class PartitionRequests:
     async def _promote(self, request: PromotePartitions) -> Done:
         if not self._caller.is_member:
             raise members_only()
+        self._check_held(request.vcids)
         ends = dict(zip(request.vcids, request.ends, strict=False))
         judged = {vcid: judge_promotion(self._fold, vcid, ends.get(vcid)) for vcid in request.vcids}
         refusal = next((one for one in judged.values() if isinstance(one, Refusal)), None)
