@@ -15,6 +15,7 @@ from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.core.events import Event
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import Close, DiscoverHello
+from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.store_proof import ProvenDialer
@@ -45,7 +46,7 @@ async def test_a_hello_that_comes_after_the_coordinator_was_deposed_gets_no_stal
 
 async def test_who_waits_for_the_log_is_refused_and_not_cancelled_when_its_owner_ends(tmp_path):
     async with wp.connect(str(tmp_path), background=False) as client:
-        runs = Runs(await client.create_log("p0"), SystemRuntime(), TailBudget(1 << 20, 0))
+        runs = Runs(Lineage(await client.create_log("p0")), SystemRuntime(), TailBudget(1 << 20, 0))
         waiting = asyncio.create_task(runs.at(0, 1))
         await asyncio.sleep(0)
         await runs.close()

@@ -42,20 +42,26 @@ def verify(ctx: typer.Context, name: ChannelName) -> None:
 
 async def _verify(client: Client, name: str) -> dict[str, Any]:
     from woodpecker.streaming.codec.records import PCHANNELS
+    from woodpecker.streaming.core.splits import holders_of
+    from woodpecker.streaming.metadata.layout import load_layout
     from woodpecker.streaming.metadata.store import StreamRecords
     from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
+    from woodpecker.streaming.node.read.lineage import open_lineage
 
     runtime = client.environment.runtime
     records = StreamRecords(client.environment.catalog.store, runtime)
+    layout = await load_layout(records)
+    holders = holders_of(layout)
     by_pchannel: dict[str, list[VchannelRecord]] = {}
     for part in await _partitions(records, name):
-        by_pchannel.setdefault(part.pchannel, []).append(part)
+        by_pchannel.setdefault(holders.of(part.pchannel, part.vcid), []).append(part)
     total = Verified()
     for pchannel, parts in by_pchannel.items():
         record = (await records.load(PCHANNELS.key(pchannel))).record
         if record is None:
             raise Corrupt(f"channel {name!r} is on {pchannel}, which has no record", where=pchannel)
-        verifier = ArchiveVerifier(await client.open_log(record.log), records, runtime)
+        lineage = await open_lineage(client, layout, pchannel, await client.open_log(record.log))
+        verifier = ArchiveVerifier(lineage, records, runtime)
         for part in parts:
             try:
                 await verifier.verify(part.vcid, total)

@@ -136,7 +136,7 @@ class PchannelLeader:
         self.name, self.term = name, term
         self.log, self.writer, self.history = log, writer, history
         self.runtime, self.settings = runtime, settings
-        self.earliest, self.index = earliest, index
+        self.earliest, self.index, self.lineage = earliest, index, index.lineage
         self.context = context
         self.ended = asyncio.Event()
         self.sequencer = Sequencer(
@@ -150,8 +150,8 @@ class PchannelLeader:
             on_end=self._on_end,
         )
         self.tail = budget.open(fold.next_seq, lambda: writer.visible)
-        self.runs = Runs(log, runtime, budget)
-        self.archive = ArchiveStore(log, self.sequencer, runtime, settings, start)
+        self.runs = Runs(self.lineage, runtime, budget)
+        self.archive = ArchiveStore(self.lineage, self.sequencer, runtime, settings, start)
         self.counts = Counts(context.observer, name, self.runtime)
         self.slices = Slices(self.archive, fold, runtime, budget, self.prove, self.counts.corrupt)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)

@@ -16,6 +16,7 @@ from woodpecker.streaming.node.read.ages import Ages
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
 from woodpecker.streaming.node.read.letter_holds import DeadLetterHolds
+from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import Tail
@@ -32,6 +33,7 @@ class Serving(Protocol):
     name: str  # the name of the pchannel
     term: int
     log: Log
+    lineage: Lineage
     history: History
     sequencer: Sequencer
     tail: Tail

@@ -17,6 +17,7 @@ from woodpecker.streaming.core.expiry import stored_bytes
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.node.archive import copying
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
+from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.testing.virtual import on_virtual_time
 
 OTHER = 8
@@ -249,7 +250,7 @@ async def test_verifying_follows_slices_that_are_replaced_meanwhile():
         await producing.put(b"x" * 1000, vcid=OTHER)
         await copied(member)
         await asyncio.sleep(1)
-        verifier = ArchiveVerifier(await cluster.reader(), cluster.admin, cluster.runtime)
+        verifier = ArchiveVerifier(Lineage(await cluster.reader()), cluster.admin, cluster.runtime)
         await verifier.verify(OTHER, Verified())
         (old,) = fold.archive_objects.values()
         member.leader.sequencer.write_entry(Delete(), vcid=OTHER)

@@ -50,7 +50,7 @@ async def batches_of(
         await pace.rest()
     if begin >= end:
         return
-    async with leader.log.read_batches(begin, end, follow=True) as blocks:
+    async with leader.lineage.read_batches(begin, end) as blocks:
         async for block in blocks:
             pace.start()
             step = []

@@ -17,7 +17,8 @@ class ArchiveFigures:
     """The figures of one leader. The sizes are those of the last call of ``count``.
 
     Attributes:
-        stored_bytes: the size of the objects that the fold lists.
+        stored_bytes: the size of the objects that the fold lists. An object that several logs
+            use after a split is divided among them.
         dead_bytes: the part of them that no slice uses any more.
         backlog_bytes: the size of the messages that are not copied yet, including young ones.
         damaged_slices: the number of slices that merging or compaction could not read.
@@ -54,6 +55,8 @@ class ArchiveFigures:
             return
         self._counted = fold.next_seq, now_ms
         objects = fold.archive_objects.values()
-        self.stored_bytes = sum(one.size_bytes for one in objects)
+        self.stored_bytes = sum(
+            one.size_bytes * one.live_bytes // one.used_bytes for one in objects
+        )
         self.dead_bytes = self.stored_bytes - sum(one.live_bytes for one in objects)
         self.backlog_bytes = sum(size_of(fold.kept.get(vcid, ())) for vcid in fold.uncopied)

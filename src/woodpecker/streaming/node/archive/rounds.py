@@ -154,7 +154,7 @@ class Round:
 
     async def _find_beginnings(self) -> None:
         """Skip what was trimmed, and number the messages from before offsets were counted."""
-        earliest = self._earliest = await self._leader.log.earliest()
+        earliest = self._earliest = await self._leader.lineage.earliest()
         uncounted: dict[int, _Channel] = {}
         for vcid, channel in self._channels.items():
             is_trimmed = channel.begin < earliest

@@ -20,7 +20,6 @@ from typing import TypeVar
 
 from msgspec import structs
 
-from woodpecker import Log
 from woodpecker.client.objects import check_headroom
 from woodpecker.codec.compression import NONE, Buffer
 from woodpecker.codec.records import digest_of
@@ -46,6 +45,7 @@ from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.merging import is_long_lived
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
+from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.settings import StreamSettings
 
@@ -104,12 +104,13 @@ class ArchiveStore:
 
     def __init__(
         self,
-        log: Log,
+        lineage: Lineage,
         sequencer: Sequencer,
         runtime: Runtime,
         settings: StreamSettings,
         leader_tick: int,
     ) -> None:
+        log = lineage.log
         self.leader_tick = leader_tick
         self.pending: set[int] = set()
         self.written: list[ArchiveObject] = []
@@ -118,6 +119,7 @@ class ArchiveStore:
         self.damaged = DamagedSlices(log.name, sequencer.fold, runtime, settings.sweep_interval_ms)
         self.figures = ArchiveFigures(sequencer.fold, runtime, self.damaged)
         self._name = log.name
+        self._lineage = lineage
         self._objects = log.objects
         self._sequencer = sequencer
         self._runtime = runtime
@@ -141,7 +143,7 @@ class ArchiveStore:
         if stored is None:
             raise NotFound(f"{self.where(of)} is no longer in use")
         length = of.size_bytes - start if length is None else min(length, of.size_bytes - start)
-        data = await self._objects.read(
+        data = await self._lineage.objects_of(stored).read(
             archive.name_of(stored), start=of.at + start, length=length, storage=stored.storage
         )
         if len(data) != length:

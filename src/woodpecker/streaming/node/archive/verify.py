@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from woodpecker import Log
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, stored_blocks
@@ -12,6 +11,7 @@ from woodpecker.streaming.core.archive import name_of
 from woodpecker.streaming.core.archive_records import Slice
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
 
 FOLD_TRIES = 3
@@ -29,8 +29,9 @@ class Verified:
 class ArchiveVerifier:
     """Reads every listed slice of a channel, and checks its digests, its order and its bounds."""
 
-    def __init__(self, log: Log, records: StreamRecords, runtime: Runtime) -> None:
-        self._log = log
+    def __init__(self, lineage: Lineage, records: StreamRecords, runtime: Runtime) -> None:
+        self._lineage = lineage
+        self._log = lineage.log
         self._records = records
         self._runtime = runtime
         self._fold: Fold | None = None
@@ -92,7 +93,7 @@ class ArchiveVerifier:
 
     async def _check_slice(self, fold: Fold, one: Slice) -> None:
         stored, where = fold.archive_objects[one.token], self._where(one)
-        data = await self._log.objects.read(
+        data = await self._lineage.objects_of(stored).read(
             name_of(stored), start=one.at, length=one.size_bytes, storage=stored.storage
         )
         first: Entry | None = None

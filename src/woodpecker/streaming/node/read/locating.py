@@ -98,7 +98,7 @@ async def seq_at(serving: Serving, tick: int) -> int:
         when = _EPOCH + timedelta(microseconds=max(tick, 0))
     except OverflowError:
         return acked
-    async with serving.log.read_batches(when, acked, follow=True) as batches:
+    async with serving.lineage.read_batches(when, acked) as batches:
         async for batch in batches:
             # The batch may begin before the tick if the log's readers lag behind.
             at = bisect_left(batch.timestamps_us, tick)

@@ -10,13 +10,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from woodpecker import Log
-from woodpecker.client.reader import BatchReader
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.batch_meta import Grant
+from woodpecker.streaming.node.read.lineage import Batches, Lineage
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.tail import TailBudget
 
@@ -91,7 +90,7 @@ class Runs:
     allows. A run does not track its readers, so no consumer waits for a slower one.
     """
 
-    def __init__(self, log: Log, runtime: Runtime, budget: TailBudget) -> None:
+    def __init__(self, log: Lineage, runtime: Runtime, budget: TailBudget) -> None:
         self.size_bytes = 0  # the size of the cached runs
         # By vcid: the bytes read for the channel, and how many of them were its own.
         self.used_bytes: dict[int, tuple[int, int]] = {}
@@ -102,7 +101,7 @@ class Runs:
         self._kept: OrderedDict[int, Run] = OrderedDict()  # by first seq, least recently used first
         self._fetching: dict[int, asyncio.Task[Run]] = {}
         self.span = ANY_SPAN  # the number of seqs in the most recently read run
-        self._readers: OrderedDict[int, BatchReader] = OrderedDict()  # by the seq they read next
+        self._readers: OrderedDict[int, Batches] = OrderedDict()  # by the seq they read next
         self._turns = asyncio.Semaphore(FETCHES)
         self._trimmed_to = 0
         self._is_closed = False
@@ -241,7 +240,7 @@ class Runs:
             return await self._read(seq, visible)
 
     async def _read(self, seq: int, visible: int) -> Run:
-        reader = self._readers.pop(seq, None) or self._log.read_batches(seq, follow=True)
+        reader = self._readers.pop(seq, None) or self._log.read_batches(seq)
         pieces: list[LogBatch] = []
         end, size = seq, 0
         try:
@@ -260,7 +259,7 @@ class Runs:
         content = sum(piece.size_bytes for piece in pieces)
         return Run(first=seq, end=end, pieces=pieces, size_bytes=size, content_bytes=content)
 
-    async def _put_back(self, end: int, reader: BatchReader) -> None:
+    async def _put_back(self, end: int, reader: Batches) -> None:
         if self._is_closed or end in self._readers or end <= self._trimmed_to:
             await reader.aclose()
             return

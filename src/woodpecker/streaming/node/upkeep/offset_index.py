@@ -6,7 +6,7 @@ import asyncio
 import logging
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
 from woodpecker import Log
@@ -23,6 +23,7 @@ from woodpecker.streaming.core.marks import (
     place_of_offset,
     place_of_time,
 )
+from woodpecker.streaming.node.read.lineage import Lineage
 
 PREFIX = "offsets/"
 PART_BYTES = 64 << 20  # a part is complete once it covers this many bytes of the log
@@ -36,6 +37,7 @@ class _Ref:
     begin: int
     end: int
     name: str
+    log: Log
 
 
 class OffsetIndex:
@@ -47,9 +49,11 @@ class OffsetIndex:
 
     Args:
         fold: the leader's live fold, in its state before the first ``add``.
+        lineage: supplies the parts from before the log was split off, which are only read [C213].
     """
 
-    def __init__(self, log: Log, fold: Fold) -> None:
+    def __init__(self, log: Log, fold: Fold, lineage: Lineage | None = None) -> None:
+        self.lineage = lineage or Lineage(log)
         self._log = log
         self._fold = fold
         self._marking = Marking(fold.next_seq, dict(fold.offsets))
@@ -138,13 +142,16 @@ class OffsetIndex:
         """Return the stored parts, listing them on the first call. Raises: Unavailable."""
         async with self._listing:
             if self._refs is None:
-                names = [one.name for one in await self._log.objects.list(PREFIX)]
-                newest = {
-                    ref.begin: ref for ref in map(_ref_of, names)
-                }  # the names are sorted, so the longest part with each beginning wins
-                self._refs = list(newest.values())
-                self._replaced.update(set(names) - {ref.name for ref in self._refs})
+                refs = await _listed(self._log)
+                for split, parent in self.lineage.ancestors:
+                    refs[:0] = [ref for ref in await _listed(parent) if ref.end <= split.seq]
+                # The names are sorted, so the longest part with each beginning wins.
+                self._refs = list({ref.begin: ref for ref in refs}.values())
+                self._replaced.update(self._own(refs) - self._own(self._refs))
         return self._refs
+
+    def _own(self, refs: Iterable[_Ref]) -> set[str]:
+        return {ref.name for ref in refs if ref.log is self._log}
 
     async def _load(self, ref: _Ref) -> Part | None:
         """Return a part, or None if it is missing or unreadable. Raises: Unavailable."""
@@ -153,8 +160,8 @@ class OffsetIndex:
             return self._cache[ref.name]
         part: Part | None = None
         try:
-            where = f"log {self._log.name!r} {ref.name}"
-            part = decode_part(await self._log.objects.get(ref.name), where=where)
+            where = f"log {ref.log.name!r} {ref.name}"
+            part = decode_part(await ref.log.objects.get(ref.name), where=where)
         except (Corrupt, NotFound, InvalidRequest) as error:
             _log.warning(
                 "the offset index is unavailable, so reading by offset is slower: %s", error
@@ -196,7 +203,7 @@ class OffsetIndex:
         """
         name = f"{PREFIX}{part.begin:020d}-{part.end:020d}-{token}"
         await self._log.objects.put(name, encode_part(part))
-        await self._replace(_ref_of(name), earliest)
+        await self._replace(_ref_of(self._log, name), earliest)
 
     async def _replace(self, new: _Ref, earliest: int) -> None:
         """Add ``new``, and drop the part with the same beginning and parts that were trimmed."""
@@ -212,9 +219,10 @@ class OffsetIndex:
         """Delete the parts that end at or before ``earliest``. Raises: Unavailable."""
         refs = await self._found()
         self._refs = [ref for ref in refs if ref.end > earliest]
-        self._replaced.update(ref.name for ref in refs if ref.end <= earliest)
+        trimmed = [ref for ref in refs if ref.end <= earliest]
+        self._replaced.update(self._own(trimmed))
         doomed = sorted(self._replaced)
-        for name in doomed:
+        for name in (*doomed, *(ref.name for ref in trimmed)):
             if (part := self._cache.pop(name, None)) is not None:
                 self._cached_bytes -= part.size_bytes
         if await delete_unless_held(self._log, doomed):
@@ -232,10 +240,13 @@ async def delete_unless_held(log: Log, names: Collection[str]) -> bool:
 
 async def drop_parts_beyond(log: Log, tail: int) -> None:
     """Delete the parts of a restored log that index entries missing from the backup [C36]."""
-    names = [one.name for one in await log.objects.list(PREFIX)]
-    await log.objects.delete(*(name for name in names if _ref_of(name).end > tail))
+    await log.objects.delete(*(ref.name for ref in await _listed(log) if ref.end > tail))
 
 
-def _ref_of(name: str) -> _Ref:
+async def _listed(log: Log) -> list[_Ref]:
+    return [_ref_of(log, one.name) for one in await log.objects.list(PREFIX)]
+
+
+def _ref_of(log: Log, name: str) -> _Ref:
     begin, end, _ = name.removeprefix(PREFIX).split("-", 2)
-    return _Ref(begin=int(begin), end=int(end), name=name)
+    return _Ref(begin=int(begin), end=int(end), name=name, log=log)
