@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.slots import Cession, Holders
 from woodpecker.streaming.core.values import EndForm, Position, StartForm
 from woodpecker.streaming.frames import Batch, BatchRefused, MapEntry, MapVersion, Messages
 from woodpecker.streaming.settings import StreamSettings
@@ -66,6 +67,7 @@ class Service:
         self.runtime = runtime
         self.network = MemoryNetwork(runtime)
         self.map = EMPTY_MAP
+        self.pchannel = PCHANNEL  # the log that holds the channel
         self.term = 0
         self.owner = ""
         self.sessions: dict[str, Session] = {}
@@ -99,9 +101,17 @@ class Service:
         self.owner = node if serving else ""
         self.push(node, serving=serving)
 
+    def split(self, node: str, *, serving: bool = True) -> None:
+        """Give the channel to a new log at ``node``. The map still shows the parent as serving."""
+        earlier = self.map.holders.cessions
+        parent, self.pchannel = self.pchannel, f"p{5000 + len(earlier)}"
+        cession = Cession(parent=parent, child=self.pchannel, below=VCID + 1, slots=(VCID,))
+        self.map = replace(self.map, holders=Holders((*earlier, cession)))
+        self.move(node, serving=serving)
+
     def push(self, node: str, *, serving: bool = True) -> None:
         entry = MapEntry(
-            pchannel=PCHANNEL, term=self.term, node=node, incarnation=f"life of {node}",
+            pchannel=self.pchannel, term=self.term, node=node, incarnation=f"life of {node}",
             address=node, serving=serving,
         )  # fmt: skip
         version = MapVersion(epoch=1, counter=self.map.version.counter + 1)
@@ -378,6 +388,8 @@ class Node:
     # --- unary ---
 
     async def handle(self, request: Any) -> Any:
+        if request.pchannel != self.service.pchannel:
+            raise Refused(refusal(ErrorCode.MOVED))
         return self._answer(request)
 
     async def assign(self, request: Any) -> Any:
@@ -471,6 +483,12 @@ class Node:
                     self.service.reports.append(frame)
         except Refused:
             return
+
+
+async def split(service: Service, _stream: Any) -> None:
+    """A fault: the channel goes to a new log, and the client hears that before the parent's answer."""
+    service.split("n2")
+    await asyncio.sleep(1)
 
 
 def _data(number: int, fresh: list[tuple[Position, bytes]], cost: int, term: int) -> frames.Data:

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from tests.unit.streaming.client.kit import Service, refusal, serving
+from tests.unit.streaming.client.kit import Service, refusal, serving, split
 
 from woodpecker.errors import Closed, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.streaming import Message, Position, StreamingClient, Tick, TickSignal
@@ -40,7 +40,7 @@ async def take_over(service: Service, stream: Any) -> None:
     await asyncio.sleep(100_000)
 
 
-FAULTS: dict[str, Fault] = {"cut": cut, "move": move, "take_over": take_over}
+FAULTS: dict[str, Fault] = {"cut": cut, "move": move, "take_over": take_over, "split": split}
 
 
 def _fill(service: Service) -> list[bytes]:

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from tests.unit.streaming.client.kit import PCHANNEL, Service, refusal, serving
+from tests.unit.streaming.client.kit import PCHANNEL, Service, refusal, serving, split
 
 from woodpecker.errors import (
     Aborted,
@@ -49,7 +49,7 @@ async def move_slowly(service: Service, stream: Any) -> None:
     service.late = asyncio.create_task(arrive())  # type: ignore[attr-defined]
 
 
-FAULTS: dict[str, Fault] = {"cut": cut, "move": move, "move_slowly": move_slowly}
+FAULTS: dict[str, Fault] = {"cut": cut, "move": move, "move_slowly": move_slowly, "split": split}
 
 
 async def _story(client: StreamingClient) -> list[bytes]:

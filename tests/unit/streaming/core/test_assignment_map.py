@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP, applied
+from woodpecker.streaming.core.slots import Cession
 from woodpecker.streaming.frames import MapEntry, MapVersion
 
 
@@ -43,3 +44,14 @@ def test_what_is_not_newer_is_dropped() -> None:
 def test_what_does_not_fit_asks_for_the_whole() -> None:
     assert applied(EMPTY_MAP, TWO.since(ONE)) is None
     assert applied(ONE, replace(TWO.since(ONE), digest="0" * 32)) is None
+
+
+def test_splits_are_sent_once_and_leave_the_digest_as_older_clients_compute_it() -> None:
+    cession = Cession(parent="a", child="b", below=9, slots=(2,))
+    split = ONE.changed(version(2), [], cessions=[cession])
+    later = split.changed(version(3), [entry("b", 2)])
+    assert split.digest == ONE.digest
+    assert applied(ONE, split.since(ONE)) == split
+    assert later.since(split).cessions == ()
+    assert applied(split, later.since(split)) == applied(EMPTY_MAP, later.whole()) == later
+    assert later.holders.of("a", 2) == "b"
