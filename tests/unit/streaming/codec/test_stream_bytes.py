@@ -11,6 +11,7 @@ from tests.golden import (
     mirror_samples,
     queue_samples,
     share_samples,
+    split_samples,
     subscription_samples,
 )
 from tests.unit.streaming.core.stories import acts, played
@@ -115,6 +116,7 @@ COLUMNS = [
     *(StreamColumn(term=4, limit=99, low=2, vcid=1, body=body) for body in BODIES),
     *(StreamColumn(term=4, limit=99, low=2, vcid=1, body=body, offset=5) for body in COUNTED),
     *mirror_samples.COLUMNS,
+    *split_samples.COLUMNS,
 ]
 
 

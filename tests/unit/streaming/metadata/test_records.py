@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, TOPIC_DEFAULTS
+from tests.golden.split_samples import LAYOUT
 
 from woodpecker.core.passes import key_text
 from woodpecker.errors import Corrupt, InvalidRequest, OutcomeUnknown
@@ -91,6 +92,7 @@ SAMPLES = [
     CATALOG_HEAD,
     CATALOG_PAGE,
     TOPIC_DEFAULTS,
+    LAYOUT,
 ]
 
 
