@@ -57,7 +57,9 @@ from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
+from woodpecker.streaming.codec.needs import encode_needs
 from woodpecker.streaming.core.history import Fork
+from woodpecker.streaming.core.needs import Needs
 
 LOG_ID = "0123456789abcdef" * 2
 TOKEN = "fedcba9876543210" * 2
@@ -449,6 +451,7 @@ BINARY = [
     ),
 ]
 
+NEEDS = Needs(seq=120, low=85, objects={7: 4096, (1 << 63) - 1: 300})
 FORK = Fork(seq=90, last_term=3, next_term=125_000_000, offsets={1: 40, 7: 2})
 PROOF = Tokens(tokens=(TOKEN, DIGEST))
 
@@ -487,6 +490,7 @@ JSON = [
     ),
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
+    Golden(file="stream-needs.v1.json", make=lambda: encode_needs(NEEDS), value=NEEDS),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
     Golden(
         file="stream-access.v2.json",

@@ -28,6 +28,7 @@ from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
+from woodpecker.streaming.codec.needs import decode_needs
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.records import CatalogHead, CatalogPage
 from woodpecker.streaming.core.splits import LayoutRecord
@@ -49,6 +50,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-catalog-page.v1.json": partial(
         stream_records.decode, type_=CatalogPage, where="golden"
     ),
+    "stream-needs.v1.json": decode_needs,
     "stream-fork.v1.json": decode_fork,
     "journal.v1": read_journal,
     "page.v1.json": records.decode_page,

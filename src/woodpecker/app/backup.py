@@ -8,7 +8,8 @@ it. The set of channels and broadcasts is read before the logs. Counters whose v
 used twice are read after them. Anything created in between is not part of the backup.
 
 The log of a pchannel is held until it is copied [L33], and the file is then checked for a
-checkpoint [C45] and for the objects of the archive [C61].
+checkpoint [C45] and for the objects of the archive [C61]. A log that was split from another also
+needs parts of that one's file [C217].
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import asyncio
 import base64
 import json
 import logging
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -47,8 +48,17 @@ from woodpecker.streaming.core.records import (
     Counters,
     Life,
 )
-from woodpecker.streaming.core.restoring import can_open, missing_objects
+from woodpecker.streaming.core.restoring import (
+    Borrowed,
+    Contents,
+    borrowed_by,
+    can_open,
+    missing_in_ancestors,
+    missing_objects,
+)
+from woodpecker.streaming.core.splits import FIRST_CHILD, LayoutRecord, holders_of, log_of
 from woodpecker.streaming.metadata.catalog import stored_channels
+from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, read_checkpoint
 from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
@@ -80,6 +90,15 @@ class Backup:
     tails: Mapping[str, int]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Copy:
+    """The file of a pchannel's log. ``checkpoints`` are those in it, newest first."""
+
+    checkpoints: tuple[CheckpointRef, ...]
+    contents: Contents
+    borrowed: Borrowed
+
+
 async def back_up(client: Client, directory: Path, told: Told) -> None:
     """Write all logs and channels of a store into a new directory, while they are in use.
 
@@ -92,9 +111,10 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
     _make_empty(directory / LOGS)
     stored = StreamRecords(client.environment.catalog.store, client.environment.runtime)
     before = await _values(stored, {})
-    of_service = {record.log for record in _all(before, codec.PCHANNELS)}
+    _check_splits(before, before)
+    of_service = {record.log: record.name for record in _all(before, codec.PCHANNELS)}
     logs: list[str] = []
-    checkpoints: dict[str, tuple[CheckpointRef, ...]] = {}
+    copies: dict[str, _Copy] = {}
     tails: dict[str, int] = {}
     async with AsyncExitStack() as stack:
         holds = {
@@ -106,12 +126,12 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
                 log = await client.open_log(name)
                 await hold.enter_async_context(holding(client.environment, name, log.log_id))
                 tails[name] = await log.tail()
-        for name in await client.list_logs():
+        for name in await _logs_to_copy(client, stored):
             path = new_file_for(directory / LOGS, name, ".wal")
             try:
                 log = await client.open_log(name)
                 if name in of_service:
-                    report, checkpoints[name] = await _copy_pchannel(client, log, path)
+                    report, copies[of_service[name]] = await _copy_pchannel(client, log, path)
                     await holds[name].aclose()
                 else:
                     report = await log.export(str(path))
@@ -122,19 +142,50 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
             told(name, report)
             logs.append(name)
     records = _merged(before, await _values(stored, before))
+    _check_splits(before, records)
     for record in _all(records, codec.PCHANNELS):
         if record.log not in logs:
             raise NotFound(
                 f"log {record.log!r} has channels but is gone: this backup is incomplete"
             )
+    _check_ancestors(_layout(records), copies)
+    checkpoints = {
+        log: copies[name].checkpoints for log, name in of_service.items() if name in copies
+    }
     backup = Backup(logs=tuple(logs), records=records, checkpoints=checkpoints, tails=tails)
     _write(directory / INDEX, backup)
 
 
-async def _copy_pchannel(
-    client: Client, log: Log, path: Path
-) -> tuple[ExportReport, tuple[CheckpointRef, ...]]:
-    """Export a pchannel's log. Also returns the checkpoints that are in the file, newest first."""
+async def _logs_to_copy(client: Client, records: StreamRecords) -> list[str]:
+    """List all logs but those that an unfinished or cancelled split has created."""
+    names = await client.list_logs()
+    layout = await load_layout(records)
+    reserved = {log_of(f"p{number}") for number in range(FIRST_CHILD, layout.next_child)}
+    unused = reserved - {log_of(split.cession.child) for split in layout.splits}
+    return [name for name in names if name not in unused]
+
+
+def _check_splits(before: Values, after: Values) -> None:
+    """Raise Unavailable unless every split was complete when the backup began [C217]."""
+    known = _layout(before).splits
+    for split in _layout(after).splits:
+        if split not in known or codec.PCHANNELS.key(split.cession.child).path not in before:
+            raise Unavailable(
+                f"the split of log {log_of(split.cession.parent)!r} was not finished when this "
+                "backup began. A running service finishes it within seconds; then back up again"
+            )
+
+
+def _check_ancestors(layout: LayoutRecord, copies: Mapping[str, _Copy]) -> None:
+    """Raise Unavailable if a child needs something that its ancestors' copies lack [C217]."""
+    contents = {pchannel: copy.contents for pchannel, copy in copies.items()}
+    for pchannel, copy in copies.items():
+        if missing := missing_in_ancestors(layout, pchannel, copy.borrowed, contents):
+            raise _overtaken(log_of(pchannel), f"lacks {missing}")
+
+
+async def _copy_pchannel(client: Client, log: Log, path: Path) -> tuple[ExportReport, _Copy]:
+    """Export a pchannel's log, and check that a leader could open the copy."""
     env = client.environment
     records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
     fault = "contains no usable checkpoint"
@@ -151,24 +202,31 @@ async def _copy_pchannel(
             copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
             copied.sort(key=lambda ref: ref.seq, reverse=True)
             if can_open((ref.seq for ref in copied), earliest=earliest, tail=report.next_seq):
-                if not last.has_archive or await _has_archive(client, log, report, copied, digests):
-                    return report, tuple(copied)
+                # After a restore, ``has_archive`` is missing until the log gets a leader.
+                may_name_objects = last.has_archive or any(ref.copied for ref in copied)
+                fold = await _fold_of(client, log, report, copied) if may_name_objects else Fold()
+                if fold is not None and not missing_objects(fold, digests):
+                    return report, _Copy(
+                        checkpoints=tuple(copied),
+                        contents=Contents(earliest=earliest, objects=digests),
+                        borrowed=borrowed_by(fold),
+                    )
                 fault = "may lack objects of its archive"
-    raise Unavailable(
-        f"the copy of log {log.name!r} {fault}, so this backup could not be restored. A backup can keep the data it "
+    raise _overtaken(log.name, fault)
+
+
+def _overtaken(log: str, fault: str) -> Unavailable:
+    return Unavailable(
+        f"the copy of log {log!r} {fault}, so this backup could not be restored. A backup can keep the data it "
         "needs from being deleted only if it may write to the store and every member is upgraded. Check both and "
         "back up again, or back up when there are fewer writes"
     )
 
 
-async def _has_archive(
-    client: Client,
-    log: Log,
-    report: ExportReport,
-    copied: Sequence[CheckpointRef],
-    names: Container[str],
-) -> bool:
-    """Return whether a copy has every object that the log names at the copy's end [C61]."""
+async def _fold_of(
+    client: Client, log: Log, report: ExportReport, copied: Sequence[CheckpointRef]
+) -> Fold | None:
+    """Return the fold at the end of a copy, or None if the log no longer yields it."""
     within = [ref for ref in copied if ref.seq <= report.next_seq]
     try:
         fold = Fold()
@@ -178,8 +236,8 @@ async def _has_archive(
     except (Corrupt, NotFound) as error:
         # Without a hold, the log or the checkpoint may be gone by now.
         _log.warning("the copy of log %s cannot be checked: %s", log.name, error)
-        return False
-    return not missing_objects(fold, names)
+        return None
+    return fold
 
 
 async def restore(client: Client, directory: Path, told: Told) -> None:
@@ -222,7 +280,11 @@ async def restore(client: Client, directory: Path, told: Told) -> None:
     ]
     counters = _one(backup.records, codec.COUNTERS) or Counters()
     prepared = await Restoring(StreamRecords(env.catalog.store, env.runtime), env.runtime).prepare(
-        copied, _all(backup.records, codec.VCHANNELS), term=term, next_vcid=counters.next_vcid
+        copied,
+        _all(backup.records, codec.VCHANNELS),
+        _layout(backup.records),
+        term=term,
+        next_vcid=counters.next_vcid,
     )
     await _do_without_journals(client, [one.log for one in copied])
     # The new term alone is above every leader epoch that Kafka's clients know.
@@ -299,7 +361,11 @@ async def _put_records(
 def _next_term(values: Values, now_us: int) -> int:
     """Return a number above every term, coordinator epoch and leader epoch so far [C130]."""
     terms = {record.name: record.term for record in _all(values, codec.PCHANNELS)}
-    epochs = [one.epoch + terms.get(one.pchannel, 0) for one in _all(values, codec.VCHANNELS)]
+    holders = holders_of(_layout(values))
+    epochs = [
+        one.epoch + terms.get(holders.of(one.pchannel, one.vcid), 0)
+        for one in _all(values, codec.VCHANNELS)
+    ]
     if coordinator := _one(values, codec.COORDINATOR):
         epochs.append(coordinator.epoch)
     return term_after_restore([*terms.values(), *epochs], now_us)
@@ -354,6 +420,8 @@ def _merged(before: Values, after: Values) -> dict[str, bytes]:
                 record = _decoded(value, codec.PCHANNELS, key)
                 record = replace(record, state=Assignment.UNASSIGNED, owner=None, former=())
                 merged[key] = _encoded(record)
+        elif key == codec.LAYOUT.path:
+            merged[key] = _encoded(replace(_layout(after), attempts=(), cancelled=()))
         elif key == codec.COUNTERS.path:
             counters = codec.decode(value, codec.COUNTERS.type, where=key)
             old = codec.decode(before.get(key, value), codec.COUNTERS.type, where=key)
@@ -387,6 +455,10 @@ def _channel(before: Values, after: bytes, key: str) -> bytes | None:
             is_policy_unsettled=now.is_policy_unsettled,
         )
     )
+
+
+def _layout(values: Values) -> LayoutRecord:
+    return _one(values, codec.LAYOUT) or LayoutRecord()
 
 
 def _all(values: Values, table: codec.Table[R]) -> list[R]:

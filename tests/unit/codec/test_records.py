@@ -26,7 +26,7 @@ from woodpecker.codec import records
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
-from woodpecker.streaming.codec import forks
+from woodpecker.streaming.codec import forks, needs
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.records import (
@@ -46,6 +46,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "node": records.decode_node,
     "disk": records.decode_disk,
     "proof": records.decode_tokens,
+    "needs": needs.decode_needs,
     "fork": forks.decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
@@ -144,6 +145,7 @@ def test_a_record_above_its_limit_is_not_even_looked_at(kind: str) -> None:
     limits = {
         "page": records.MAX_PAGE_BYTES,
         "register": records.MAX_REGISTER_BYTES,
+        "needs": needs.MAX_BYTES,
         "fork": forks.MAX_BYTES,
     }
     data = bytes(limits.get(kind, records.MAX_RECORD_BYTES) + 1)

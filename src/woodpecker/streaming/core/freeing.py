@@ -72,14 +72,17 @@ class Waiting:
         unneeded: nobody needs the log below this seq.
         news_end: from this seq on, the log holds only empty records that were written to free
             space. They are no reason to write more, so an idle log falls silent.
-        unnamed_at: the seq that must be safe before the oldest dead object may go, or 0.
-        dead_bytes: the size of the dead objects.
+        unnamed_at: the seq that must be safe before the oldest dead object may go, or before the
+            next report of the log's needs [C214], or 0.
+        dead_bytes: how much that would free.
+        trim_limit: a log that was split from this one needs it from this seq on [C215].
     """
 
     unneeded: int
     news_end: int
     unnamed_at: int = 0
     dead_bytes: int = 0
+    trim_limit: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -114,10 +117,12 @@ def plan(
     Args:
         has_reserve: the log keeps a safe checkpoint, and no trim passes it [C59].
     """
-    spent = [one for one in log.closed if one.end_seq <= waiting.unneeded]
+    unneeded, point = waiting.unneeded, archive_trim_point(record, log.safe) if is_archived else 0
+    if waiting.trim_limit is not None:
+        unneeded, point = min(unneeded, waiting.trim_limit), min(point, waiting.trim_limit)
+    spent = [one for one in log.closed if one.end_seq <= unneeded]
     free_to = max((one.end_seq for one in spent if one.base_seq < waiting.news_end), default=0)
     # The segments of a page are dropped one by one, so any progress may free some.
-    point = archive_trim_point(record, log.safe) if is_archived else 0
     frees = point > log.trim_point and any(
         one.is_page or one.end_seq <= point for one in log.closed
     )
@@ -131,7 +136,7 @@ def plan(
         ]
         needs_checkpoint = needs_checkpoint or not allowing
         must_be_safe = max(must_be_safe, min(allowing, default=0))
-    spent_entries = min(waiting.unneeded, waiting.news_end, log.tail) - log.open_from
+    spent_entries = min(unneeded, waiting.news_end, log.tail) - log.open_from
     spent_bytes = sum(one.size_bytes for one in spent)
     if spent_entries > 0:
         spent_bytes += log.open_bytes * spent_entries // (log.tail - log.open_from)

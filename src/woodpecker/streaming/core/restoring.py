@@ -10,22 +10,25 @@
   sent again. The dead-letter channel may have been copied before the letter arrived.
 - [C61] A backup succeeds only if it contains every object of the archive that the restored fold names.
   Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
+- [C217] A backup fails if a log is split while it runs. It must contain what each child needs of its
+  ancestors. A restore drops unfinished splits, and all reports of needs.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from msgspec import structs
 
-from woodpecker.streaming.core.archive import name_of
+from woodpecker.streaming.core.archive import name_of, needed_from
 from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.group_members import ConsumerGroup
 from woodpecker.streaming.core.groups import Committed, Group
 from woodpecker.streaming.core.queue_records import QueueProgress, QueueRow, Rejection
 from woodpecker.streaming.core.spans import Spans, count_of, include, missing
+from woodpecker.streaming.core.splits import LayoutRecord, ancestry
 from woodpecker.streaming.core.txn_records import PendingOffset
 from woodpecker.streaming.core.values import Position
 
@@ -43,8 +46,54 @@ def can_open(checkpoints: Iterable[int], *, earliest: int, tail: int) -> bool:
 
 
 def missing_objects(fold: Fold, copied: Container[str]) -> list[str]:
-    """The names of the archive's objects that the fold lists and a copy lacks [C61]."""
-    return [name for name in map(name_of, fold.archive_objects.values()) if name not in copied]
+    """The names of the log's own archive objects that the fold lists and a copy lacks [C61]."""
+    own = (name_of(one) for one in fold.archive_objects.values() if not one.stored_in)
+    return [name for name in own if name not in copied]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """The first readable seq of a log's copy, and the names of its objects."""
+
+    earliest: int
+    objects: Container[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Borrowed:
+    """What a child's copy needs of its ancestors' copies.
+
+    Attributes:
+        low: their logs from this seq up to the split.
+        objects: each object's name, with the pchannel that stores it.
+    """
+
+    low: int
+    objects: Mapping[str, str]
+
+
+def borrowed_by(fold: Fold) -> Borrowed:
+    """Return what a fold uses of its ancestors."""
+    rows = fold.archive_objects.values()
+    objects = {name_of(one): one.stored_in for one in rows if one.stored_in}
+    return Borrowed(low=min(fold.low, needed_from(fold)), objects=objects)
+
+
+def missing_in_ancestors(
+    layout: LayoutRecord, pchannel: str, borrowed: Borrowed, copies: Mapping[str, Contents]
+) -> str | None:
+    """Describe something that a child needs and its ancestors' copies lack, if anything [C217]."""
+    splits = ancestry(layout, pchannel)
+    begins = {split.cession.child: split.seq for split in splits}
+    for split in splits:
+        parent = split.cession.parent
+        first = max(borrowed.low, begins.get(parent, 0))
+        if first < min(split.seq, copies[parent].earliest):
+            return f"seq {first} of {parent}"
+    for name, store in borrowed.objects.items():
+        if name not in copies[store].objects:
+            return f"object {name} of {store}"
+    return None
 
 
 def group_within(group: Group, ends: Mapping[int, int]) -> Group:

@@ -23,6 +23,7 @@ from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.streaming.core.queue_records import Disposition, QueueSettings, Rejection
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
+from woodpecker.streaming.core.splits import LayoutRecord
 from woodpecker.streaming.node.queues import registry
 from woodpecker.streaming.node.queues.queue import UNLIMITED
 from woodpecker.streaming.node.queues.source import resolve_start
@@ -305,7 +306,9 @@ async def test_after_a_restore_or_a_loss_no_old_acknowledgement_finishes_a_new_m
             await restoring.rewind_after_loss(log)
         else:
             copied = CopiedLog(pchannel="p0", log=log, checkpoints=(), tail_before=None)
-            prepared = await restoring.prepare([copied], [], term=cluster.term + 1, next_vcid=0)
+            prepared = await restoring.prepare(
+                [copied], [], LayoutRecord(), term=cluster.term + 1, next_vcid=0
+            )
             assert not prepared.broken
         member = await next_leader(cluster)
         await (await produce(cluster, member)).put(b"new")

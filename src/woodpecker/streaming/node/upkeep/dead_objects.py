@@ -7,16 +7,24 @@ from woodpecker.streaming.core import archive
 from woodpecker.streaming.core.freeing import may_delete, may_sweep
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.upkeep.offset_index import delete_unless_held
+from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
 
 
 class DeadObjects:
     """Tracks one leader's objects from when they are written or listed until they are deleted."""
 
-    def __init__(self, leader: PchannelLeader) -> None:
+    def __init__(self, leader: PchannelLeader, family: FamilyNeeds) -> None:
         self._leader = leader
+        self._family = family
         self._alive: dict[int, tuple[str, int]] = {}  # the name and size, by token
         self._dead: dict[str, tuple[int, int]] = {}  # since which seq, and the size, by name
+        self._lent: dict[str, tuple[int, int]] = {}  # the same for those that descendants need
         self._add_named()
+
+    @property
+    def has_lent(self) -> bool:
+        """Whether some objects are kept only for logs that were split from this one [C215]."""
+        return bool(self._lent)
 
     @property
     def unnamed_at(self) -> int:
@@ -43,7 +51,23 @@ class DeadObjects:
         store.written.clear()
         for token in self._alive.keys() - fold.archive_objects.keys() - store.pending:
             name, size_bytes = self._alive.pop(token)
-            self._dead.setdefault(name, (fold.next_seq, size_bytes))
+            if name in self._dead or name in self._lent:
+                continue
+            if self._is_needed(name):
+                self._lent[name] = fold.next_seq, size_bytes
+                self._family.expect_change()
+            else:
+                self._dead[name] = fold.next_seq, size_bytes
+
+    def notice_released(self) -> None:
+        """Find the objects that the descendants have given up, after reading their reports."""
+        for name in [name for name in self._lent if not self._is_needed(name)]:
+            self._dead[name] = self._lent.pop(name)
+
+    def _is_needed(self, name: str) -> bool:
+        parsed = archive.parse_name(name)
+        assert parsed is not None
+        return self._family.is_needed(token=parsed[1], leader_tick=parsed[0])
 
     async def delete(self, safe: int) -> None:
         """Delete what is safely dead, unless a backup holds the log. Raises: Unavailable."""
@@ -54,4 +78,5 @@ class DeadObjects:
 
     def _add_named(self) -> None:
         for token, stored in self._leader.sequencer.fold.archive_objects.items():
-            self._alive[token] = (archive.name_of(stored), stored.size_bytes)
+            if not stored.stored_in:
+                self._alive[token] = (archive.name_of(stored), stored.size_bytes)

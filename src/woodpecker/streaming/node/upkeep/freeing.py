@@ -17,6 +17,7 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
 from woodpecker.streaming.node.upkeep.retention import Retention, layout_of
+from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds, OwnNeeds
 
 
 class Freeing:
@@ -40,7 +41,9 @@ class Freeing:
         self._leader = leader
         self._retention = retention
         self._checkpoint = checkpoint
-        self._dead = DeadObjects(leader)
+        self._needs = OwnNeeds(leader)
+        self._family = FamilyNeeds(leader)
+        self._dead = DeadObjects(leader, self._family)
         self._next_ms = leader.runtime.monotonic_ms() + leader.settings.free_interval_ms
         self._next_sweep_ms = 0.0
         self._is_marked = False
@@ -57,7 +60,7 @@ class Freeing:
         if now_ms < self._next_ms:
             return False
         waiting = self._waiting()
-        if self._is_sweep_due() or waiting.unnamed_at:
+        if self._is_sweep_due() or waiting.unnamed_at or self._are_reports_due():
             return True
         if waiting.unneeded and waiting != self._done:
             return True
@@ -73,6 +76,9 @@ class Freeing:
             await self._mark()
         if has_archive and self._is_sweep_due():
             await self._sweep()
+        elif self._are_reports_due():
+            await self._family.read()
+            self._dead.notice_released()
         waiting = self._waiting()
         await leader.settled()
         stored = await leader.context.records.load(CHECKPOINTS.key(leader.log.log_id))
@@ -80,9 +86,8 @@ class Freeing:
         layout = await layout_of(leader)
         if has_archive:
             await self._dead.delete(layout.safe)
-        waiting = replace(
-            waiting, unnamed_at=self._dead.unnamed_at, dead_bytes=self._dead.size_bytes
-        )
+            await self._needs.publish(layout.safe)
+        waiting = self._with_unsafe(waiting)
         has_reserve = leader.sequencer.fold.features >= ARCHIVE
         steps = plan(layout, record, waiting, is_archived=has_archive, has_reserve=has_reserve)
         if steps.trim_to:
@@ -97,6 +102,9 @@ class Freeing:
         is_time = leader.runtime.monotonic_ms() >= self._next_sweep_ms
         return is_time and is_archived(leader.sequencer.fold)
 
+    def _are_reports_due(self) -> bool:
+        return self._family.is_due(keeps_objects=self._dead.has_lent)
+
     def _waiting(self) -> Waiting:
         fold = self._leader.sequencer.fold
         if fold.next_seq > self._seen_end:
@@ -104,11 +112,20 @@ class Freeing:
         if not is_archived(fold):
             return Waiting(unneeded=self._retention.unneeded, news_end=self._news_end)
         self._dead.notice()
-        return Waiting(
+        self._needs.notice()
+        waiting = Waiting(
             unneeded=min(fold.low, needed_from(fold)),
             news_end=self._news_end,
-            unnamed_at=self._dead.unnamed_at,
-            dead_bytes=self._dead.size_bytes,
+            trim_limit=self._family.trim_limit,
+        )
+        return self._with_unsafe(waiting)
+
+    def _with_unsafe(self, waiting: Waiting) -> Waiting:
+        """Add the deletions and the report that wait for more of the log to become safe."""
+        return replace(
+            waiting,
+            unnamed_at=max(self._dead.unnamed_at, self._needs.waits_for),
+            dead_bytes=self._dead.size_bytes + self._needs.released_bytes,
         )
 
     async def _mark(self) -> None:
@@ -126,6 +143,10 @@ class Freeing:
         leader = self._leader
         await self._dead.sweep()
         fold = leader.sequencer.fold
+        if fold.parent or fold.ceded:
+            layout = await self._family.update_shared_bytes()
+            self._dead.notice_released()
+            await self._needs.check_stored(layout)
         if not fold.subscriptions.is_valid and (deleted := set(fold.deleted)):
             await leader.settled()
             for cursor in await leader.log.cursors():

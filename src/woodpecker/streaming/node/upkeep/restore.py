@@ -29,9 +29,12 @@ from woodpecker.streaming.core.records import (
     VchannelRecord,
 )
 from woodpecker.streaming.core.restoring import (
+    Contents,
+    borrowed_by,
     can_open,
     group_within,
     is_within,
+    missing_in_ancestors,
     missing_objects,
     pending_within,
     queue_after_loss,
@@ -40,12 +43,14 @@ from woodpecker.streaming.core.restoring import (
     with_letters_unsent,
 )
 from woodpecker.streaming.core.share_groups import ShareGroup
+from woodpecker.streaming.core.splits import LayoutRecord, holders_of, splits_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.log_batch import pieces_of
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
 from woodpecker.streaming.node.upkeep import checkpoints
 from woodpecker.streaming.node.upkeep.forks import save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex, drop_parts_beyond
+from woodpecker.streaming.node.upkeep.reports import drop_reports
 
 _log = logging.getLogger("woodpecker.backup")
 
@@ -93,6 +98,7 @@ class Restoring:
         self,
         logs: Sequence[CopiedLog],
         channels: Sequence[VchannelRecord],
+        layout: LayoutRecord,
         *,
         term: int,
         next_vcid: int,
@@ -114,21 +120,21 @@ class Restoring:
         queues: dict[tuple[int, str], QueueSettings] = {}
         usable: list[CopiedLog] = []
         broken: list[Corrupt] = []
+        holder_of = holders_of(layout).of
+        copies = {copied.pchannel: await _contents_of(copied.log) for copied in logs}
         for copied in logs:
-            log = copied.log
-            await self._choose_checkpoints(log, copied.checkpoints)
-            await drop_parts_beyond(log, await log.tail())
             try:
-                fold, _ = await self._fold(log)
-                await _check_archive(log, fold)
+                fold = await self._open(copied, layout, copies)
             except Corrupt as error:
                 broken.append(error)
                 continue
             usable.append(copied)
-            await save_fork(log, fold, term, is_loss=False)
+            await save_fork(copied.log, fold, term, is_loss=False)
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
             held |= reconciling.retention_in(fold)
-            placed = (one.vcid for one in channels if one.pchannel == copied.pchannel)
+            placed = (
+                one.vcid for one in channels if holder_of(one.pchannel, one.vcid) == copied.pchannel
+            )
             deleted |= fold.deleted
             retired.update(filter(fold.vchannels.is_retired, placed))
             groups |= fold.share_groups
@@ -142,6 +148,28 @@ class Restoring:
         for copied in usable:
             await self._correct(copied, prepared, next_vcid)
         return prepared
+
+    async def _open(
+        self, copied: CopiedLog, layout: LayoutRecord, copies: Mapping[str, Contents]
+    ) -> Fold:
+        """Drop the objects that are ahead of a copy, and return the fold that a leader will serve.
+
+        Raises: Corrupt if the backup lacks something that the fold names [C61] [C217].
+        """
+        log, pchannel = copied.log, copied.pchannel
+        await self._choose_checkpoints(log, copied.checkpoints)
+        await drop_parts_beyond(log, await log.tail())
+        await drop_reports(log)
+        fold, _ = await self._fold(log)
+        # The copy may end before its ``Cede`` records, which its next leader then writes [C205].
+        for split in splits_of(layout, pchannel):
+            fold.cede(split.cession)
+        lacking = missing_in_ancestors(layout, pchannel, borrowed_by(fold), copies)
+        if missing := missing_objects(fold, copies[pchannel].objects):
+            lacking = f"{len(missing)} objects of its archive, such as {missing[0]}"
+        if lacking:
+            raise Corrupt(f"log {log.name!r} lacks {lacking}", where=log.name)
+        return fold
 
     async def _correct(self, copied: CopiedLog, prepared: Prepared, next_vcid: int) -> None:
         """Correct a log's fold and save it as the only checkpoint, so that no leader undoes that.
@@ -294,16 +322,9 @@ def _add_queues(fold: Fold, missing: Mapping[tuple[int, str], QueueSettings]) ->
             fold.queues.put((vcid, name), QueueRow(settings=settings, generation=0, first=end))
 
 
-async def _check_archive(log: Log, fold: Fold) -> None:
-    """Raise Corrupt unless the log has every object that its fold names [C61]."""
-    if not fold.archive_objects:
-        return
-    missing = missing_objects(fold, {one.name for one in await log.objects.list(archive.PREFIX)})
-    if missing:
-        raise Corrupt(
-            f"log {log.name!r} lacks {len(missing)} objects of its archive, such as {missing[0]}",
-            where=log.name,
-        )
+async def _contents_of(log: Log) -> Contents:
+    names = {one.name for one in await log.objects.list(archive.PREFIX)}
+    return Contents(earliest=await log.earliest(), objects=names)
 
 
 async def _rewind_subscriptions(log: Log, fold: Fold) -> None:

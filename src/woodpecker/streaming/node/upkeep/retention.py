@@ -37,6 +37,13 @@ async def layout_of(leader: PchannelLeader) -> Layout:
         raise
 
 
+async def note_trim(leader: PchannelLeader, earliest: int) -> None:
+    """Keep the leader's readers from the log below ``earliest``. Raises: Unavailable."""
+    leader.earliest = max(leader.earliest, earliest)
+    await leader.runs.close_readers_up_to(leader.earliest)
+    await leader.index.drop_trimmed(leader.earliest)
+
+
 class Retention:
     """Trims one leader's log as far as checkpoints, cursors and retention settings allow [C23].
 
@@ -151,9 +158,7 @@ class Retention:
         reached = await space.trim(point, ignoring=is_ignored)
         if reached < point and await self._advance_expired_cursors(point, is_ignored):
             reached = await space.trim(point, ignoring=is_ignored)
-        leader.earliest = max(leader.earliest, reached)
-        await leader.runs.close_readers_up_to(leader.earliest)
-        await leader.index.drop_trimmed(leader.earliest)
+        await note_trim(leader, reached)
 
     async def _advance_expired_cursors(self, point: int, is_ignored: Callable[[str], bool]) -> bool:
         """Advance cursors that held the log beyond ``cursor_hold_s``; return whether any changed.
