@@ -5,6 +5,7 @@ What somebody has set stays as it is.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.core.records import Counters
+from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
@@ -27,8 +29,9 @@ async def pchannels_to_fit(records: StreamRecords, settings: StreamSettings) -> 
     A store can have more than the settings would create. Hundreds of dedicated logs are rarely all
     congested at once, so only the first few of a store's logs count.
     """
-    stored = (await records.load(COUNTERS)).record or Counters()
-    return max(settings.new_pchannels, min(stored.pchannels, MOST_QUEUES))
+    counters, layout = await asyncio.gather(records.load(COUNTERS), load_layout(records))
+    stored = (counters.record or Counters()).pchannels + len(layout.splits)
+    return max(settings.new_pchannels, min(stored, MOST_QUEUES))
 
 
 def streaming_within(

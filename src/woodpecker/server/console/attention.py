@@ -24,6 +24,8 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
     found += _of_clocks(state.pchannels)
     found += _of_full_disks(state.pchannels)
     found += _of_archives(state.pchannels)
+    if advice := state.rebalance_advice:
+        found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
     found += cost_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]
     return sorted(found, key=lambda need: need.level != PROBLEM)

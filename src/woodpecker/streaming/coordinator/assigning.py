@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
 
@@ -16,6 +16,7 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.membership import Membership
+from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core import assignment
 from woodpecker.streaming.core.assignment import (
     Ask,
@@ -30,7 +31,7 @@ from woodpecker.streaming.core.assignment import (
 )
 from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
-from woodpecker.streaming.frames import Report
+from woodpecker.streaming.frames import PchannelStatus, Report
 from woodpecker.streaming.metadata.store import Seen, Stored
 from woodpecker.streaming.requests import Assign
 from woodpecker.streaming.requests import Release as ReleaseRequest
@@ -59,6 +60,7 @@ class Assigner:
         membership: Membership,
         balancer: Balancer,
         publisher: Publisher,
+        pchannels: Pchannels,
     ) -> None:
         settings = context.settings
         self._records = context.records
@@ -70,6 +72,7 @@ class Assigner:
         self._membership = membership
         self._balancer = balancer
         self._publisher = publisher
+        self._pchannels = pchannels
         self._timing = Timing(
             session_ttl_ms=settings.session_ttl_ms,
             release_timeout_ms=settings.release_timeout_ms,
@@ -137,11 +140,21 @@ class Assigner:
 
     def is_served(self, pchannel: str) -> bool:
         """Return whether the pchannel is assigned, and its owner reports that it serves it."""
+        return self._serving_status(pchannel) is not None
+
+    def is_steady(self, pchannel: str) -> bool:
+        """Return whether the pchannel is served, and is neither being split nor about to move."""
+        status = self._serving_status(pchannel)
+        if status is None or status.split_state or pchannel in self._wishes:
+            return False
+        return self._pchannels.knows_splits(status.splits)
+
+    def _serving_status(self, pchannel: str) -> PchannelStatus | None:
         record = self._shown[pchannel]
         if record.state is not Assignment.ASSIGNED or record.owner is None:
-            return False
+            return None
         status = self._membership.sight(record.owner, pchannel).status
-        return status is not None and status.state == State.SERVING
+        return status if status is not None and status.state == State.SERVING else None
 
     def keeps_failing(self, pchannel: str) -> bool:
         """Return whether opening the pchannel has failed so often that the attempts are spaced out."""
@@ -226,6 +239,11 @@ class Assigner:
     def _step(self, name: str) -> None:
         """Ask the machine about one pchannel, and begin what it says."""
         record, view = self._stored[name].record, self._view(name)
+        status = None if view.owner is None else view.owner.status
+        # The map must not show a leader without the splits that this leader knows [C208].
+        if status is not None and not self._pchannels.knows_splits(status.splits):
+            self._waits[name] = Wait(whom="the coordinator to load a split")
+            return
         memory, act = assignment.step(
             record, self._memories.get(name, Memory()), view, self._timing
         )
@@ -257,12 +275,17 @@ class Assigner:
             epoch=self._epoch,
             owner=None if record.owner is None else sight(record.owner, name),
             formers=tuple(sight(owner, name) for owner in record.former),
-            choose=partial(self._balancer.choose, record),
+            choose=partial(self._choose, record),
             others=self._holders.get(name, ()),
             leave=record.owner is not None and self._leaving.get(name) == record.owner.node,
             move_to=self._wished(record),
             is_reported=self._reports.get(name) == record.term,
         )
+
+    def _choose(self, record: PchannelRecord, avoid: Collection[str]) -> NodeLife | None:
+        planned = self._pchannels.first_node(record)
+        life = self._balancer.life(planned) if planned else None
+        return life or self._balancer.choose(record, avoid)
 
     def _wished(self, record: PchannelRecord) -> NodeLife | None:
         """Where somebody wants it, if it is not there and can be."""

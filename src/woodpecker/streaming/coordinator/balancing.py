@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core import balance
-from woodpecker.streaming.core.assignment import NodeLife
+from woodpecker.streaming.core.assignment import NodeLife, is_admitting
 from woodpecker.streaming.core.balance import Move, PchannelLoad
 from woodpecker.streaming.core.fleet import NodeHealth
+from woodpecker.streaming.core.rebalancing import weights
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
+from woodpecker.streaming.core.slots import Cession
 from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.frames import PchannelStatus
 
 MOVES_AT_ONCE = 3
 LEAN_INTERVAL_MS = 10_000.0  # between rounds while a new or restarted node has next to nothing
+TRAFFIC_WINDOW_MS = 10_000.0
 LAG_LIMIT_MS = 10_000
 FIRST_WAIT_MS = 15_000.0  # of the first start, for the nodes that are expected
 GATHER_MS = 3_000.0  # of the first start, after the first node, if no number is expected
@@ -37,7 +41,11 @@ class Balancer:
         self.is_settled = False
         self._totals: dict[str, PchannelLoad] = {}
         self._loads: dict[str, PchannelLoad] = {}  # by pchannel, as last served
-        self._moved_ms = self._began_ms
+        self._moved_ms = self._measured_ms = self._began_ms
+        self._partitions: dict[str, int] = {}
+        # The average is kept per partition, so that it stays right when a log is split.
+        self._partition_bytes_s: dict[str, float] = {}
+        self._is_suspended = self._was_rebalanced = False
         self.policy = Policy()
         self.level = 1  # of features
 
@@ -46,6 +54,38 @@ class Balancer:
         held = self._held(records)
         self._totals = {node: balance.total(loads) for node, loads in held.items()}
         self.is_settled = self.is_settled or self._settles(records)
+        self._average_traffic(records)
+
+    def _average_traffic(self, records: Mapping[str, PchannelRecord]) -> None:
+        before_ms, self._measured_ms = self._measured_ms, self._runtime.monotonic_ms()
+        part = min(1.0, (self._measured_ms - before_ms) / TRAFFIC_WINDOW_MS)
+        for name, record in records.items():
+            status = self._status(record)
+            if status is not None and is_admitting(status):
+                latest = status.bytes_s / max(1, status.vchannels)
+                average = self._partition_bytes_s.get(name, latest)
+                self._partition_bytes_s[name] = average + part * (latest - average)
+                self._partitions[name] = status.vchannels
+
+    def bytes_s(self, pchannel: str) -> float:
+        """Return the rate at which a log has been written to, on average over the last seconds."""
+        return self._partition_bytes_s.get(pchannel, 0.0) * self._partitions.get(pchannel, 0)
+
+    def note_splits(self, cessions: Iterable[Cession]) -> None:
+        """Expect the partitions of new logs to be as busy as they were before."""
+        self._was_rebalanced = True
+        for cession in cessions:
+            if cession.parent in self._partition_bytes_s:
+                self._partition_bytes_s[cession.child] = self._partition_bytes_s[cession.parent]
+
+    @contextmanager
+    def rebalancing(self) -> Iterator[None]:
+        """Propose no move during the block, and afterwards none that would undo its work."""
+        self._is_suspended = self._was_rebalanced = True
+        try:
+            yield
+        finally:
+            self._is_suspended, self._moved_ms = False, self._runtime.monotonic_ms()
 
     def choose(self, record: PchannelRecord, avoid: Collection[str]) -> NodeLife | None:
         """Return the lightest fit node outside ``avoid``, in the pchannel's zone if it has one."""
@@ -57,7 +97,7 @@ class Balancer:
         members = set(map(member_of, avoid))
         apart = [name for name in allowed if member_of(name) not in members]
         nearby = self._nearby(record, apart)
-        node = balance.lightest(self._totals, nearby or apart or allowed, self._zones())
+        node = balance.lightest(self._totals, nearby or apart or allowed, self.zones())
         return None if node is None else fit[node]
 
     def zone_of(self, record: PchannelRecord) -> str:
@@ -65,7 +105,8 @@ class Balancer:
         node = None if record.owner is None else self._membership.fleet.nodes.get(record.owner.node)
         return "" if node is None else node.record.zone
 
-    def _zones(self) -> dict[str, str]:
+    def zones(self) -> dict[str, str]:
+        """Return the zone of each node that has one."""
         nodes = self._membership.fleet.nodes
         return {name: node.record.zone for name, node in nodes.items() if node.record.zone}
 
@@ -74,7 +115,7 @@ class Balancer:
         # If an opening has failed, the whole zone may be cut off from the store.
         if record.owner is None or record.state is not Assignment.ASSIGNED:
             return []
-        owner, zone, zones = record.owner.node, self.zone_of(record), self._zones()
+        owner, zone, zones = record.owner.node, self.zone_of(record), self.zones()
         # The other workers of a lost owner may have died with it, and not be missed yet.
         others = [name for name in nodes if name == owner or member_of(name) != member_of(owner)]
         return [name for name in others if zones.get(name) == zone]
@@ -96,13 +137,16 @@ class Balancer:
         if balance.has_lean(held, fit):
             interval_ms = min(interval_ms, LEAN_INTERVAL_MS)
         is_early = now_ms - self._moved_ms < interval_ms
-        if is_early or not self.policy.balance or not self.is_settled:
+        if is_early or self._is_suspended or not self.policy.balance or not self.is_settled:
             return []
         if any(record.state is not Assignment.ASSIGNED for record in records.values()):
             return []
         if any(self._is_busy(record) for record in records.values()):
             return []
-        moves = balance.moves(held, list(records), fit, MOVES_AT_ONCE, self._zones())
+        keep_even = None
+        if self._was_rebalanced:
+            keep_even = weights(self._partitions, {name: self.bytes_s(name) for name in records})
+        moves = balance.moves(held, list(records), fit, MOVES_AT_ONCE, self.zones(), keep_even)
         if moves:
             self._moved_ms = now_ms
         for move in moves:
@@ -119,10 +163,8 @@ class Balancer:
         workers = self._settings.workers
         if workers > max(1, heard) and now_ms - self._began_ms < FIRST_WAIT_MS:
             return False
-        nodes = self._membership.fleet.nodes.values()
         if any(record.term for record in records.values()):
-            up = [node for node in nodes if node.record.is_up and not node.deserted]
-            all_heard = all(node.is_heard(now_ms) for node in up)
+            all_heard = self._membership.has_heard_all()
             return (heard > 0 and all_heard) or now_ms - self._began_ms >= LINK_WAIT_MS
         expected = self.policy.expected_nodes or self._settings.expected_nodes
         if expected:
@@ -136,7 +178,9 @@ class Balancer:
 
     def _is_busy(self, record: PchannelRecord) -> bool:
         status = self._status(record)
-        return status is None or status.state != "serving" or status.lag_ms > LAG_LIMIT_MS
+        if status is None or status.split_state:
+            return True
+        return status.state != "serving" or status.lag_ms > LAG_LIMIT_MS
 
     def _held(self, records: Mapping[str, PchannelRecord]) -> dict[str, dict[str, PchannelLoad]]:
         """Loads by living node and pchannel."""

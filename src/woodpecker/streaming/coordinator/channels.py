@@ -37,6 +37,7 @@ from woodpecker.streaming.core.mirror_source import begins_mirrored
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.slots import Holders
 from woodpecker.streaming.core.topic_attributes import needs_repair, repaired
 from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.metadata.catalog_copy import as_channel
@@ -125,6 +126,17 @@ class ChannelManager:
         """The number of channels in each pchannel. It is correct once the catalog is loaded."""
         return self._placing.counts
 
+    def note_splits(self, before: Holders) -> None:
+        """Count the channels that have changed logs since ``before`` where they are now."""
+        for record in self.catalog.channels.values():
+            self._placing.counts[before.of(record.pchannel, record.vcid)] -= 1
+            self._placing.counts[self._placing.holder(record)] += 1
+
+    def _described(self, record: VchannelRecord) -> Channel:
+        """Name the channel's holder, so that clients that know nothing of splits go straight there."""
+        channel, holder = as_channel(record), self._placing.holder(record)
+        return channel if holder == record.pchannel else replace(channel, pchannel=holder)
+
     # --- finding ---
 
     async def locate(self, request: Locate) -> Channels:
@@ -132,7 +144,7 @@ class ChannelManager:
         found = await self.catalog.find(request.names, cached=request.cached)
         if not request.cached:
             await together(self._await_cover, [one for one in found if needs_cover(one)])
-        return Channels(channels=[as_channel(record) for record in found])
+        return Channels(channels=[self._described(record) for record in found])
 
     async def _await_cover(self, record: VchannelRecord) -> None:
         """Complete the subscriptions of an earlier version's channel before a client uses them.
@@ -160,7 +172,7 @@ class ChannelManager:
             if record.state is Life.ACTIVE and (request.parts or not record.topic)
         )
         found = list(islice(wanted, limit + 1))
-        shown = [as_channel(record) for record in found[:limit]]
+        shown = [self._described(record) for record in found[:limit]]
         return Channels(channels=shown, more=len(found) > limit)
 
     # --- creating ---
@@ -189,7 +201,7 @@ class ChannelManager:
         made = await self._made(request)
         if request.exist_ok or (request.request and made.request == request.request):
             await self._await_cover(made)
-            return as_channel(made)
+            return self._described(made)
         raise _refused(
             ErrorCode.EXISTS, f"channel {request.name!r} exists; pass exist_ok=True to open it"
         )
@@ -242,7 +254,7 @@ class ChannelManager:
             request=request.request,
             deletion="" if seen.record is None else seen.record.deletion,
             attributes=request.attributes,
-            epoch=self._placing.epoch_after(seen.record, pchannel),
+            epoch=self._placing.epoch_after(seen.record, pchannel, vcid),
             partitions=request.partitions,
             covered=request.partitions,
             own_log=request.own_log,
@@ -316,15 +328,17 @@ class ChannelManager:
         """
         await self._check_level()
         request = await self.defaults.allowed_by_level(request)
-        return as_channel(await self._changes.apply(await allowed_by_level(self._records, request)))
+        return self._described(
+            await self._changes.apply(await allowed_by_level(self._records, request))
+        )
 
     async def scope(self, request: ScopeSubscription) -> Channel:
         """Note which partitions a subscription is for. Raises: as ``Changes.scope``."""
-        return as_channel(await self._changes.scope(request))
+        return self._described(await self._changes.scope(request))
 
     async def promote(self, request: PromoteMirror) -> Channel:
         """Make a mirrored topic writable. Raises: as ``Changes.promote``."""
-        return as_channel(await self._changes.promote(request))
+        return self._described(await self._changes.promote(request))
 
     # --- finishing ---
 
@@ -357,7 +371,7 @@ class ChannelManager:
             await self._append(record, "vc-delete")
             await self._delete_cursors(record)
             seen = await self._advance(name, seen, Life.DELETED)
-            self._placing.counts[record.pchannel] -= 1
+            self._placing.counts[self._placing.holder(record)] -= 1
         self._unfinished.pop(name, None)
         return seen.record
 
@@ -454,7 +468,7 @@ class ChannelManager:
     def _survey(self) -> None:
         """Count the channels, and note those to finish or repair."""
         channels = self.catalog.channels
-        self._placing.counts = Counter(record.pchannel for record in channels.values())
+        self._placing.counts = Counter(map(self._placing.holder, channels.values()))
         for record in channels.values():
             if record.state is not Life.ACTIVE:
                 self._unfinished[record.name] = None

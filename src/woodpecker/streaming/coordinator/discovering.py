@@ -15,6 +15,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.assignment_map import EMPTY_MAP, AssignmentMap
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.slots import Cession
 from woodpecker.streaming.frames import (
     Close,
     DiscoverDown,
@@ -44,6 +45,7 @@ class Publisher:
         self._epoch = epoch
         self._on_report = on_report
         self._pending: dict[str, MapEntry] = {}
+        self._pending_cessions: tuple[Cession, ...] = ()
         self._has_pending = asyncio.Event()
         self._steps: deque[MapChange] = deque(maxlen=KEPT_COUNT)
         self._whole: MapChange | None = None
@@ -63,6 +65,10 @@ class Publisher:
             self._pending[entry.pchannel] = entry
             self._has_pending.set()
 
+    def show_splits(self, cessions: tuple[Cession, ...]) -> None:
+        """Add all splits to the next version, which the entries of their children bring about."""
+        self._pending_cessions = cessions
+
     def announce_growth(self, vcid: int) -> None:
         """Tell all clients at once that a channel has gained partitions."""
         self._publish(grown=(vcid,))
@@ -76,7 +82,8 @@ class Publisher:
 
     def _publish(self, grown: tuple[int, ...] = ()) -> None:
         version = MapVersion(epoch=self._epoch, counter=self.map.version.counter + 1)
-        before, self.map = self.map, self.map.changed(version, self._pending.values())
+        before, cessions = self.map, self._pending_cessions
+        self.map = before.changed(version, self._pending.values(), cessions=cessions)
         self._steps.append(
             MapChange(
                 version=version,
@@ -84,9 +91,10 @@ class Publisher:
                 digest=self.map.digest,
                 since=before.version,
                 grown=grown,
+                cessions=cessions,
             )
         )
-        self._pending = {}
+        self._pending, self._pending_cessions = {}, ()
         self._has_pending.clear()
         self._whole = None
         for follower in self._followers.values():

@@ -224,6 +224,11 @@ class Membership:
             if self.fleet.is_fit(name, now_ms, level)
         ]
 
+    def has_heard_all(self) -> bool:
+        """Return whether every node that may be running has reported recently."""
+        now_ms, nodes = self._runtime.monotonic_ms(), self.fleet.nodes.values()
+        return all(one.is_heard(now_ms) for one in nodes if one.record.is_up and not one.deserted)
+
     def pacing(self, name: str) -> Pacing | None:
         """Return the options by which a node spaces its blocks, if it has reported them."""
         return self._pacings.get(name)

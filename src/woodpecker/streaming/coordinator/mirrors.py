@@ -50,7 +50,7 @@ async def promote_partitions(
         raise Refused(Refusal(kind=ErrorCode.CONDITION, message=text, actual=len(partitions)))
     by_log = defaultdict[str, list[int]](list)
     for at, partition in enumerate(partitions):
-        by_log[partition.pchannel].append(at)
+        by_log[owners.holder(partition)].append(at)
     requests = [
         PromotePartitions(
             pchannel=pchannel,

@@ -10,6 +10,7 @@ from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
+from woodpecker.streaming.coordinator.rebalancing import Rebalancer
 from woodpecker.streaming.core.assignment import HOLDING
 from woodpecker.streaming.core.fleet import Node, NodeHealth
 from woodpecker.streaming.core.records import NodeRecord, Owner, PchannelRecord, Policy
@@ -41,6 +42,7 @@ class Operations:
         membership: Membership,
         assigner: Assigner,
         balancer: Balancer,
+        rebalancer: Rebalancer,
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
@@ -49,6 +51,7 @@ class Operations:
         self._membership = membership
         self._assigner = assigner
         self._balancer = balancer
+        self._rebalancer = rebalancer
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
@@ -62,6 +65,9 @@ class Operations:
                 self._pchannel_info(record)
                 for _, record in sorted(self._assigner.records().items())
             ],
+            rebalance_advice=self._rebalancer.advice(),
+            is_rebalancing=self._rebalancer.is_running,
+            rebalance_fault=self._rebalancer.fault,
         )
 
     async def move(self, request: Move) -> Done:

@@ -7,8 +7,9 @@ from typing import TypeVar
 
 from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.coordinator.context import CoordinatorContext
-from woodpecker.streaming.core.records import Assignment, PchannelRecord
+from woodpecker.streaming.core.records import Assignment, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.slots import Holders
 from woodpecker.streaming.requests import Request
 
 PATIENCE_MS = 8_000  # below the 10 s after which whoever asks the coordinator would not hear why
@@ -29,14 +30,23 @@ class Owners:
 
     Args:
         record: returns the newest known record of a pchannel.
+        holders: returns the known splits.
     """
 
     def __init__(
-        self, context: CoordinatorContext, record: Callable[[str], PchannelRecord | None]
+        self,
+        context: CoordinatorContext,
+        record: Callable[[str], PchannelRecord | None],
+        holders: Callable[[], Holders],
     ) -> None:
         self._runtime = context.runtime
         self._dialer = context.dialer
         self._record = record
+        self._holders = holders
+
+    def holder(self, channel: VchannelRecord) -> str:
+        """Return a channel's log, for requests that the parent of a split does not forward."""
+        return self._holders().of(channel.pchannel, channel.vcid)
 
     async def call(
         self,

@@ -1,19 +1,23 @@
-"""Creates the pchannels of a store. Their number only grows."""
+"""Creates the pchannels of a store, also those of the children of splits. Their number only grows."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
+from woodpecker.runtime.waves import together
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Counters, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.slots import NO_SPLITS, Holders
+from woodpecker.streaming.core.splits import Split, holders_of, log_of
+from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import Stored
 
 MOST_PCHANNELS = 4096
@@ -31,9 +35,11 @@ class Pchannels:
     Args:
         adopt: is called once for each pchannel that was loaded or created.
         nodes: returns the number of nodes that may be given a pchannel now.
+        on_split: is called with the previous ``holders`` when they have changed.
 
     Attributes:
         fault: why the last attempt to load or create them failed, or None.
+        holders: finds the log of each partition. All logs that it names have been adopted.
     """
 
     def __init__(
@@ -41,6 +47,7 @@ class Pchannels:
         context: CoordinatorContext,
         adopt: Callable[[Stored[PchannelRecord]], None],
         nodes: Callable[[], int],
+        on_split: Callable[[Holders], None],
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
@@ -53,6 +60,10 @@ class Pchannels:
         self._known: set[str] = set()
         self._shared = 0
         self._loaded = asyncio.Event()
+        self._on_split = on_split
+        self._children: dict[str, Split] = {}
+        self._has_new_splits = asyncio.Event()
+        self.holders = NO_SPLITS
         self.fault: WoodpeckerError | None = None
 
     @property
@@ -61,14 +72,31 @@ class Pchannels:
         return self._loaded.is_set()
 
     async def run(self) -> None:
-        """Read all, and make those that are missing; again until it has worked."""
+        """Load or create all pchannels, and then adopt the children of splits until cancelled."""
+        await self._keep_trying(self._load)
+        self._loaded.set()
+        while True:
+            await self._has_new_splits.wait()
+            await self._keep_trying(partial(self._load_children, {}))
+            self._has_new_splits.clear()
+
+    def knows_splits(self, count: int) -> bool:
+        """Return whether the first ``count`` splits are adopted. If not, they soon will be."""
+        if count <= len(self._children):
+            return True
+        self._has_new_splits.set()
+        return False
+
+    def first_node(self, record: PchannelRecord) -> str:
+        """Return the node that a child was made for, or "" if the log has had a leader."""
+        split = self._children.get(record.name)
+        return split.node if split is not None and split.term == record.term else ""
+
+    async def _keep_trying(self, work: Callable[[], Awaitable[None]]) -> None:
         backoff = Backoff(self._runtime, limit_ms=RETRY_LIMIT_MS)
         while True:
             try:
-                for name, stored in (await self._records.all(PCHANNELS)).items():
-                    self._take(name, stored)
-                counters = await self._records.change(COUNTERS, self._wanted)
-                await self._make_missing(counters.record.pchannels)
+                await work()
             except WoodpeckerError as error:
                 self.fault = error
                 if backoff.failures == 0:
@@ -76,8 +104,30 @@ class Pchannels:
                 await backoff.pause()
                 continue
             self.fault = None
-            self._loaded.set()
             return
+
+    async def _load(self) -> None:
+        # The layout is read second, so that it has all splits that precede these terms [C208].
+        await self._load_children(await self._records.all(PCHANNELS))
+        counters = await self._records.change(COUNTERS, self._wanted)
+        await self._make_missing(counters.record.pchannels)
+
+    async def _load_children(self, found: Mapping[str, Stored[PchannelRecord]]) -> None:
+        """Give each decided child its record [C206], and adopt them together with ``found``."""
+        layout = await load_layout(self._records)
+        children = {split.cession.child: split for split in layout.splits}
+        missing = sorted(children.keys() - self._known - found.keys())
+        created = await together(self._create_child, [children[name] for name in missing])
+        for stored in (*found.values(), *created):
+            self._take(stored.record.name, stored)
+        if len(children) > len(self._children):
+            before, self.holders, self._children = self.holders, holders_of(layout), children
+            self._on_split(before)
+
+    async def _create_child(self, split: Split) -> Stored[PchannelRecord]:
+        name = split.cession.child
+        new = PchannelRecord(name=name, log=log_of(name), log_id=split.log_id, term=split.term)
+        return await self._records.change(PCHANNELS.key(name), partial(_made, new))
 
     async def grow(self, least: int) -> bool:
         """Add shared pchannels until there are ``least``, and one for each node.
@@ -97,8 +147,9 @@ class Pchannels:
             text = "the pchannels are still being loaded: try again"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=500)) from None
         missing = max(least, self._nodes(), self._workers) - self._shared
-        target = min(len(self._known) + missing, MOST_PCHANNELS)
-        if target <= len(self._known):
+        numbered = len(self._known) - len(self._children)
+        target = min(numbered + missing, MOST_PCHANNELS)
+        if target <= numbered:
             return False
 
         def more(before: Counters | None) -> Counters:
@@ -134,7 +185,7 @@ class Pchannels:
         for name in (f"p{number}" for number in range(count)):
             if name in self._known:
                 continue
-            log = f"stream.{name}"
+            log = log_of(name)
             log_id = await self._make_log(log)
             new = PchannelRecord(name=name, log=log, log_id=log_id, is_own=is_own)
             decide = partial(_made, new)

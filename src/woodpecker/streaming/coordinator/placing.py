@@ -120,7 +120,7 @@ class Placing:
         await self._make_room(count)
         zones = {name: self._zone_of(record) for name, record in self._pchannels().items()}
         emptiest = sorted(self._shared(), key=lambda name: (self.counts[name], name))
-        names = alternate_zones(emptiest, zones, topic.pchannel)
+        names = alternate_zones(emptiest, zones, self.holder(topic))
         yield [names[number % len(names)] for number in range(count)]
 
     @asynccontextmanager
@@ -152,13 +152,17 @@ class Placing:
             if record.is_own and not self.counts[name] and name not in self._taken
         ]
 
-    def epoch_after(self, before: VchannelRecord | None, pchannel: str) -> int:
+    def holder(self, record: VchannelRecord) -> str:
+        """Return the log that has a channel now. Its record names the one where it was created."""
+        return self._maker.holders.of(record.pchannel, record.vcid)
+
+    def epoch_after(self, before: VchannelRecord | None, pchannel: str, vcid: int) -> int:
         """For a name made again there: with the term it is above all that was ever told of the name."""
         pchannels = self._pchannels()
         if before is None or before.pchannel not in pchannels:
             return 0
-        told = before.epoch + pchannels[before.pchannel].term
-        return max(0, told + 1 - pchannels[pchannel].term)
+        told = before.epoch + pchannels[self.holder(before)].term
+        return max(0, told + 1 - pchannels[self._maker.holders.of(pchannel, vcid)].term)
 
 
 def _refused(kind: ErrorCode, message: str, *, after_ms: int = 0) -> Refused:

@@ -23,16 +23,20 @@ from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.operating import Operations
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.pchannels import Pchannels
+from woodpecker.streaming.coordinator.rebalancing import Rebalancer
 from woodpecker.streaming.core.fleet import NodeHealth
-from woodpecker.streaming.core.records import Assignment, Policy
+from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
+from woodpecker.streaming.core.slots import Holders
 from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.retention_requests import (
     GetDefaultRetention,
     SetDefaultRetention,
 )
+from woodpecker.streaming.split_requests import Rebalance
 
 GAUGES_MS = 5_000.0
 BROADCAST_STATES = ("waiting", "pending", "parked")
@@ -57,9 +61,11 @@ class CoordinatorTerm:
         self.publisher = Publisher(context.runtime, context.epoch, self._report)
         self.membership = Membership(context, self._look_at)
         self.balancer = Balancer(context, self.membership)
-        self.assigner = Assigner(context, self.membership, self.balancer, self.publisher)
-        self.pchannels = Pchannels(context, self.assigner.adopt, self._fit_nodes)
-        owners = Owners(context, self.assigner.record)
+        self.pchannels = Pchannels(context, self._adopt, self._fit_nodes, self._note_splits)
+        self.assigner = Assigner(
+            context, self.membership, self.balancer, self.publisher, self.pchannels
+        )
+        owners = Owners(context, self.assigner.record, lambda: self.pchannels.holders)
         self.channels = ChannelManager(
             context,
             owners,
@@ -69,7 +75,17 @@ class CoordinatorTerm:
             zone_of=self.balancer.zone_of,
         )
         self.broadcasts = BroadcastManager(context, owners)
-        operations = Operations(context, self.membership, self.assigner, self.balancer)
+        self._rebalancer = Rebalancer(
+            context,
+            self.membership,
+            self.balancer,
+            self.assigner,
+            self.pchannels,
+            self.channels.catalog,
+        )
+        operations = Operations(
+            context, self.membership, self.assigner, self.balancer, self._rebalancer
+        )
         self.handlers: Mapping[type[Request[Any]], Handler] = {
             requests.Locate: self.channels.locate,
             requests.ListChannels: self.channels.list,
@@ -85,6 +101,7 @@ class CoordinatorTerm:
             requests.Drain: operations.drain,
             requests.SetPolicy: operations.set_policy,
             requests.AddPchannels: self._add_pchannels,
+            Rebalance: self._rebalancer.rebalance,
             GetDefaultRetention: self.channels.defaults.get,
             SetDefaultRetention: self.channels.defaults.set,
             requests.Broadcast: self.broadcasts.broadcast,
@@ -114,7 +131,10 @@ class CoordinatorTerm:
     async def stop(self) -> None:
         """End the clients' streams and stop all background tasks."""
         self.publisher.end()
-        await cancel_and_wait(*self._tasks)
+        try:
+            await cancel_and_wait(*self._tasks)
+        finally:
+            await self._rebalancer.stop()
 
     async def _watched(self, name: str, work: Awaitable[None]) -> None:
         try:
@@ -165,6 +185,16 @@ class CoordinatorTerm:
 
     def _fit_nodes(self) -> int:
         return len(self.membership.fit(self.balancer.level))
+
+    def _adopt(self, stored: Stored[PchannelRecord]) -> None:
+        self.assigner.adopt(stored)
+
+    def _note_splits(self, before: Holders) -> None:
+        cessions = self.pchannels.holders.cessions
+        self.publisher.show_splits(cessions)
+        self.balancer.note_splits(cessions[len(before.cessions) :])
+        self.channels.note_splits(before)
+        self.assigner.look_at(None)
 
     def _report(self, report: Report) -> None:
         self.assigner.report(report)

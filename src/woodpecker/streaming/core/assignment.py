@@ -13,6 +13,7 @@ whenever something changes, so the next call repairs a crash at any point.
   one to serve. An unplanned move asks at once, because fencing the log needs nobody's consent.
 * An opening that makes progress has no deadline. If it stalls for ``open_stall_ms``, the pchannel
   goes to another node.
+* A leader that has tried to split its log never resumes, so its node gets the next term [C204].
 * After three failed openings in a row, the attempts are spaced by pauses that grow to a minute.
 """
 
@@ -22,6 +23,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 
 from woodpecker.streaming.core.fleet import NodeHealth
+from woodpecker.streaming.core.owner import STOPPED_FOR_SPLIT, SplitState
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import MapEntry, PchannelStatus
 
@@ -166,7 +168,7 @@ def step(record: PchannelRecord, memory: Memory, view: View, timing: Timing) -> 
     status = owner.status
     if status is not None and status.term == record.term:
         if status.state == SERVING:
-            return _served(record, memory, view)
+            return _served(record, memory, status, view)
         if status.state in ENDED:
             return memory, _after_end(record, memory, status, view)
         target = view.choose((record.owner.node,)) if view.leave else None
@@ -215,12 +217,19 @@ def shown(record: PchannelRecord, memory: Memory, view: View) -> MapEntry:
     serving = record.state is Assignment.ASSIGNED
     status = None if view.owner is None else view.owner.status
     if status is not None and status.term == record.term:
-        serving = status.state == SERVING
+        serving = is_admitting(status)
     if record.state is Assignment.ASSIGNING and memory.released_ms is None and not serving:
         for former, sight in zip(record.former, view.formers, strict=True):
             if _serves(former, sight):
                 return _entry(record.name, former, serving=True)
     return _entry(record.name, owner, serving=serving)
+
+
+def is_admitting(status: PchannelStatus | None) -> bool:
+    """Return whether a leader reports that it accepts requests."""
+    if status is None:
+        return False
+    return status.state == SERVING and status.split_state not in STOPPED_FOR_SPLIT
 
 
 def _entry(name: str, owner: Owner, *, serving: bool) -> MapEntry:
@@ -335,7 +344,9 @@ def _after_end(record: PchannelRecord, memory: Memory, status: PchannelStatus, v
     return _assign_anew(record, view, avoid=(record.owner.node,), whom="another node")
 
 
-def _served(record: PchannelRecord, memory: Memory, view: View) -> tuple[Memory, Act]:
+def _served(
+    record: PchannelRecord, memory: Memory, status: PchannelStatus, view: View
+) -> tuple[Memory, Act]:
     """The owner serves: write that down, see the former ones off, then do what is wanted of it."""
     assert record.owner is not None
     former = _former(record, view, owner_too=False)
@@ -345,6 +356,9 @@ def _served(record: PchannelRecord, memory: Memory, view: View) -> tuple[Memory,
         )
         return memory, Write(record=assigned)
     target = view.choose((record.owner.node,)) if view.leave else view.move_to
+    if target is None and status.split_state == SplitState.OVER:
+        owner = record.owner
+        target = NodeLife(node=owner.node, incarnation=owner.incarnation, address=owner.address)
     if target is not None:
         return memory, Write(record=assigned_to(record, target, view))
     holders = (*_holders(record, view), *_strays(record, view))
@@ -409,8 +423,7 @@ def _holds(owner: Owner, sight: OwnerObservation) -> bool:
 
 
 def _serves(owner: Owner, sight: OwnerObservation) -> bool:
-    status = sight.status
-    return _holds(owner, sight) and status is not None and status.state == SERVING
+    return _holds(owner, sight) and is_admitting(sight.status)
 
 
 def _holders(record: PchannelRecord, view: View) -> tuple[Owner, ...]:

@@ -104,6 +104,7 @@ def moves(
     fit: Collection[str],
     limit: int,
     zones: Mapping[str, str] = NO_ZONES,
+    keep_even: Mapping[str, float] | None = None,
 ) -> list[Move]:
     """The best moves, one after another, each judged with those before it done.
 
@@ -111,6 +112,7 @@ def moves(
         nodes: what each living node holds, by pchannel. movable: pchannels that may be moved.
         fit: nodes that may be given something.
         zones: the zone of each node that has one.
+        keep_even: other weights of the pchannels, which no move may spread less evenly.
     """
     held = {node: dict(pchannels) for node, pchannels in nodes.items()}
     totals = {node: total(pchannels) for node, pchannels in held.items()}
@@ -123,7 +125,7 @@ def moves(
     ]
     while len(found) < limit:
         candidates = (
-            _best_move(scope, totals, scores, free, target)
+            _best_move(scope, totals, scores, free, target, keep_even or {})
             for scope in (*scopes, held)
             if (target := _lightest(totals, scores, scope.keys() & fit, zones))
         )
@@ -145,16 +147,18 @@ def _best_move(
     scores: _Scores,
     free: Collection[str],
     target: str,
+    keep_even: Mapping[str, float],
 ) -> Move | None:
     """Return the move to ``target`` that gains most, or None if none gains enough."""
     low = scores.of(totals[target])
+    even = {node: sum(keep_even.get(name, 0.0) for name in held[node]) for node in held}
     best: tuple[float, str, str] | None = None
     for source in sorted(held):
         high = scores.of(totals[source])
         if source == target or high <= low:
             continue
         for name, load in held[source].items():
-            if name not in free:
+            if name not in free or keep_even.get(name, 0.0) > max(0.0, even[source] - even[target]):
                 continue
             weight = scores.of(load)
             before, after = high**2 + low**2, (high - weight) ** 2 + (low + weight) ** 2

@@ -27,6 +27,16 @@ class State(StrEnum):
     FAILED = "failed"
 
 
+class SplitState(StrEnum):
+    """How far a split has come. The owner stays SERVING, so that its log is not given away."""
+
+    NONE = ""
+    PREPARING = "preparing"
+    PAUSED = "paused"
+    OVER = "over"  # decided or failed; the leader waits for the next term
+
+
+STOPPED_FOR_SPLIT = frozenset({SplitState.PAUSED, SplitState.OVER})
 _RESTING = frozenset({State.IDLE, State.CLOSED, State.FAILED})
 _OPENING = frozenset({State.OPENING, State.REPLAYING})
 _ALIVE = frozenset({State.REPLAYING, State.SERVING})

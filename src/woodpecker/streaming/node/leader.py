@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from woodpecker import Log, LogWriter
+from woodpecker import Client, Log, LogWriter
 from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.client.writer import growth_of
 from woodpecker.errors import InvalidRequest, NotWritten, OutOfRange, WoodpeckerError
@@ -36,6 +36,9 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.history import History
 from woodpecker.streaming.core.rates import Mode, RateState
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.split_records import Cede
+from woodpecker.streaming.core.splits import LayoutRecord
 from woodpecker.streaming.core.ticks import IdleSteps, Ticks, start_of_term
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.metadata.features import find_level
@@ -43,6 +46,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings
+from woodpecker.streaming.node.known_layout import KnownLayout
 from woodpecker.streaming.node.queues.leading import QueueLoad
 from woodpecker.streaming.node.queues.registry import Queues
 from woodpecker.streaming.node.quotas import Quotas
@@ -77,6 +81,7 @@ class NodeContext:
     """The services and settings that all pchannel leaders on one node share."""
 
     runtime: Runtime
+    client: Client
     records: StreamRecords
     catalog: NodeCatalog
     observer: Observer
@@ -89,6 +94,7 @@ class NodeContext:
     quotas: Quotas
     archive_budget: ArchiveBudget = field(default_factory=ArchiveBudget)
     queue_load: QueueLoad = field(default_factory=QueueLoad)
+    layouts: KnownLayout = field(default_factory=KnownLayout)
 
 
 class Connected(Protocol):
@@ -116,6 +122,7 @@ class PchannelLeader:
         index: the offset index that belongs to ``fold``.
         earliest: the first seq that can be read.
         level: the feature level in force.
+        layout: the service's splits, as read after the log was fenced.
     """
 
     def __init__(
@@ -130,6 +137,7 @@ class PchannelLeader:
         earliest: int,
         level: int,
         history: History,
+        layout: LayoutRecord,
     ) -> None:
         settings, runtime, budget = context.settings, context.runtime, context.budget
         start = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=runtime.now_us())
@@ -137,7 +145,7 @@ class PchannelLeader:
         self.log, self.writer, self.history = log, writer, history
         self.runtime, self.settings = runtime, settings
         self.earliest, self.index, self.lineage = earliest, index, index.lineage
-        self.context = context
+        self.context, self.layout = context, layout
         self.ended = asyncio.Event()
         self.sequencer = Sequencer(
             BatchQueue(writer),
@@ -181,14 +189,17 @@ class PchannelLeader:
 
     # --- starting and stopping ---
 
-    async def record_term(self) -> None:
-        """Write the term record. The leader may serve once it is acknowledged.
+    async def record_term(self, cessions: Iterable[Cession] = ()) -> None:
+        """Write the term record and the cessions that the log lacks. Then the leader may serve.
 
         Raises: the error that ended the writer.
         """
         limits = TableLimits(sessions=self.settings.sessions_per_pchannel)
         body = Term(incarnation=self.context.incarnation, features=self._level, limits=limits)
-        await self.written(self.sequencer.write_entry(body, term=self.term))
+        last = self.sequencer.write_entry(body, term=self.term)
+        for cession in cessions:
+            last = self.sequencer.write_entry(Cede(cession=cession))
+        await self.written(last)
 
     async def follow_level(self) -> None:
         """Write a new term record if the store's feature level was raised after this leader began.

@@ -6,11 +6,11 @@ import asyncio
 import contextlib
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
-from woodpecker import Client, Log, LogWriter
+from woodpecker import Log, LogWriter
 from woodpecker.client.space import LogSpace
 from woodpecker.errors import (
     Conflict,
@@ -29,18 +29,23 @@ from woodpecker.streaming.core import owner as machine
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.history import History
-from woodpecker.streaming.core.owner import Event, State
+from woodpecker.streaming.core.owner import STOPPED_FOR_SPLIT, Event, SplitState, State
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.splits import splits_of
 from woodpecker.streaming.core.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
+from woodpecker.streaming.node.read.lineage import open_lineage
+from woodpecker.streaming.node.splitting import Splitting, delete_cancelled_children, settled_layout
 from woodpecker.streaming.node.told_clock import MOST_JUMP_US
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, load_checkpoint
 from woodpecker.streaming.node.upkeep.forks import load_history, save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
+from woodpecker.streaming.split_requests import Portion
 
 RETRY_MS = 500.0
 KEPT_WRITE_FAULTS = 3
@@ -84,7 +89,6 @@ class PchannelOwner:
     def __init__(
         self,
         context: NodeContext,
-        client: Client,
         name: str,
         log_name: str,
         on_change: Callable[[], None],
@@ -96,9 +100,9 @@ class PchannelOwner:
         # Why the last few openings could not write to the log. Empty once one has.
         self.write_faults: deque[str] = deque(maxlen=KEPT_WRITE_FAULTS)
         self._context = context
-        self._client = client
         self._on_change = on_change
         self._progress = Progress()
+        self._unsaved = 0  # entries after the checkpoint that the leader started from
         self._opening_ms = 0.0
         self._level = LEVEL  # the feature level in force
         self._has_record = True  # assumed until the pchannel's record has been read
@@ -106,6 +110,8 @@ class PchannelOwner:
         self._log: Log | None = None
         self._writer: LogWriter | None = None
         self._upkeep: Upkeep | None = None
+        self._splitting: Splitting | None = None
+        self._cleanup: asyncio.Task[None] | None = None
         self._effects: deque[_Effect] = deque()
         self._wake = asyncio.Event()
         self._rested = asyncio.Event()
@@ -122,6 +128,19 @@ class PchannelOwner:
         """Ask to stop serving the pchannel in ``term`` or any earlier term."""
         self._tell(machine.ReleaseAsked(term=term))
 
+    async def split(self, portions: Sequence[Portion]) -> None:
+        """Split the log of the serving leader, or wait for the split that it has begun.
+
+        Raises: Refused: the split has failed, or may have. InvalidRequest.
+        """
+        assert self.leader is not None
+        if self._upkeep is None:
+            raise Unavailable(f"the leader of {self.name} is still starting: try again")
+        if self._splitting is None or self._split_state is SplitState.NONE:
+            self._splitting = Splitting(self.leader, self._upkeep, portions, self._on_change)
+            self._on_change()
+        await self._splitting.wait()
+
     async def rested(self) -> None:
         """Wait until the pchannel is neither opening, serving nor closing."""
         while self.machine.state not in _RESTING:
@@ -131,7 +150,13 @@ class PchannelOwner:
     @property
     def serving(self) -> PchannelLeader | None:
         """The leader that is serving now, if there is one."""
+        if self._splitting is not None and self._split_state in STOPPED_FOR_SPLIT:
+            return None
         return self.leader if self.machine.state is State.SERVING else None
+
+    @property
+    def _split_state(self) -> SplitState:
+        return SplitState.NONE if self._splitting is None else self._splitting.state
 
     @property
     def is_unknown(self) -> bool:
@@ -168,6 +193,8 @@ class PchannelOwner:
             archive_bytes=archive.stored_bytes,
             archive_backlog_bytes=archive.backlog_bytes,
             archive_lag_ms=archive.lag_ms,
+            splits=len(leader.layout.splits),
+            split_state=self._split_state,
         )
 
     async def close(self) -> None:
@@ -278,7 +305,7 @@ class PchannelOwner:
             raise CannotOpen(
                 f"the service is at feature level {self._level}, this node knows {LEVEL}"
             )
-        self._log = await self._client.open_log(self.log_name)
+        self._log = await context.client.open_log(self.log_name)
         self._checkpoint = await load_checkpoint(context.records, self._log, context.runtime)
         self._check_clock()
         return machine.RecordRead(is_mine=True, term=term)
@@ -308,7 +335,11 @@ class PchannelOwner:
         self._checkpoint = None
         self._progress = Progress()
         try:
-            earliest, history = await asyncio.gather(self._log.earliest(), load_history(self._log))
+            earliest, history, layout = await asyncio.gather(
+                self._log.earliest(),
+                load_history(self._log),
+                settled_layout(self._context.records, self.name),
+            )
             has_loss = LogSpace(self._writer).ends_at_loss
             if has_loss:
                 restoring = Restoring(self._context.records, self._context.runtime)
@@ -319,7 +350,10 @@ class PchannelOwner:
                 fold = await load_checkpoint(
                     self._context.records, self._log, self._context.runtime
                 )
-            index = OffsetIndex(self._log, fold)
+            lineage = await open_lineage(self._context.client, layout, self.name, self._log)
+            if lineage.ancestors:
+                earliest = await lineage.earliest()
+            index = OffsetIndex(self._log, fold, lineage)
             await fold_rest(self._log, fold, self._writer.next_seq, self._progress, index)
             if has_loss:
                 fork = await save_fork(self._log, fold, term, is_loss=True)
@@ -328,12 +362,12 @@ class PchannelOwner:
             raise CannotOpen(str(error)) from error
         # Check again, because folding takes time.
         self._check_clock()
-        ahead_us = fold.last_tick - self._context.runtime.now_us()
-        if ahead_us > MOST_JUMP_US:
-            _log.error(
-                "%s: its ticks are %d s ahead of this node's clock: an earlier leader's clock was ahead",
-                self.name, ahead_us // 1_000_000,
-            )  # fmt: skip
+        self._warn_if_ahead(fold)
+        self._context.layouts.note(layout)
+        # The leader indexes the fold, so the rows that children have taken must go first [C205].
+        cessions = [one.cession for one in splits_of(layout, self.name)[len(fold.ceded) :]]
+        for cession in cessions:
+            fold.cede(cession)
         leader = self.leader = PchannelLeader(
             self._context,
             self.name,
@@ -345,9 +379,25 @@ class PchannelOwner:
             earliest,
             self._level,
             history,
+            layout,
         )
+        return await self._record_term(leader, cessions)
+
+    def _warn_if_ahead(self, fold: Fold) -> None:
+        ahead_us = fold.last_tick - self._context.runtime.now_us()
+        if ahead_us > MOST_JUMP_US:
+            _log.error(
+                "%s: its ticks are %d s ahead of this node's clock: an earlier leader's clock was ahead",
+                self.name,
+                ahead_us // 1_000_000,
+            )
+
+    async def _record_term(self, leader: PchannelLeader, cessions: Sequence[Cession]) -> Event:
+        # A log's first records after a split deserve a checkpoint, even if it then stays idle.
+        is_new_child = 0 < leader.lineage.first_seq == leader.sequencer.fold.next_seq
+        self._unsaved = self._progress.total + len(cessions) + is_new_child
         try:
-            await leader.record_term()
+            await leader.record_term(cessions)
         except WoodpeckerError as error:
             _log.warning("%s: its term record was not written: %s", self.name, error)
             self.write_faults.append(str(error))
@@ -360,7 +410,10 @@ class PchannelOwner:
         observer, now_ms = self._context.observer, self._context.runtime.monotonic_ms()
         observer.observe(Histogram.STREAM_OPEN, now_ms - self._opening_ms)
         observer.count(Counter.STREAM_TERM_CHANGES, reason="opened")
-        self._upkeep = Upkeep(self.leader, self._lost, replayed=self._progress.total)
+        self._upkeep = Upkeep(self.leader, self._lost, replayed=self._unsaved)
+        if self.leader.layout.cancelled:
+            work = delete_cancelled_children(self.leader)
+            self._cleanup = self._context.runtime.spawn(work, f"unused children of {self.name}")
         self._on_change()
 
     def _lost(self) -> None:
@@ -397,6 +450,11 @@ class PchannelOwner:
         leader, writer, upkeep = self.leader, self._writer, self._upkeep
         if leader is not None:
             leader.stop_admitting("this owner leaves")
+        if self._splitting is not None:
+            await self._splitting.stop()
+            graceful = graceful and self._split_state not in STOPPED_FOR_SPLIT
+        if self._cleanup is not None:
+            await cancel_and_wait(self._cleanup)
         if upkeep is not None:
             await upkeep.stop()
         if graceful and leader is not None and upkeep is not None:
@@ -408,6 +466,7 @@ class PchannelOwner:
             leader.leave(max(self.machine.wanted, leader.term))
             await leader.close()
         self.leader = self._writer = self._upkeep = self._log = None
+        self._splitting = self._cleanup = None
         self._progress = Progress()
 
     async def _leave(self, leader: PchannelLeader, upkeep: Upkeep) -> None:

@@ -21,6 +21,7 @@ from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.slots import Holders
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -71,6 +72,7 @@ from woodpecker.streaming.requests import (
     TxnRequest,
 )
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+from woodpecker.streaming.split_requests import SplitLog
 
 Reply = TypeVar("Reply")
 
@@ -140,7 +142,6 @@ class StreamingNode:
         self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
         self._mirrored_groups = GroupRequests()
-        self._client = client
         self._session = StreamNodeSession(
             records,
             runtime,
@@ -153,6 +154,7 @@ class StreamingNode:
         ephemeral_bytes = int(settings.tail_bytes * settings.ephemeral_share)
         self._context = NodeContext(
             runtime=runtime,
+            client=client,
             records=records,
             catalog=self.catalog,
             observer=observer,
@@ -187,6 +189,11 @@ class StreamingNode:
     def owners(self) -> dict[str, PchannelOwner]:
         """The owners by pchannel name, for tests and tools."""
         return self._owners
+
+    @property
+    def holders(self) -> Holders:
+        """The splits that are needed to find every partition that this node leads."""
+        return self._context.layouts.holders
 
     @property
     def quotas(self) -> Quotas:
@@ -341,6 +348,8 @@ class StreamingNode:
                 return self._assign(request)
             case requests.Release():
                 return self._release(request)
+            case SplitLog():
+                return await self._split(request)
             case requests.AppendControl():
                 return await self._control(request)
         if isinstance(request, TxnRequest):
@@ -406,9 +415,7 @@ class StreamingNode:
         owner = self._owners.get(request.pchannel)
         if owner is None:
             self._forget_unknown()
-            owner = PchannelOwner(
-                self._context, self._client, request.pchannel, request.log, self._owner_changed
-            )
+            owner = PchannelOwner(self._context, request.pchannel, request.log, self._owner_changed)
             self._owners[request.pchannel] = owner
         owner.assign(request.term)
         return owner.status
@@ -429,6 +436,11 @@ class StreamingNode:
             )
         owner.release(request.term)
         return owner.status
+
+    async def _split(self, request: SplitLog) -> requests.Done:
+        leader = self.leader_of(request.pchannel, request.term)
+        await self._owners[leader.name].split(request.portions)
+        return requests.Done()
 
     def _check_incarnation(self, incarnation: str) -> None:
         if incarnation != self.incarnation:

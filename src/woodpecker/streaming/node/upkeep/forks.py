@@ -28,5 +28,10 @@ async def save_fork(log: Log, fold: Fold, next_term: int, *, is_loss: bool) -> F
         offsets={vcid: offsets.next for vcid, offsets in fold.offsets.items() if offsets.next},
         is_loss=is_loss,
     )
-    await log.objects.put(f"{PREFIX}{next_term:020d}-{fork.seq}", encode_fork(fork))
+    await put_fork(log, fork)
     return fork
+
+
+async def put_fork(log: Log, fork: Fork) -> None:
+    """Store a fork of the log, or of one of its ancestors. Raises: Unavailable, OutcomeUnknown."""
+    await log.objects.put(f"{PREFIX}{fork.next_term:020d}-{fork.seq}", encode_fork(fork))

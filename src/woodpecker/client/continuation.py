@@ -1,0 +1,37 @@
+"""Creates a log whose seqs continue those of another, for a service that splits its logs."""
+
+from __future__ import annotations
+
+from woodpecker.client.environment import Environment
+from woodpecker.client.log import Log
+from woodpecker.core.commands import ImportLog
+from woodpecker.core.manifest import Anchor, Manifest
+
+
+async def create_continuation(env: Environment, name: str, parent: Manifest, seq: int) -> Log:
+    """Create an empty log that begins at ``seq``, with the options and storages of ``parent``.
+
+    It looks like a log that was trimmed up to there, and does not refer to the parent.
+
+    Raises: AlreadyExists, Unavailable, OutcomeUnknown.
+    """
+    manifest = Manifest(
+        name=name,
+        log_id=env.runtime.token(),
+        created_at_ms=env.runtime.now_us() // 1000,
+        epoch=1,
+        options=parent.options,
+        attributes=parent.attributes,
+        storages=parent.storages,
+        storage=parent.storage,
+        next_seq=seq,
+        anchor=Anchor(seq=seq),
+        trim_point=seq,
+    )
+    await env.catalog.change(name, ImportLog(log_id=manifest.log_id, manifest=manifest))
+    return Log(env, name, manifest.log_id)
+
+
+def is_unused_continuation(manifest: Manifest) -> bool:
+    """Return whether a log was created by ``create_continuation`` and never written to."""
+    return not manifest.is_tombstone and manifest.next_seq > 0 and manifest.next_segment_id == 0

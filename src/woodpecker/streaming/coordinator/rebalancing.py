@@ -1,0 +1,232 @@
+"""Carries out the plans of ``core/rebalancing.py``, and recommends one when it would help."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from itertools import groupby
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.coordinator.assigning import Assigner
+from woodpecker.streaming.coordinator.balancing import Balancer
+from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.membership import Membership
+from woodpecker.streaming.coordinator.pchannels import Pchannels
+from woodpecker.streaming.core import rebalancing
+from woodpecker.streaming.core.features import SPLITS
+from woodpecker.streaming.core.rebalancing import LogLoad
+from woodpecker.streaming.core.records import Life
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.splits import MOST_SPLITS
+from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.split_requests import (
+    Portion,
+    Rebalance,
+    RebalancePlan,
+    RebalanceStep,
+    SplitLog,
+)
+
+LOGS_AT_ONCE = 8
+POLL_MS = 50.0
+NEW_NODES_WAIT_MS = 2_000.0
+SPLIT_TIMEOUT_MS = 90_000
+OPEN_TIMEOUT_MS = 60_000.0
+PLAN_AGAIN_MS = 10_000.0
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class Rebalancer:
+    """Runs one plan at a time. Use it on one event loop.
+
+    A plan is not stored. Each of its steps happens entirely or not at all, so the next coordinator
+    has nothing to repair, and can make a new plan for the rest.
+
+    Attributes:
+        fault: what the last run left undone and why, or "".
+    """
+
+    def __init__(
+        self,
+        context: CoordinatorContext,
+        membership: Membership,
+        balancer: Balancer,
+        assigner: Assigner,
+        pchannels: Pchannels,
+        catalog: ChannelCatalog,
+    ) -> None:
+        self.fault = ""
+        self._context = context
+        self._runtime = context.runtime
+        self._membership = membership
+        self._balancer = balancer
+        self._assigner = assigner
+        self._pchannels = pchannels
+        self._catalog = catalog
+        self._running: RebalancePlan | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._is_stopped = False
+        self._would_help, self._planned_ms = False, -math.inf
+
+    @property
+    def is_running(self) -> bool:
+        """Whether a plan is being carried out."""
+        return self._running is not None
+
+    async def stop(self) -> None:
+        """Begin no further step."""
+        self._is_stopped = True
+        await cancel_and_wait(self._task)
+
+    def advice(self) -> str:
+        """Return why an operator should rebalance now, or ""."""
+        traffic = dict.fromkeys(self._nodes(), 0.0)
+        for name, record in self._assigner.records().items():
+            if record.owner is not None and record.owner.node in traffic:
+                traffic[record.owner.node] += self._balancer.bytes_s(name)
+        text = rebalancing.imbalance(traffic)
+        if not text or self.is_running or self._obstacle():
+            return ""
+        # Brokers describe the cluster often, and a plan visits every partition.
+        if (now_ms := self._runtime.monotonic_ms()) >= self._planned_ms + PLAN_AGAIN_MS:
+            self._would_help, self._planned_ms = bool(self._plan().steps), now_ms
+        return text if self._would_help else ""
+
+    async def rebalance(self, request: Rebalance) -> RebalancePlan:
+        """Make a plan and start it, or return the one that is running.
+
+        Raises: Refused (LATER), Unavailable, InvalidRequest: nothing was started.
+        """
+        await self._catalog.wait_loaded()
+        self._balancer.level = await find_level(self._context.records)
+        # The process that the operator has just added may not have been noticed yet.
+        await self._membership.look()
+        await self._wait_until(self._membership.has_heard_all, NEW_NODES_WAIT_MS)
+        if self._running is not None:
+            return self._running
+        if obstacle := self._obstacle():
+            text = f"{obstacle}, so nothing was planned: see `woodpecker cluster status`"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=500))
+        plan = self._plan()
+        if not request.dry_run:
+            self._start(plan)
+        return plan
+
+    # --- planning ---
+
+    def _nodes(self) -> list[str]:
+        return [life.node for life in self._membership.fit(self._balancer.level)]
+
+    def _obstacle(self) -> str:
+        if self._is_stopped or not (self._pchannels.is_loaded and self._balancer.is_settled):
+            return "the coordinator is changing"
+        for name in self._assigner.records():
+            if not self._assigner.is_steady(name):
+                return f"log {name} is being split or has no leader"
+        return ""
+
+    def _plan(self) -> RebalancePlan:
+        holders, nodes = self._pchannels.holders, self._nodes()
+        vcids: dict[str, list[int]] = defaultdict(list)
+        for channel in self._catalog.channels.values():
+            if channel.state is Life.ACTIVE:
+                vcids[holders.of(channel.pchannel, channel.vcid)].append(channel.vcid)
+        logs = {
+            name: LogLoad(
+                node=record.owner.node,
+                vcids=vcids[name],
+                bytes_s=self._balancer.bytes_s(name),
+                is_own=record.is_own,
+            )
+            for name, record in self._assigner.records().items()
+            if record.owner is not None
+        }
+        most_splits = MOST_SPLITS - len(holders.cessions)
+        steps = rebalancing.plan(logs, nodes, self._balancer.zones(), most_splits)
+        return RebalancePlan(
+            steps=steps,
+            processes=rebalancing.shares(logs, nodes, steps),
+            added_per_month=rebalancing.added_per_month(self._membership.bill(), steps),
+        )
+
+    # --- running ---
+
+    def _start(self, plan: RebalancePlan) -> None:
+        if self._balancer.level < SPLITS and any(step.slots for step in plan.steps):
+            raise InvalidRequest(
+                f"splitting a log needs feature level {SPLITS}: raise it with `woodpecker cluster "
+                "upgrade` once all members are upgraded"
+            )
+        self.fault = ""
+        if plan.steps:
+            self._running = plan
+            self._task = self._runtime.spawn(self._run(plan), "rebalance")
+
+    async def _run(self, plan: RebalancePlan) -> None:
+        by_log = [list(steps) for _, steps in groupby(plan.steps, lambda step: step.pchannel)]
+        try:
+            with self._balancer.rebalancing():
+                faults = await in_pool(self._change_log, by_log, LOGS_AT_ONCE)
+            self.fault = "; ".join(filter(None, faults))
+        except Exception as error:
+            self.fault = f"internal error: {error!r}"
+            raise
+        finally:
+            self._running, self._planned_ms = None, -math.inf
+        if self.fault:
+            _log.warning("rebalancing has left something undone: %s", self.fault)
+
+    async def _change_log(self, steps: Sequence[RebalanceStep]) -> str:
+        """Carry out the steps of one log. Return what went wrong, or ""."""
+        name = steps[0].pchannel
+        older = len(self._pchannels.holders.children(name))
+        portions = [Portion(node=step.target, slots=step.slots) for step in steps if step.slots]
+        why = await self._split(name, portions) if portions else ""
+        target = next((step.target for step in steps if not step.slots), "")
+        if target and not why:
+            self._assigner.wish(name, target)
+
+        def children() -> Sequence[str]:
+            return self._pchannels.holders.children(name)[older:]
+
+        def has_settled() -> bool:
+            is_known = not portions or bool(why or children())
+            return is_known and all(map(self._assigner.is_steady, (name, *children())))
+
+        if not await self._wait_until(has_settled, OPEN_TIMEOUT_MS):
+            return f"some partitions of log {name} have no leader yet"
+        if portions and not children():
+            return f"the split of log {name} did not finish: {why}"
+        owner = self._assigner.records()[name].owner
+        if target and (owner is None or owner.node != target):
+            return f"log {name} could not be moved to {target}"
+        return ""
+
+    async def _split(self, name: str, portions: Sequence[Portion]) -> str:
+        """Order a split, and return why it may have failed, or "".
+
+        The order is not repeated in a later term, when its slots may already belong to a child.
+        """
+        owner = self._assigner.records()[name].owner
+        if owner is None:
+            return "it has no leader"
+        request = SplitLog(pchannel=name, term=owner.term, portions=portions)
+        try:
+            endpoint = self._context.dialer.endpoint(owner.address)
+            await endpoint.call(request, timeout_ms=SPLIT_TIMEOUT_MS)
+        except Refused as error:
+            return str(error)
+        return ""
+
+    async def _wait_until(self, is_done: Callable[[], bool], timeout_ms: float) -> bool:
+        until_ms = self._runtime.monotonic_ms() + timeout_ms
+        while not is_done() and self._runtime.monotonic_ms() < until_ms:
+            await self._runtime.sleep_ms(POLL_MS)
+        return is_done()

@@ -1,0 +1,189 @@
+"""A cluster spreads its existing partitions over new members."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.unit.streaming.mirror_kit import Copier, batch
+from tests.unit.streaming.split_kit import run_cluster
+
+from woodpecker.client.holds import holding
+from woodpecker.errors import InvalidRequest, OutcomeUnknown
+from woodpecker.server.console.attention import needs_of
+from woodpecker.streaming.codec.records import FEATURES, LAYOUT
+from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.requests import CreateChannel, DescribeCluster, Freeze
+from woodpecker.streaming.split_requests import Rebalance
+
+
+async def grown(cluster, partitions=6):
+    """Create a channel on the first member, and then start two more."""
+    channel = await cluster.client.create_channel("orders", partitions=partitions)
+    await cluster.grow(3)
+    return channel
+
+
+async def send(channel, count, pause_s=0.05, padding=0):
+    async with channel.producer() as producer:
+        for number in range(count):
+            await producer.send((b"%d" % number).ljust(padding), key=b"%d" % number)
+            await asyncio.sleep(pause_s)
+
+
+async def check_messages(cluster, count):
+    channel = await cluster.client.open_channel("orders")
+    found = [(one.partition, int(one.payload)) async for one in channel.consume(end="tail")]
+    assert sorted(number for _, number in found) == list(range(count))
+    assert sorted(found, key=lambda one: one[0]) == sorted(found)
+
+
+def test_one_member_grows_to_three_and_then_to_five_under_load():
+    async def scenario(cluster):
+        sending = asyncio.ensure_future(send(await grown(cluster, 12), 120))
+        await asyncio.sleep(1)
+        assert await cluster.spread() == [12, 0, 0]
+        await cluster.rebalance()
+        assert await cluster.spread() == [4, 4, 4]
+        await cluster.grow(5)
+        await cluster.rebalance()
+        assert sorted(await cluster.spread()) == [2, 2, 2, 3, 3]
+        assert not sending.done()
+        await sending
+        await check_messages(cluster, 120)
+        assert not (await cluster.rebalance()).steps
+
+    run_cluster(scenario, members=5)
+
+
+def test_a_dry_run_changes_nothing_and_leaves_out_a_frozen_member():
+    async def scenario(cluster):
+        await grown(cluster)
+        await cluster.ask(Freeze(node="n1", frozen=True))
+        plan = await cluster.ask(Rebalance(dry_run=True))
+        assert [(step.target, step.partitions) for step in plan.steps] == [("n2", 3)]
+        await asyncio.sleep(1)
+        assert (await cluster.records.load(LAYOUT)).record is None
+
+    run_cluster(scenario)
+
+
+def test_new_channels_use_the_new_logs_and_a_fourth_member_gets_one_more():
+    async def scenario(cluster):
+        await grown(cluster)
+        await cluster.rebalance()
+        await cluster.client.create_channel("later", partitions=3)
+        assert await cluster.spread("later") == [1, 1, 1]
+        await cluster.grow(4)
+        await cluster.client.create_channel("last", partitions=4)
+        assert await cluster.spread("last") == [1, 1, 1, 1]
+        assert sorted(cluster.leaders) == ["p0", "p1", "p5000", "p5001"]
+
+    run_cluster(scenario, members=4)
+
+
+def test_the_periodic_balancer_does_not_undo_a_rebalance():
+    async def scenario(cluster):
+        for number, log in enumerate(("p0", "p0", "p0", "p1", "p2", "p3")):
+            await cluster.ask(CreateChannel(name=f"c{number}", request=f"r{number}", pchannel=log))
+        await cluster.grow()
+        await cluster.rebalance()
+        await asyncio.sleep(15)
+        assert await cluster.spread() == [3, 3]
+        assert len(cluster.leaders) == 4
+
+    run_cluster(scenario, members=2, pchannels=4, balance_interval_ms=10_000)
+
+
+def test_a_busy_member_beside_idle_ones_gets_advice_until_it_is_followed():
+    async def scenario(cluster):
+        async def commands():
+            return [need.command for need in needs_of(await cluster.ask(DescribeCluster()), ())]
+
+        channel = await grown(cluster)
+        assert await commands() == []
+        await send(channel, 40, pause_s=0.1, padding=500_000)
+        assert await commands() == ["woodpecker cluster rebalance"]
+        await cluster.rebalance()
+        assert await commands() == []
+
+    run_cluster(scenario)
+
+
+@pytest.mark.parametrize("key", ["stream.p5000", "/p5000"], ids=["undecided", "decided"])
+def test_a_run_is_finished_after_the_splitting_coordinator_dies(key):
+    async def scenario(cluster):
+        first, witness = [], cluster.town.witness.after_put
+
+        def kill_once(written, value):
+            witness(written, value)
+            if key in written and not first:
+                first.append(written)
+                cluster.kill("n0")
+
+        # A member keeps the hook that it started with.
+        cluster.town.witness.after_put = kill_once
+        cluster.kill("n0")
+        await cluster.grow(1)
+        await send(await grown(cluster), 20)
+        await cluster.rebalance()
+        assert await cluster.spread() == [3, 3]
+        await check_messages(cluster, 20)
+        async with cluster.store() as store:
+            assert await store.list_logs("stream.p") == sorted(
+                f"stream.{n}" for n in cluster.leaders
+            )
+
+    run_cluster(scenario)
+
+
+def test_a_split_that_fails_in_its_pause_is_undone_and_spares_a_log_of_the_same_name():
+    async def scenario(cluster):
+        sending = asyncio.ensure_future(send(await grown(cluster), 20))
+        async with cluster.store() as store:
+            await store.create_log("stream.p5000")
+            with pytest.raises(OutcomeUnknown, match=r"p0 did not finish.*exists"):
+                await cluster.rebalance()
+            await sending
+            assert await store.list_logs("stream.p") == ["stream.p0", "stream.p5000"]
+        await cluster.rebalance()
+        assert await cluster.spread() == [2, 2, 2]
+        await check_messages(cluster, 20)
+
+    run_cluster(scenario)
+
+
+def test_a_refused_split_does_not_interrupt_the_leader():
+    async def scenario(cluster):
+        await grown(cluster)
+        leader = cluster.leaders["p0"]
+        async with (
+            cluster.store() as store,
+            holding(store.environment, "stream.p0", leader.log.log_id),
+        ):
+            with pytest.raises(OutcomeUnknown, match="a backup is copying"):
+                await cluster.rebalance()
+        with pytest.raises(Refused, match="its own slots"):
+            await cluster.split("p0", n1=[1, 2], n2=[2])
+        await cluster.records.change(FEATURES, lambda _: Features(level=4))
+        with pytest.raises(InvalidRequest, match="cluster upgrade"):
+            await cluster.rebalance()
+        assert cluster.leaders == {"p0": leader}
+        await cluster.records.change(FEATURES, lambda _: Features(level=5))
+        await cluster.split("p0", n1=[1, 2])
+        assert await cluster.spread() == [4, 2, 0]
+
+    run_cluster(scenario)
+
+
+def test_a_mirror_is_promoted_after_a_split():
+    async def scenario(cluster):
+        copier = await Copier(cluster.client, "orders").create(partitions=3)
+        await copier.append(0, 2, batch(0, "xx"), partition=1)
+        await cluster.grow()
+        await cluster.rebalance()
+        await copier.promote([0, 2, 0])
+        assert [state.promoted_at for state in await copier.states()] == [0, 2, 0]
+
+    run_cluster(scenario)
