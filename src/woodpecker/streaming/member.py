@@ -14,6 +14,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.dead_letters import DeadLetterOutlet
+from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.features import INDEXED_SEGMENTS
@@ -131,6 +132,7 @@ class Member:
                 authorizer=self.authorizer,
                 spent=spent,
                 outlet=DeadLetterOutlet(dialer, address, env.runtime, settings),
+                routing=Routing(env.runtime, dialer, [address], name),
             )
         self._sole: sole_service.SoleService | None = None
         if self.node is not None and roles.is_standalone:

@@ -11,6 +11,7 @@ import hashlib
 import hmac
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
@@ -70,6 +71,7 @@ class Principal:
         host: the host that the request came from, or "" if it is unknown.
         is_inner: whether this is a process of the service that has already checked its own caller.
         is_proxied: whether the console is asking for a visitor, whose host is unknown.
+        is_forwarded: whether a member is asking for this caller. ``key`` is then the member's.
     """
 
     who: Who = ANYBODY
@@ -78,6 +80,16 @@ class Principal:
     host: str = ""
     is_inner: bool = False
     is_proxied: bool = False
+    is_forwarded: bool = False
+
+    def acting_for(self, caller: Principal | None) -> Principal:
+        """Return the principal of a request that this one says it forwards for ``caller``.
+
+        [C211] The request gets the caller's permissions. Only a member is believed.
+        """
+        if caller is None or not self.who.is_member:
+            return self
+        return Principal(who=caller.who, host=caller.host, key=self.key, is_forwarded=True)
 
 
 INSIDE = Principal(who=MEMBER, is_inner=True)
@@ -86,6 +98,19 @@ PRINCIPAL: ContextVar[Principal] = ContextVar("principal")
 
 It has no default, so that a transport which forgets to set it fails instead of admitting everyone.
 """
+ON_BEHALF: ContextVar[Principal | None] = ContextVar("on behalf", default=None)
+"""The caller whose request this member is forwarding. Transports send their user and host."""
+
+
+@contextmanager
+def on_behalf_of_caller() -> Iterator[None]:
+    """Give the calls and streams that begin in this block the current principal's permissions."""
+    caller = PRINCIPAL.get()
+    token = ON_BEHALF.set(None if caller.is_inner else caller)
+    try:
+        yield
+    finally:
+        ON_BEHALF.reset(token)
 
 
 class Authorizer:
@@ -238,7 +263,8 @@ class Authorizer:
         who, rules = principal.who, self.rules
         if rules is None or principal is INSIDE:
             return True
-        if who.is_member:
+        # The member that forwards a stream checks its caller's credential.
+        if who.is_member or principal.is_forwarded:
             return any(key.stored == principal.key for key, _ in self._secrets())
         user = rules.users.get(who.user)
         if user is None:

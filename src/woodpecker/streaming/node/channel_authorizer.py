@@ -13,7 +13,7 @@ from typing import Any
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
-from woodpecker.streaming.auth.requests import members_only, own_name
+from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.permissions import Action
@@ -133,13 +133,13 @@ class ChannelAuthorizer:
         is_unseen = refusal is not None and refusal.kind is ErrorCode.NOT_FOUND
         return gone(vcid) if is_unseen else refusal
 
-    def check(self, request: Request[Any], fold: Fold) -> Request[Any]:
-        """Authorize a request and return it, with any producer id scoped to the principal.
+    def check(self, request: Request[Any], fold: Fold) -> None:
+        """Authorize a request.
 
         Raises: Refused: the principal may not make this request.
         """
         if self.is_member:
-            return request
+            return
         refusal = None
         match request:
             case requests.GetReadPoint(vcid=vcid):
@@ -155,8 +155,6 @@ class ChannelAuthorizer:
                 )
             case requests.AppendControl(kind="vc-trim", vcid=vcid):
                 refusal = self.problem(Action.TRIM, fold, vcid)
-            case requests.DescribeTransaction(producer=producer):
-                return replace(request, producer=own_name(self.principal, producer))
             case (
                 OpenShared(name=name, vcid=vcid)
                 | requests.OpenCursor(cursor=name, vcid=vcid)
@@ -169,7 +167,6 @@ class ChannelAuthorizer:
                 raise members_only()
         if refusal is not None:
             raise Refused(refusal)
-        return request
 
     def note_done(self, request: Request[Any], fold: Fold) -> None:
         """Add a successful request to the audit log if it drops messages or a cursor position."""

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from woodpecker import Client, __version__
 from woodpecker.errors import WoodpeckerError
@@ -29,6 +29,10 @@ from woodpecker.streaming.mirror_requests import CommitMirrored, PartitionReques
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.forwarding.children import Children, Hello, MapFollower
+from woodpecker.streaming.node.forwarding.outcomes import find_outcome
+from woodpecker.streaming.node.forwarding.producers import ForwardingProduce
+from woodpecker.streaming.node.forwarding.readers import ForwardingConsume, ForwardingWork
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.mirror.groups import GroupRequests
 from woodpecker.streaming.node.mirror.partitions import PartitionRequests
@@ -58,7 +62,6 @@ from woodpecker.streaming.node.txn.service import NodeTransactions
 from woodpecker.streaming.node.unary_requests import (
     append_control,
     committed,
-    describe_transaction,
     read_point,
     roll,
 )
@@ -80,7 +83,6 @@ _log = logging.getLogger("woodpecker.streaming")
 
 _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[object]]] = {
     requests.GetReadPoint: read_point,
-    requests.DescribeTransaction: describe_transaction,
     work_frames.OpenShared: open_shared,
     requests.OpenCursor: open_cursor,
     requests.CommitCursor: commit_cursor,
@@ -109,6 +111,7 @@ class StreamingNode:
         authorizer: checks the permissions of principals. With None, only cluster members are known.
         spent: returns what this process has spent on requests. None means that they are free.
         outlet: writes dead letters to their channels. With None, they stay in their queues.
+        routing: finds the leaders of logs that were split off. With None, nothing is forwarded.
     """
 
     def __init__(
@@ -128,13 +131,11 @@ class StreamingNode:
         authorizer: Authorizer | None = None,
         spent: Spent | None = None,
         outlet: Outlet | None = None,
+        routing: MapFollower | None = None,
     ) -> None:
         records = StreamRecords(store, runtime)
-        self.node = node
-        self.address = address
-        self.zone = zone
-        self._host = host
-        self._claim = claim
+        self.node, self.address, self.zone = node, address, zone
+        self._host, self._claim = host, claim
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.catalog = NodeCatalog(records, runtime, self.relay)
         self.lost = asyncio.Event()  # set when another process has taken this node's id
@@ -142,6 +143,7 @@ class StreamingNode:
         self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
         self._mirrored_groups = GroupRequests()
+        self._children = Children(dialer, routing)
         self._session = StreamNodeSession(
             records,
             runtime,
@@ -279,6 +281,7 @@ class StreamingNode:
             await owner.close()
         self._owners.clear()
         await self.transactions.close()
+        await self._children.close()
 
     def _record_changed(self, record: NodeRecord) -> None:
         _log.info("node %s: draining=%s frozen=%s", self.node, record.draining, record.frozen)
@@ -300,7 +303,7 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ProduceHello):
             raise _no_hello(hello)
-        await ProduceStream(self._leader_for(hello), stream).run()
+        await self._serve(hello, stream, ProduceStream, ForwardingProduce)
 
     async def consume(self, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]) -> None:
         """Serve one Consume stream until it ends. Raises: Refused: MOVED."""
@@ -309,7 +312,7 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ConsumeHello):
             raise _no_hello(hello)
-        await ConsumeStream(self._leader_for(hello), stream).run()
+        await self._serve(hello, stream, ConsumeStream, ForwardingConsume)
 
     async def serve_workers(self, stream: Stream[work_frames.WorkDown, work_frames.WorkUp]) -> None:
         """Serve one Work stream until it ends. Raises: Refused: MOVED."""
@@ -318,7 +321,7 @@ class StreamingNode:
             return
         if not isinstance(hello, work_frames.WorkHello):
             raise _no_hello(hello)
-        await WorkStream(self._leader_for(hello), stream).run()
+        await self._serve(hello, stream, WorkStream, ForwardingWork)
 
     async def handle(self, request: Request[Reply]) -> Reply:
         """Answer a unary request of the HandlerService."""
@@ -336,6 +339,21 @@ class StreamingNode:
 
     # --- internals ---
 
+    async def _serve(
+        self,
+        hello: Hello,
+        stream: Stream[Any, Any],
+        served: type[ProduceStream | ConsumeStream | WorkStream],
+        forwarding: type[ForwardingProduce | ForwardingConsume | ForwardingWork],
+    ) -> None:
+        """Serve a stream, and forward for a client that does not know all splits of the log."""
+        leader = self._leader_for(hello)
+        if hello.splits >= len(leader.sequencer.fold.ceded):
+            await served(leader, stream).run()
+        else:
+            wrapper = forwarding(leader, self._children, hello, stream)
+            await wrapper.serve(served(leader, cast("Stream[Any, Any]", wrapper)).run())
+
     async def _answer(self, request: Request[Reply]) -> Reply:
         try:
             return await self._reply_to(request)  # type: ignore[return-value]  # of the request's type
@@ -350,15 +368,28 @@ class StreamingNode:
                 return self._release(request)
             case SplitLog():
                 return await self._split(request)
-            case requests.AppendControl():
-                return await self._control(request)
+            case requests.DescribeTransaction():
+                leader = self.leader_of(request.pchannel)
+                return await find_outcome(leader, self._children, request)
         if isinstance(request, TxnRequest):
             if not ChannelAuthorizer(self._context.authorizer).is_member:
                 raise members_only()
             return await self.transactions.answer(request)
         return await self._reply_of_leader(request)
 
+    def _child_for(self, request: Request[object]) -> str | None:
+        """Return the child that must answer, if the request is about a ceded partition [C207]."""
+        vcid, pchannel = getattr(request, "vcid", 0), getattr(request, "pchannel", "")
+        if not (vcid and pchannel):
+            return None
+        leader = self.leader_of(pchannel, getattr(request, "term", None))
+        return leader.sequencer.fold.child_for(vcid)
+
     async def _reply_of_leader(self, request: Request[object]) -> object:
+        if child := self._child_for(request):
+            return await self._children.call(child, request)
+        if isinstance(request, requests.AppendControl):
+            return await self._control(request)
         if isinstance(request, PartitionRequest):
             return await PartitionRequests(self.leader_of(request.pchannel)).answer(request)
         if isinstance(request, CommitMirrored):
@@ -375,9 +406,8 @@ class StreamingNode:
         await channel_authorizer.look_up(
             self.catalog, leader.sequencer.fold, getattr(request, "vcid", 0)
         )
-        reply = await _ANSWERS[type(request)](
-            leader, channel_authorizer.check(request, leader.sequencer.fold)
-        )
+        channel_authorizer.check(request, leader.sequencer.fold)
+        reply = await _ANSWERS[type(request)](leader, request)
         channel_authorizer.note_done(request, leader.sequencer.fold)
         self._note_subscription(leader, request, reply)
         return channel_authorizer.visible(request, reply, leader.sequencer.fold)
@@ -447,9 +477,7 @@ class StreamingNode:
             text = f"node {self.node} has restarted, and the request was for its previous process"
             raise Refused(moved(text))
 
-    def _leader_for(
-        self, hello: frames.ProduceHello | frames.ConsumeHello | work_frames.WorkHello
-    ) -> PchannelLeader:
+    def _leader_for(self, hello: Hello) -> PchannelLeader:
         if hello.incarnation != self.incarnation:
             raise Refused(moved(f"node {self.node} has restarted: request a newer map"))
         return self.leader_of(hello.pchannel, hello.term)

@@ -14,6 +14,7 @@ from woodpecker.rpc.tls import client_context, server_context, state_of
 
 HEADER = "authorization"
 INNER = "wp-inner"  # a process of the service asks, which has looked at who asks it
+FOR = "wp-for"  # the caller whose request a member forwards
 SPEAKS = "wp-proofs"  # in refusals: the server knows proofs; those of 73890b9 want the token
 
 _log = logging.getLogger("woodpecker.access")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from urllib.parse import parse_qsl, urlencode
 
 import grpc
 import grpc.aio
@@ -12,8 +13,9 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.auth.authorizer import BEARER, passes_of, token_of
-from woodpecker.streaming.transport.grpc_access import HEADER, INNER, SPEAKS
+from woodpecker.streaming.auth.authorizer import BEARER, ON_BEHALF, Principal, passes_of, token_of
+from woodpecker.streaming.core.access import MEMBER, Who
+from woodpecker.streaming.transport.grpc_access import FOR, HEADER, INNER, SPEAKS
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -42,7 +44,11 @@ class Identity:
         self._old: dict[str, None] = {}  # addresses of servers that want the token
 
     def headers(self, address: str, path: str) -> Headers:
-        """Of one call there."""
+        """Return the headers of one call to ``address``."""
+        own, caller = self._own_headers(address, path), ON_BEHALF.get()
+        return own if caller is None else (*own, (FOR, _encode_caller(caller)))
+
+    def _own_headers(self, address: str, path: str) -> Headers:
         secrets = self._keyring.all
         if secrets != self._secrets:
             self._secrets, self._passes = secrets, passes_of(self._keyring)
@@ -72,6 +78,18 @@ class Identity:
             return False
         self._old[address] = None
         return True
+
+
+def _encode_caller(caller: Principal) -> str:
+    who = caller.who
+    return urlencode({"user": who.user, "member": int(who.is_member), "host": caller.host})
+
+
+def decode_caller(text: str) -> Principal:
+    """Return the caller that the header ``wp-for`` names. If it names none, they are anonymous."""
+    fields = dict(parse_qsl(text))
+    who = MEMBER if fields.get("member") == "1" else Who(user=fields.get("user", ""))
+    return Principal(who=who, host=fields.get("host", ""))
 
 
 def _passes_of_user(key: str, before: list[passes.SigningKey]) -> list[passes.SigningKey]:

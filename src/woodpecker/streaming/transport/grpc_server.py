@@ -25,7 +25,13 @@ from woodpecker.streaming.core.access import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
-from woodpecker.streaming.transport.grpc_access import HEADER, INNER, SPEAKS, server_credentials
+from woodpecker.streaming.transport.grpc_access import (
+    FOR,
+    HEADER,
+    INNER,
+    SPEAKS,
+    server_credentials,
+)
 from woodpecker.streaming.transport.grpc_frames import (
     SERVICES,
     STREAMS,
@@ -33,6 +39,7 @@ from woodpecker.streaming.transport.grpc_frames import (
     StreamMethod,
     UnaryMethod,
 )
+from woodpecker.streaming.transport.grpc_identity import decode_caller
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import status_of
@@ -139,7 +146,8 @@ class GrpcServer:
             code = grpc.StatusCode.UNAUTHENTICATED
             await context.abort(code, str(error), ((SPEAKS, "1"),))
         is_inner = principal.who.is_member and any(name == INNER for name, _ in headers)
-        PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner))
+        caller = next((decode_caller(_text(value)) for name, value in headers if name == FOR), None)
+        PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner).acting_for(caller))
 
     def _recheck_permissions(self) -> None:
         """Who is known no longer is cut off; with a newer secret or key he comes again."""

@@ -16,7 +16,7 @@ from typing import Any, Generic, TypeVar
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames, work_frames
-from woodpecker.streaming.auth.authorizer import INSIDE, PRINCIPAL, Principal
+from woodpecker.streaming.auth.authorizer import INSIDE, ON_BEHALF, PRINCIPAL, Principal
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
@@ -157,7 +157,7 @@ class MemoryServer:
 
         self._lines[number] = line
         context = self._context.copy()
-        context.run(PRINCIPAL.set, line.maker.caller)
+        context.run(PRINCIPAL.set, line.maker.caller.acting_for(ON_BEHALF.get()))
         self._tasks[number] = task = context.run(self._runtime.spawn, work, name)
         task.add_done_callback(forget)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import OutOfRange
-from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.admission import ceded, gone
 from woodpecker.streaming.core.archive_search import read_low
 from woodpecker.streaming.core.assembly import read_from
 from woodpecker.streaming.core.fold import Vchannel
@@ -47,6 +47,8 @@ async def channel_of(place: Serving, vcid: int) -> Vchannel:
     fold = place.sequencer.fold
     channel = fold.vchannels.get(vcid)
     if channel is None:
+        if refusal := ceded(fold, vcid):
+            raise Refused(refusal)
         if vcid not in fold.deleted:
             await place.prove()
         raise Refused(gone(vcid))
@@ -144,6 +146,11 @@ async def _check_term(place: Serving, start: Start) -> None:
     if start.term > place.term:
         if refusal := of_later_copy(start.term, place.term):
             await place.prove()
+        elif place.sequencer.fold.parent:
+            # A client that does not know of the split gives the positions of its own messages
+            # the parent's term. The proof shows that this log has no newer leader [C212].
+            await place.prove()
+            return
         text = f"that position belongs to term {start.term}, but this leader has term {place.term}"
         raise Refused(refusal or moved(text))
 

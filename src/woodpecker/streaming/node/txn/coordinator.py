@@ -226,8 +226,10 @@ class TxnCoordinator:
         except Refused:
             return False
         by_log: dict[str, list[Participant]] = {}
+        # If this node does not know of a split, the parent forwards the markers [C209].
+        holders = self.leader.context.layouts.holders
         for one in row.participants:
-            by_log.setdefault(one.pchannel, []).append(one)
+            by_log.setdefault(holders.of(one.pchannel, one.vcid), []).append(one)
         await asyncio.gather(*(self._mark(row, name, ones) for name, ones in by_log.items()))
         return True
 

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from msgspec.structs import astuple
 
@@ -28,7 +29,7 @@ from woodpecker.streaming.core.txn_records import (
     in_parts,
 )
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.txn.peers import Peers
+from woodpecker.streaming.node.txn.peers import LAST_TIMEOUT_MS, Peers
 from woodpecker.streaming.node.txn.writing import check_level, prove
 from woodpecker.streaming.requests import FindTxn, VerifyTxn, WriteTxnMarkers
 
@@ -121,7 +122,33 @@ def _pending(
     return in_parts(pending, lambda one: OFFSET_BYTES + len(one.metadata.encode()))
 
 
-async def write_markers(leader: PchannelLeader, request: WriteTxnMarkers) -> None:
+async def write_markers(leader: PchannelLeader, peers: Peers, request: WriteTxnMarkers) -> None:
+    """Have the markers written by this log, and by the children that got its partitions [C209]."""
+    fold = leader.sequencer.fold
+    if not fold.ceded:
+        await _write_own_markers(leader, request)
+        return
+    by_log: dict[str, list[int]] = {leader.name: []} if request.groups else {}
+    for vcid in request.vcids:
+        by_log.setdefault(fold.child_for(vcid) or leader.name, []).append(vcid)
+
+    async def write_in(log: str) -> None:
+        part = replace(request, pchannel=log, vcids=by_log[log])
+        if log == leader.name:
+            await _write_own_markers(leader, part)
+            return
+        # The coordinator repeats its request, so attempts without a limit would pile up.
+        try:
+            async with asyncio.timeout(LAST_TIMEOUT_MS / 1000):
+                await peers.ask(log, replace(part, groups=()))
+        except TimeoutError:
+            text = f"{log} has not confirmed the markers of a transaction; send them again"
+            raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
+
+    await in_waves(write_in, list(by_log), ASKED_AT_ONCE)
+
+
+async def _write_own_markers(leader: PchannelLeader, request: WriteTxnMarkers) -> None:
     """Write the markers that are missing, and wait until all of them are durable [C71]."""
     await check_level(leader)
     fold = leader.sequencer.fold

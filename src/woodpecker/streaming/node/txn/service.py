@@ -72,7 +72,7 @@ class NodeTransactions:
         """Answer a member's request. Raises: Refused."""
         leader = self._leader_of(request.pchannel)
         if isinstance(request, WriteTxnMarkers):
-            await write_markers(leader, request)
+            await write_markers(leader, self.peers, request)
             return Done()
         coordinator, name = self.led(leader), request.transactional_id
         if isinstance(request, FindTxn):

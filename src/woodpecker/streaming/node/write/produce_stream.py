@@ -15,6 +15,7 @@ from woodpecker.streaming.core.admission import (
     Asked,
     Refuse,
     Repeat,
+    ceded,
     judge,
     open_txn,
     too_large,
@@ -24,7 +25,7 @@ from woodpecker.streaming.core.batch_meta import Data
 from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
 from woodpecker.streaming.core.orders import AttachedAs, aborts_before_grant, attach, grant, granted
 from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.producer_names import in_channel, name_of
+from woodpecker.streaming.core.producer_names import channel_of, in_channel, name_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.producers import Result
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -332,6 +333,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             )
         if self._leader.refusal is not None:
             self._refuse(frame.session, -1, self._leader.refusal)
+        elif refusal := ceded(sequencer.fold, frame.vcid or channel_of(frame.producer)):
+            self._refuse(frame.session, -1, refusal)
         elif len(name_of(frame.producer)) > PRODUCER_MAX_CHARS:
             text = f"a producer id of {len(frame.producer)} characters; the limit is {PRODUCER_MAX_CHARS}"
             self._refuse(frame.session, -1, Refusal(kind=ErrorCode.INVALID, message=text))

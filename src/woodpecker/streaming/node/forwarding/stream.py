@@ -1,0 +1,145 @@
+"""Divides the stream of a client that does not know of a split among a log and its children."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import Any, Generic, TypeVar
+
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.streaming.core.refusals import Refusal, Refused
+from woodpecker.streaming.frames import Close, Closed, MapEntry, Moved
+from woodpecker.streaming.node.forwarding.children import RETRY_MS, Children, Hello
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.ports import Stream
+
+Down = TypeVar("Down")
+Up = TypeVar("Up")
+
+
+class ForwardingStream(ABC, Generic[Down, Up]):
+    """Wraps a client's stream, so that the leader receives only the frames for its own partitions.
+
+    The other frames go to the children, on streams that are opened when they are first needed.
+    Every send is awaited, so nothing is buffered here and back-pressure reaches the sender.
+    """
+
+    def __init__(
+        self, leader: PchannelLeader, children: Children, hello: Hello, client: Stream[Down, Up]
+    ) -> None:
+        self._leader = leader
+        self._children = children
+        self._hello = hello
+        self._client = client
+        self._streams: dict[str, Stream[Any, Any]] = {}
+        self._failed: dict[str, tuple[float, Refusal]] = {}  # when to try a child again, and why
+        self._tasks = TaskSet(leader.runtime)
+        self._is_closing = False
+        self._has_ended = False
+
+    async def serve(self, served: Awaitable[None]) -> None:
+        """Wait while the leader serves this stream, and then end the streams to the children."""
+        try:
+            await served
+        finally:
+            self._end()
+            await cancel_and_wait(*self._tasks)
+
+    # --- the stream as the leader sees it ---
+
+    async def receive(self) -> Up | None:
+        """Return the next frame for the leader, and forward the frames before it."""
+        while (frame := await self._client.receive()) is not None and not isinstance(frame, Close):
+            if (own := await self._route(frame)) is not None:
+                return own
+        # The leader's Closed is the last frame, so the children have to finish first.
+        self._is_closing = True
+        for child in list(self._streams):
+            await self._forward(child, Close())
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        return None
+
+    async def send(self, frame: Down) -> None:
+        """Send one of the leader's frames to the client."""
+        if isinstance(frame, Moved | Closed):
+            self._end()
+        if (answer := self._translate(self._leader.name, frame)) is not None:
+            await self._client.send(answer)
+
+    async def close(self) -> None:
+        """Close this side of the client's stream."""
+        await self._client.close()
+
+    def cut(self) -> None:
+        """End the client's stream and those to the children at once."""
+        self._client.cut()
+        self._end()
+
+    # --- what differs by the kind of stream ---
+
+    @abstractmethod
+    async def _route(self, frame: Up) -> Up | None:
+        """Forward or answer a client's frame. Return what the leader should receive, if anything."""
+
+    @abstractmethod
+    def _translate(self, log: str, frame: Down) -> Down | None:
+        """Return what the client should receive for a frame of the leader or a child."""
+
+    @abstractmethod
+    async def _on_lost(self, child: str) -> None:
+        """Notify the client that the stream to a child has ended."""
+
+    # --- the streams to the children ---
+
+    def _log_of(self, vcid: int) -> str:
+        return self._leader.sequencer.fold.child_for(vcid) or self._leader.name
+
+    def _is_connected(self, log: str) -> bool:
+        return log == self._leader.name or log in self._streams
+
+    async def _connect(self, log: str) -> Refusal | None:
+        """Open the stream to a log if it needs one. Return a refusal if that fails."""
+        if self._is_connected(log):
+            return None
+        # All frames wait during an attempt, so one failure also answers those right behind it.
+        runtime = self._leader.runtime
+        if log in self._failed and runtime.monotonic_ms() < self._failed[log][0]:
+            return self._failed[log][1]
+        try:
+            self._streams[log], entry = await self._children.open(log, self._hello)
+        except Refused as error:
+            self._failed[log] = runtime.monotonic_ms() + RETRY_MS, error.refusal
+            return error.refusal
+        self._tasks.spawn(self._relay(entry), f"forward from {log}")
+        if self._has_ended:
+            self._end()
+        return None
+
+    async def _forward(self, child: str, frame: Up | Close) -> None:
+        """Send a frame to a child. If its stream has ended, ``_on_lost`` tells the client."""
+        if (stream := self._streams.get(child)) is not None:
+            try:
+                await stream.send(frame)
+            except Refused:
+                stream.cut()
+
+    async def _relay(self, entry: MapEntry) -> None:
+        """Pass a child's frames to the client until its stream ends."""
+        child = entry.pchannel
+        stream, frame = self._streams[child], None
+        # A frozen leader never ends its streams, and the client watches only the parent.
+        with self._children.watching(child, entry.term, stream.cut), suppress(Refused):
+            while not isinstance(frame := await stream.receive(), Moved | Close | Closed | None):
+                if (answer := self._translate(child, frame)) is not None:
+                    await self._client.send(answer)
+        self._streams.pop(child).cut()
+        if not self._has_ended and not (self._is_closing and isinstance(frame, Closed)):
+            with suppress(Refused):
+                await self._on_lost(child)
+
+    def _end(self) -> None:
+        self._has_ended = True
+        for stream in self._streams.values():
+            stream.cut()
