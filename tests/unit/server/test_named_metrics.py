@@ -23,11 +23,13 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.core.groups import Committed
 from woodpecker.streaming.core.records import partition_name
+from woodpecker.streaming.core.slots import slot_of
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.meters.board import OTHERS, choose
 from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.node import partition_ends
 from woodpecker.streaming.requests import Move
+from woodpecker.streaming.split_requests import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -168,6 +170,23 @@ async def test_a_member_that_does_not_answer_keeps_its_share_of_the_lag_and_is_d
         await cluster.servers["b"].close()
         await asyncio.sleep(60)
         assert cluster.now("stream_member_down", "member") == {"a": 0, "b": 1}
+
+
+@on_virtual_time
+async def test_a_partition_that_was_split_off_counts_once_while_its_parent_does_not_answer():
+    async with a_cluster() as cluster:
+        await cluster.fill("t", 10, 10, 10, 10)
+        await cluster.commit("g", "t", {0: 0})
+        assert await cluster.soon(GROUP_LAG, "group") == {"g": 40}
+        home, parent = cluster.leaders()["p0"], cluster.leaders()["p1"]
+        slots = [slot_of(min(parent.sequencer.fold.vchannels))]
+        portions = [Portion(node=home.context.node, slots=slots)]
+        request = SplitLog(pchannel="p1", term=parent.term, portions=portions)
+        await cluster.members[parent.context.node].node.manage(request)
+        await asyncio.sleep(0.5)
+        assert "p5000" in cluster.leaders()
+        await cluster.servers[parent.context.node].close()
+        assert await cluster.soon(GROUP_LAG, "group") == {"g": 40}
 
 
 @pytest.mark.parametrize("wait_s", [0, 200], ids=["in the log", "in the archive"])

@@ -48,7 +48,7 @@ class _Led:
 @dataclass(frozen=True, slots=True)
 class _Known:
     vcid: int
-    pchannel: str
+    pchannel: str  # the holder at the time of the lookup
     epoch: int
     read_ms: float
 
@@ -94,7 +94,9 @@ class LedPartitions:
     async def _look_up(self, topic: str, index: int) -> _Known:
         found = await self.channel(topic, index, self._is_served)
         self._forget_deleted()
-        known = _Known(found.vcid, found.pchannel, found.epoch, self._node.runtime.monotonic_ms())
+        known = _Known(
+            found.vcid, self._holder(found), found.epoch, self._node.runtime.monotonic_ms()
+        )
         self._known[topic, index] = known
         return known
 
@@ -107,17 +109,23 @@ class LedPartitions:
                 for vcid in [one for one in led.partitions if not _is_there(led.leader, one)]:
                     led.partitions.pop(vcid).close()
 
+    def _holder(self, channel: Channel | _Known) -> str:
+        """Return the partition's log. That is exact whenever this node leads the partition."""
+        return self._node.holders.of(channel.pchannel, channel.vcid)
+
     def _is_served(self, channel: Channel | _Known) -> bool:
         try:
-            return _is_there(self._node.leader_of(channel.pchannel), channel.vcid)
+            return _is_there(self._node.leader_of(self._holder(channel)), channel.vcid)
         except refusals.Refused:
             return False
 
     def _may_be_outdated(self, known: _Known) -> bool:
-        """Return whether to look the partition up again, because it may have been deleted.
+        """Return whether to look the partition up again, because it was split off or may be deleted.
 
         A vcid is never reused, so a channel that exists here is still the same.
         """
+        if self._holder(known) != known.pchannel:
+            return True
         try:
             return not _is_there(self._node.leader_of(known.pchannel), known.vcid)
         except refusals.Refused:
