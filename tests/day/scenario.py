@@ -12,6 +12,7 @@ from tests.day.clients.base import STEPS, Login, Reason, refused
 from tests.day.clients.cli import CliClient
 from tests.day.feature import Feature
 from tests.day.positions import Group, Queue, Subscription, by_key
+from tests.day.standby import mirror_to_a_standby
 from tests.day.table import CHOICES, STAND_INS
 from tests.day.topics import NEIGHBOUR, TOPIC, Topic
 
@@ -34,6 +35,7 @@ def live(day):
         trim,
         add_a_partition,
         restart,
+        mirror_to_a_standby,
         back_up_and_restore,
         send_dead_letters_back,
         delete,

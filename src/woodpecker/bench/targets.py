@@ -48,6 +48,7 @@ PARTS = (
     "topics",
     "many_topics",
     "partitions",
+    "mirror",
 )
 # Names for ``--only`` that stand for several parts.
 GROUPS = {"scale": ("topics", "many_topics", "partitions", "full_link", "neighbour", "queues")}

@@ -72,6 +72,7 @@ def test_certificates_and_keys_may_stand_in_the_file(load, tmp_path):
         (LOGIN + "sasl.password=other", "second value"),
         (LOGIN + "sasl.jaas.config=ScramLoginModule required tokenauth=true;", "tokenauth"),
         (SASL + 'sasl.jaas.config=PlainLoginModule password="hunter2', "not of the form"),
+        ('security.protocol="SSL"', 'protocol="SSL" is not supported: use PLAINTEXT or SSL'),
         ("# fine\nhunter2", "line 2"),
         ("request.timeout.ms=soon", "milliseconds"),
     ],

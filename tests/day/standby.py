@@ -1,0 +1,32 @@
+"""The step that mirrors the day's topics to a second service, and promotes them there."""
+
+from __future__ import annotations
+
+from tests.day.clients.cli import CliClient
+from tests.day.clients.kafka import KafkaClient
+from tests.day.positions import Group
+from tests.day.services import Standalone
+from tests.day.topics import NEIGHBOUR, TOPIC
+
+
+def mirror_to_a_standby(day):
+    """The standby is one process, with the same kind of store and the same secret or TLS."""
+    flags = [flag for feature in day.features for flag in feature.flags]
+    standby = Standalone(day.directory / "standby", day.store.location(day, "standby"), flags)
+    day.cleanup.callback(standby.close)
+    day.fixture("monkeypatch").setenv("XDG_STATE_HOME", str(day.directory))
+    standby.start()
+    options = KafkaClient(day.service, day.user)._options()
+    file = day.directory / "source.properties"
+    wanted = [key for key in options if key.startswith(("bootstrap", "security", "sasl", "ssl"))]
+    file.write_text("".join(f"{key}={options[key]}\n" for key in wanted))
+    shell = CliClient(standby, day.operator)
+    shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once")
+    promoted = shell.json("mirror", "promote", "shop.*")["topics"]
+    assert [one["topic"] for one in promoted] == [TOPIC, NEIGHBOUR]
+    for name in day.sent:
+        day.assert_topic_is_whole(shell, name)
+    assert shell.describe(TOPIC) == (day.topic.partitions, day.topic.retention_s)
+    (group,) = (one for one in day.positions if isinstance(one, Group))
+    group.assert_lag(shell)
+    standby.stop()
