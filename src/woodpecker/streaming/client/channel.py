@@ -140,7 +140,7 @@ class Channel(ChannelAdmin):
         """
         if self._layout.is_whole:
             return PartitionedProducer(self._env, self._lanes, self._layout, name)
-        return Producer(self._env, self._lanes.produce(self._info.pchannel), self._info, name)
+        return Producer(self._env, self._lanes.produce(self.pchannel), self._info, name)
 
     @overload
     def consume(
@@ -356,7 +356,7 @@ class Channel(ChannelAdmin):
             lane_of = self._lanes.consume
             return Subscription(
                 self._env,
-                lane_of(self._info.pchannel),
+                lane_of(self.pchannel),
                 self._info,
                 cursor,
                 begin,

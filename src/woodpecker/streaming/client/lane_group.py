@@ -26,7 +26,6 @@ L = TypeVar("L", bound=Lane)
 
 @dataclass(slots=True)
 class _Place:
-    origin: str  # the log that the user's handle names
     vcid: int
     holder: str
 
@@ -62,7 +61,7 @@ class LaneGroup(Generic[L]):
     def place(self, pchannel: str, vcid: int) -> tuple[int, L]:
         """Return the number and the lane for a new user of a partition."""
         number, holder = next(self._numbers), self._env.routing.holder(pchannel, vcid)
-        self._places[number] = _Place(pchannel, vcid, holder)
+        self._places[number] = _Place(vcid, holder)
         return number, self.of(holder)
 
     def carrier(self, number: int) -> L | None:
@@ -86,12 +85,12 @@ class LaneGroup(Generic[L]):
             return
         self._applied = routing.map.holders
         for number, place in self._places.items():
-            holder = routing.holder(place.origin, place.vcid)
+            holder = routing.holder(place.holder, place.vcid)
             if holder == place.holder:
                 continue
             # A map lacks an earlier split after a restore, or while a new coordinator is loading.
             # Only in the first case can it show the parent as serving [C208].
-            is_undone = routing.holder(place.holder, place.vcid) != holder
+            is_undone = routing.map.holders.of(place.holder, place.vcid) != holder
             if is_undone and routing.owner(holder) is None:
                 self._applied = None
                 continue

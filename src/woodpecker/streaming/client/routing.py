@@ -65,6 +65,7 @@ class Routing:
         self.given = tuple(addresses)
         self._client = client
         self._leader = ""
+        self._parents: dict[str, str] = {}  # of every child that a map has ever shown
         self._watchers: dict[int, OnMap] = {}
         self._numbers = count()
         self._reported: dict[tuple[str, int], None] = {}
@@ -97,6 +98,9 @@ class Routing:
 
     def holder(self, pchannel: str, vcid: int) -> str:
         """Return the log that has a partition now, given any log that had it before [C200]."""
+        # A handle can name a child that is gone, because an earlier backup was restored.
+        while pchannel in self._parents and pchannel not in self.map.entries:
+            pchannel = self._parents[pchannel]
         return self.map.holders.of(pchannel, vcid)
 
     def candidates(self) -> Iterator[str]:
@@ -181,6 +185,7 @@ class Routing:
             await stream.send(Report(resend_map=True))
         elif after is not self.map:
             self.map = after
+            self._parents.update((one.child, one.parent) for one in change.cessions)
             if change.since is None or change.grown:
                 self.on_growth(None if change.since is None else change.grown)
             for on_map in list(self._watchers.values()):

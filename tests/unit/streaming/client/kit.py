@@ -68,6 +68,7 @@ class Service:
         self.network = MemoryNetwork(runtime)
         self.map = EMPTY_MAP
         self.pchannel = PCHANNEL  # the log that holds the channel
+        self.epoch = 1  # of the coordinator
         self.term = 0
         self.owner = ""
         self.sessions: dict[str, Session] = {}
@@ -114,7 +115,7 @@ class Service:
             pchannel=self.pchannel, term=self.term, node=node, incarnation=f"life of {node}",
             address=node, serving=serving,
         )  # fmt: skip
-        version = MapVersion(epoch=1, counter=self.map.version.counter + 1)
+        version = MapVersion(epoch=self.epoch, counter=self.map.version.counter + 1)
         self.map = self.map.changed(version, [entry])
         self.changed.set()
         self.changed = asyncio.Event()
@@ -401,7 +402,7 @@ class Node:
         special = service.answers.get(type(request))
         if special is not None:
             return special(request)
-        info = requests.Channel(name="orders", vcid=VCID, pchannel=PCHANNEL)
+        info = requests.Channel(name="orders", vcid=VCID, pchannel=service.pchannel)
         match request:
             case requests.Locate():
                 return requests.Channels(channels=[info] if "orders" in request.names else [])
@@ -466,7 +467,8 @@ class Node:
             while not reading.done():
                 changed = service.changed
                 if service.map is not told:
-                    whole = service.map.whole() if told is EMPTY_MAP else service.map.since(told)
+                    is_new = told.version.epoch != service.map.version.epoch
+                    whole = service.map.whole() if is_new else service.map.since(told)
                     told = service.map
                     await stream.send(whole)
                 waiting = asyncio.create_task(changed.wait())

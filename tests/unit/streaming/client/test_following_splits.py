@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 
 import pytest
 from tests.unit.streaming.client.kit import NODES, PCHANNEL, serving
 
 from woodpecker.errors import NotWritten, Unavailable
 from woodpecker.streaming.client.moves import Moves
-from woodpecker.streaming.core.slots import NO_SPLITS
+from woodpecker.streaming.core.assignment_map import EMPTY_MAP
 from woodpecker.streaming.frames import Attach, KeepAlive
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -72,24 +71,21 @@ async def test_a_message_keeps_its_deadline_and_errors_name_the_child_without_a_
 
 
 @on_virtual_time
-async def test_a_producer_returns_to_the_parent_only_when_that_serves_without_the_split():
+async def test_a_handle_returns_to_the_parent_when_a_backup_from_before_the_split_is_restored():
     async with serving() as (service, client):
-        routing = client.environment.routing
-        async with (await client.open_channel("orders")).producer() as producer:
-            service.move("n1", serving=False)
-            service.split("n2")
+        service.split("n2")
+        channel = await client.open_channel("orders")
+        async with channel.producer() as producer:
             await producer.send(b"a")
-            # A new coordinator has not read the splits yet.
-            service.map = replace(service.map, holders=NO_SPLITS)
-            routing.map = replace(routing.map, holders=NO_SPLITS)
-            service.push("n2")
+            service.epoch, service.map, service.pchannel = 2, EMPTY_MAP, PCHANNEL
+            service.push("n1", serving=False)
             await asyncio.sleep(1)
+            # So far, this could be a new coordinator that has not read the splits yet.
             await producer.send(b"b")
-            # A backup from before the split was restored.
-            service.pchannel = PCHANNEL
             service.move("n1")
             await producer.send(b"c")
-        assert service.payloads == [b"a", b"b", b"c"]
+        assert [one.payload async for one in channel.consume(end="tail")] == [b"a", b"b", b"c"]
+        assert channel.pchannel == PCHANNEL
 
 
 @on_virtual_time
