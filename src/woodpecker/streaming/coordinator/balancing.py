@@ -42,7 +42,6 @@ class Balancer:
         self._totals: dict[str, PchannelLoad] = {}
         self._loads: dict[str, PchannelLoad] = {}  # by pchannel, as last served
         self._moved_ms = self._measured_ms = self._began_ms
-        self._partitions: dict[str, int] = {}
         # The average is kept per partition, so that it stays right when a log is split.
         self._partition_bytes_s: dict[str, float] = {}
         self._is_suspended = self._was_rebalanced = False
@@ -65,11 +64,14 @@ class Balancer:
                 latest = status.bytes_s / max(1, status.vchannels)
                 average = self._partition_bytes_s.get(name, latest)
                 self._partition_bytes_s[name] = average + part * (latest - average)
-                self._partitions[name] = status.vchannels
 
-    def bytes_s(self, pchannel: str) -> float:
+    def bytes_s(self, record: PchannelRecord) -> float:
         """Return the rate at which a log has been written to, on average over the last seconds."""
-        return self._partition_bytes_s.get(pchannel, 0.0) * self._partitions.get(pchannel, 0)
+        return self._partition_bytes_s.get(record.name, 0.0) * self._partitions(record)
+
+    def _partitions(self, record: PchannelRecord) -> int:
+        status = self._status(record)
+        return 0 if status is None else status.vchannels
 
     def note_splits(self, cessions: Iterable[Cession]) -> None:
         """Expect the partitions of new logs to be as busy as they were before."""
@@ -145,7 +147,10 @@ class Balancer:
             return []
         keep_even = None
         if self._was_rebalanced:
-            keep_even = weights(self._partitions, {name: self.bytes_s(name) for name in records})
+            keep_even = weights(
+                {name: self._partitions(record) for name, record in records.items()},
+                {name: self.bytes_s(record) for name, record in records.items()},
+            )
         moves = balance.moves(held, list(records), fit, MOVES_AT_ONCE, self.zones(), keep_even)
         if moves:
             self._moved_ms = now_ms

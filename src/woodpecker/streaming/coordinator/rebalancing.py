@@ -88,9 +88,9 @@ class Rebalancer:
     def advice(self) -> str:
         """Return why an operator should rebalance now, or ""."""
         traffic = dict.fromkeys(self._nodes(), 0.0)
-        for name, record in self._assigner.records().items():
+        for record in self._assigner.records().values():
             if record.owner is not None and record.owner.node in traffic:
-                traffic[record.owner.node] += self._balancer.bytes_s(name)
+                traffic[record.owner.node] += self._balancer.bytes_s(record)
         text = rebalancing.imbalance(traffic)
         if not text or self.is_running or self._obstacle():
             return ""
@@ -142,7 +142,7 @@ class Rebalancer:
             name: LogLoad(
                 node=record.owner.node,
                 vcids=vcids[name],
-                bytes_s=self._balancer.bytes_s(name),
+                bytes_s=self._balancer.bytes_s(record),
                 is_own=record.is_own,
             )
             for name, record in self._assigner.records().items()
