@@ -16,6 +16,7 @@ PAGE = "docs/cluster.md"
 CERTIFICATES, START, ADD_USER = blocks(PAGE, "sh", section="On several machines")
 (CLIENT,) = blocks(PAGE, "python")
 (QUORUM,) = blocks(PAGE, "sh", section="Choose when a message is acknowledged")
+(REBALANCE,) = blocks(PAGE, "sh", section="Add capacity")
 (LOGS,) = blocks(PAGE, "sh", section="Logs on the members' disks")
 
 
@@ -24,6 +25,7 @@ def test_three_members_on_one_machine(shell: Shell) -> None:
     for command in MEMBERS:
         shell.serve(command, lambda line: line.startswith("ready: member"))
     assert shell.run(USE).splitlines()[-2:] == ["paid", "packed"]
+    assert shell.run(REBALANCE).count("There is nothing to do") == 2
     assert "two disks" in shell.run(f"{{\n{QUORUM}}} 2>&1")
     lines = shell.run(LOGS).splitlines()
     assert any(line.split()[:2] == ["0", "quorum"] for line in lines)

@@ -15,7 +15,8 @@ from aiokafka import AIOKafkaProducer
 from prometheus_client.parser import text_string_to_metric_families
 from tests.integration.streaming_kit import Sender, Serving, judge, payloads, run
 
-from woodpecker.streaming import connect
+import woodpecker as wp
+from woodpecker.streaming import Standalone, connect
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port
 
@@ -113,6 +114,39 @@ async def test_two_workers_share_the_work_and_a_kill_of_either_loses_nothing(up,
             await sender.stop()
             judge(await payloads(await client.open_channel(name)), sender)
     assert "Traceback" not in service.log
+
+
+async def test_rebalancing_gives_a_new_worker_half_of_an_existing_channel(up, tmp_path):
+    sent = [b"%d" % number for number in range(10, 50)]
+
+    async def send(channel, values):
+        async with channel.producer() as producer:
+            await asyncio.gather(*(producer.submit(one, key=one) for one in values))
+
+    async def command(*words):
+        return await asyncio.to_thread(run, tmp_path / "store", *words)
+
+    async with (
+        wp.connect(str(tmp_path / "store")) as store,
+        Standalone(store) as alone,
+        alone.connect() as client,
+    ):
+        await client.create_channel("orders", partitions=4)
+    service = up("--workers", "2")
+    await service.start()
+    async with connect([service.address]) as client:
+        channel = await client.open_channel("orders")
+        await send(channel, sent[:20])
+        shown = await command("cluster", "rebalance", "--dry-run")
+        assert "Split 2 partitions off log p0" in shown
+        assert "add nothing to the bill" in shown
+        done = json.loads(await command("--output", "json", "cluster", "rebalance"))
+        assert {(one["before"], one["after"]) for one in done["processes"]} == {(4, 2), (0, 2)}
+        await send(channel, sent[20:])
+        assert sorted(await payloads(channel)) == sent
+    assert "nothing to do" in await command("cluster", "rebalance")
+    assert "WARNING" not in service.log
+    assert "ERROR" not in service.log
 
 
 @pytest.mark.slow

@@ -49,10 +49,11 @@ def _log(app: CommandGroup) -> None:
 
 
 def _cluster(app: CommandGroup) -> None:
-    from woodpecker.cli.cluster import assignments, retention, secret, status
+    from woodpecker.cli.cluster import assignments, rebalance, retention, secret, status
 
     group = assignments.add_to(app)
     status.add_to(app, group)
+    rebalance.add_to(group)
     secret.add_to(group)
     retention.add_to(group)
 

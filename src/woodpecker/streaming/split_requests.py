@@ -20,7 +20,7 @@ class Portion:
 class SplitLog(Request[Done]):
     """The coordinator's order to give each portion of a log to a new log.
 
-    It is answered when the split has begun. Repeating it in the same term does nothing.
+    It is answered when the split is decided. While one is under way, a repeat starts no other.
     """
 
     pchannel: str

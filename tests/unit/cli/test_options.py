@@ -115,7 +115,8 @@ def test_what_cannot_be_applied_is_refused_by_name(cli, line, said):
 @pytest.mark.parametrize(
     "line",
     ["channel create x", "channel delete x", "broadcast k --to x", "broadcast resume k",
-     "assignment move p", "assignment freeze n", "assignment policy", "assignment add 1"],
+     "assignment move p", "assignment freeze n", "assignment policy", "assignment add 1",
+     "cluster rebalance"],
 )  # fmt: skip
 def test_read_only_holds_for_the_service_too(cli, monkeypatch, line):
     monkeypatch.setenv("WOODPECKER_READ_ONLY", "true")

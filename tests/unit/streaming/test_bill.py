@@ -11,6 +11,7 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import cost_per_month, send_steadily, three_members
 from woodpecker.bench.distant.model import run_model
 from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.rebalancing import rebalance
 from woodpecker.streaming.core.bill import LONGEST_SPACING_MS, share, spacing_ms
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
@@ -89,6 +90,21 @@ def test_a_lone_message_is_written_at_once_and_a_paced_log_can_move(settings):
         assert len([message async for message in channel.consume(end="tail")]) == 103
 
     served(work, **settings)
+
+
+def test_a_split_pauses_producers_briefly_and_costs_what_its_plan_says():
+    async def work(_bucket, client):
+        channel = await client.create_channel("orders", partitions=6)
+        sending = asyncio.ensure_future(send_steadily(channel, 2 * SECONDS + 7, rate=80))
+        await asyncio.sleep(SECONDS + 1)
+        before = (await ask(client, DescribeCluster())).bill.total
+        plan = await rebalance(client.environment)
+        await asyncio.sleep(SECONDS + 2)
+        added = (await ask(client, DescribeCluster())).bill.total - before
+        assert added == pytest.approx(plan.added_per_month, rel=0.2)
+        assert max(await sending) < 4
+
+    served(work, pchannels=1)
 
 
 def test_logs_that_need_little_leave_the_rest_to_the_others():

@@ -35,7 +35,7 @@ from woodpecker.streaming.core.permissions import Action
 PREFERRED = 0  # a type of election
 CANNOT_MOVE = (
     "moving a partition is not supported, because members balance whole logs by themselves: "
-    "see `woodpecker assignment move` and `woodpecker node drain`"
+    "see `woodpecker cluster rebalance`, `woodpecker assignment move` and `woodpecker node drain`"
 )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TypeVar
 
 from woodpecker.errors import NotFound
@@ -9,10 +10,12 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.mirrors import Mirrors
+from woodpecker.streaming.client.rebalancing import rebalance
 from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Channel, Locate, Request
 from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.streaming.split_requests import RebalancePlan
 
 Reply = TypeVar("Reply")
 
@@ -50,6 +53,10 @@ class AdminClient:
     async def ask_owner(self, pchannel: str, request: Request[Reply], what: str) -> Reply:
         """Ask the leader of a pchannel. Raises: as ``client.calls.ask_owner``."""
         return await ask_owner(self._env, pchannel, request, what)
+
+    async def rebalance(self, on_plan: Callable[[RebalancePlan], None]) -> RebalancePlan:
+        """Even out the partitions. See ``client.rebalancing.rebalance``."""
+        return await rebalance(self._env, on_plan)
 
     async def channel(self, name: str) -> Channel:
         """Return the description of a channel. Raises: NotFound."""

@@ -1,0 +1,92 @@
+"""``woodpecker cluster rebalance``, which spreads the existing partitions over all processes."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.common.stream_session import with_admin
+from woodpecker.cli.common.tables import table_lines
+
+if TYPE_CHECKING:
+    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.split_requests import RebalancePlan, RebalanceStep
+
+ABOUT_SPLITS = (
+    "A split is permanent, and pauses the log's producers for a few seconds.",
+    "Running Python clients of earlier versions keep working through the old leader.",
+    "See 'Add capacity' in `woodpecker docs cluster` for the limits.",
+)
+
+
+def add_to(cluster: typer.Typer) -> None:
+    """Register the command in the group ``cluster``."""
+    cluster.command("rebalance")(rebalance)
+
+
+def rebalance(
+    ctx: typer.Context,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show the plan and what it adds to the bill.")
+    ] = False,
+) -> None:
+    """Spread the existing partitions evenly over all processes.
+
+    Run this after adding members or workers. It moves and splits logs under load, and copies no
+    messages. A split is permanent. It is safe to interrupt or repeat this command.
+    """
+    from woodpecker.streaming.split_requests import Rebalance
+
+    session: Session = ctx.obj
+    if not dry_run:
+        session.writable()
+
+    def show(plan: RebalancePlan) -> None:
+        if not session.is_json:
+            print(*plan_lines(plan), "", sep="\n", flush=True)
+
+    async def work(admin: AdminClient) -> RebalancePlan:
+        if not dry_run:
+            return await admin.rebalance(show)
+        plan = await admin.ask(Rebalance(dry_run=True), "plan how to rebalance the cluster")
+        show(plan)
+        return plan
+
+    plan = with_admin(session, work)
+    if not plan.steps:
+        result = "There is nothing to do: no move or split would make the load clearly more even."
+    elif dry_run:
+        result = "Nothing was changed. Run the command without --dry-run to carry out this plan."
+    else:
+        result = "The cluster is rebalanced."
+    session.report(asdict(plan) | {"dry_run": dry_run}, result)
+
+
+def plan_lines(plan: RebalancePlan) -> list[str]:
+    """Describe a plan and its consequences."""
+    rows = [(one.node, one.before, one.after) for one in plan.processes]
+    lines = list(table_lines(("process", "partitions", "afterwards"), rows, None))
+    if plan.steps:
+        lines += ["", *map(_step_line, plan.steps)]
+    if any(step.slots for step in plan.steps):
+        lines += ["", _cost_line(plan.added_per_month), *ABOUT_SPLITS]
+    return lines
+
+
+def _step_line(step: RebalanceStep) -> str:
+    partitions = f"{step.partitions:,} partition{'' if step.partitions == 1 else 's'}"
+    if step.slots:
+        return f"Split {partitions} off log {step.pchannel} for {step.target}."
+    return f"Move log {step.pchannel} with {partitions} from {step.source} to {step.target}."
+
+
+def _cost_line(dollars: float | None) -> str:
+    if dollars is None:
+        return "Requests to this store are free, so the new logs add nothing to the bill."
+    return (
+        f"At the present rate and S3's prices, the new logs add about ${dollars:,.0f} a month "
+        "for writing messages."
+    )
