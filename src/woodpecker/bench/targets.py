@@ -34,6 +34,7 @@ PARTS = (
     "full_link",
     "distant_kafka",
     "restart",
+    "rebalance",
     "transactions",
     "archiving",
     "compaction",

@@ -69,9 +69,13 @@ async def _server(base: str, workers: int) -> AsyncIterator[_Server]:
         argv += ["--workers", str(workers), "--port", "0", "--kafka", address, "--http", http]
         async with serving(argv, port + workers - 1, Path(directory, "log")) as process:
             topic = await asyncio.to_thread(make_topic, address, {}, PARTITIONS)
-            with open_directly(f"http://{http}/status", timeout_s=PATIENCE_S) as reply:
-                others = [worker["pid"] for worker in json.load(reply).get("workers", ())]
-            yield _Server(address, topic, [process.pid, *others])
+            yield _Server(address, topic, [process.pid, *worker_pids(http)])
+
+
+def worker_pids(http: str) -> list[int]:
+    """Return the ids of the processes that the server at this HTTP address has started."""
+    with open_directly(f"http://{http}/status", timeout_s=PATIENCE_S) as reply:
+        return [worker["pid"] for worker in json.load(reply).get("workers", ())]
 
 
 def _flood(server: _Server, seconds: float) -> _Flood:

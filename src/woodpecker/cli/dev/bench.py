@@ -461,7 +461,7 @@ def targets(
     ] = None,
     only: Parts = None,
     megabytes: Annotated[
-        int | None, typer.Option(min=16, help="The size of the backlog for the part catch_up.")
+        int | None, typer.Option(min=16, help="The backlog for the parts catch_up and rebalance.")
     ] = None,
     quick: Annotated[
         bool, typer.Option("--quick", help="Finish sooner, with less exact results.")
