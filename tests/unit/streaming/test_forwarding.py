@@ -221,6 +221,29 @@ def test_a_lost_child_does_not_disturb_the_workers_of_other_logs():
     run_cluster(scenario)
 
 
+def test_an_unreachable_child_does_not_slow_the_producers_that_write_to_the_parent():
+    async def scenario(cluster):
+        root, child, _ = await idle_handles(cluster)
+        # The coordinator on n0 must still reach the child, or it would move it.
+        await cluster.ask(requests.SetPolicy(balance=False))
+        await move(cluster, "p0", "n2")
+        network, way = cluster.town.streams, [cluster.machines[n].name for n in ("n2", "n1")]
+        async with root.producer() as producer:
+            await producer.send(b"x")
+            network.hold(*way)
+            network.snap(*way)
+            waiting = asyncio.ensure_future(send(child))
+            for _ in range(4):
+                await asyncio.sleep(2.1)
+                await asyncio.wait_for(producer.send(b"x"), 0.5)
+            assert not waiting.done()
+            network.release(*way)
+            await waiting
+        assert await read(child) == [b"x"]
+
+    run_cluster(scenario)
+
+
 def test_streams_leave_a_frozen_child_when_it_is_replaced():
     async def scenario(cluster):
         *_, channel = await idle_handles(cluster)
@@ -304,6 +327,8 @@ def test_a_parent_that_leaves_does_not_claim_that_forwarded_batches_were_answere
         while fold.offsets[child.vcid] == written:
             await asyncio.sleep(0.01)
         cluster.town.streams.hold(cluster.machines["n1"].name, cluster.machines["n0"].name)
+        await asyncio.sleep(0.1)
+        cluster.town.streams.delay_ms = (0, 0)
         await cluster.ask(requests.Move(pchannel="p0", node="n2"))
         with pytest.raises(Refused, match="unknown"):
             await talking

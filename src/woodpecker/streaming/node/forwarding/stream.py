@@ -34,8 +34,9 @@ class ForwardingStream(ABC, Generic[Down, Up]):
         self._hello = hello
         self._client = client
         self._streams: dict[str, Stream[Any, Any]] = {}
-        self._failed: dict[str, tuple[float, Refusal]] = {}  # when to try a child again, and why
-        self._tasks = TaskSet(leader.runtime)
+        self._failed: dict[str, Refusal] = {}  # the children that cannot be reached, and why
+        self._relays = TaskSet(leader.runtime)
+        self._retries = TaskSet(leader.runtime)
         self._is_closing = False
         self._has_ended = False
 
@@ -45,7 +46,7 @@ class ForwardingStream(ABC, Generic[Down, Up]):
             await served
         finally:
             self._end()
-            await cancel_and_wait(*self._tasks)
+            await cancel_and_wait(*self._retries, *self._relays)
 
     # --- the stream as the leader sees it ---
 
@@ -56,9 +57,10 @@ class ForwardingStream(ABC, Generic[Down, Up]):
                 return own
         # The leader's Closed is the last frame, so the children have to finish first.
         self._is_closing = True
+        await cancel_and_wait(*self._retries)
         for child in list(self._streams):
             await self._forward(child, Close())
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await asyncio.gather(*self._relays, return_exceptions=True)
         return None
 
     async def send(self, frame: Down) -> None:
@@ -101,21 +103,27 @@ class ForwardingStream(ABC, Generic[Down, Up]):
 
     async def _connect(self, log: str) -> Refusal | None:
         """Open the stream to a log if it needs one. Return a refusal if that fails."""
-        if self._is_connected(log):
-            return None
-        # All frames wait during an attempt, so one failure also answers those right behind it.
-        runtime = self._leader.runtime
-        if log in self._failed and runtime.monotonic_ms() < self._failed[log][0]:
-            return self._failed[log][1]
+        if not (self._is_connected(log) or log in self._failed or await self._try_to_open(log)):
+            # The frames for all logs wait during an attempt, so further ones run in the background.
+            self._retries.spawn(self._retry(log), f"connect to {log}")
+        return self._failed.get(log)
+
+    async def _retry(self, child: str) -> None:
+        while child in self._failed:
+            await self._leader.runtime.sleep_ms(RETRY_MS)
+            await self._try_to_open(child)
+
+    async def _try_to_open(self, child: str) -> bool:
         try:
-            self._streams[log], entry = await self._children.open(log, self._hello)
+            self._streams[child], entry = await self._children.open(child, self._hello)
         except Refused as error:
-            self._failed[log] = runtime.monotonic_ms() + RETRY_MS, error.refusal
-            return error.refusal
-        self._tasks.spawn(self._relay(entry), f"forward from {log}")
+            self._failed[child] = error.refusal
+            return False
+        self._failed.pop(child, None)
+        self._relays.spawn(self._relay(entry), f"forward from {child}")
         if self._has_ended:
             self._end()
-        return None
+        return True
 
     async def _forward(self, child: str, frame: Up | Close) -> None:
         """Send a frame to a child. If its stream has ended, ``_on_lost`` tells the client."""
