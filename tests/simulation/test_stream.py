@@ -32,6 +32,7 @@ FOUND_BY_SEED = {
     "stream_migrates_no_subscription": 4,
     "stream_subscriptions_hold_nothing": 9,
     "stream_rights_are_for_ever": 3,
+    "stream_child_has_no_subscriptions": 0,
 }
 
 

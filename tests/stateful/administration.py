@@ -17,7 +17,10 @@ from tests.stateful.trial import COMPACTION, NAME
 import woodpecker as wp
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.requests import ChangeChannel
-from woodpecker.streaming.retention_requests import SetDefaultRetention
+
+# ``known_faults.py`` imports this module with a release that has no default retention.
+with suppress(ImportError):
+    from woodpecker.streaming.retention_requests import SetDefaultRetention
 
 MAX_PARTITIONS = 4
 
@@ -196,7 +199,7 @@ class Recreate(Step):
         await trial.create_channel(self.partitions)
 
 
-def _note_leader_change(trial):
+def note_leader_change(trial):
     if trial.transaction is not None:
         trial.transaction.has_changed_leader = True
 
@@ -208,7 +211,7 @@ class Restart(Step):
     kill: bool = one_of(True, True, False)
 
     async def run(self, trial):
-        _note_leader_change(trial)
+        note_leader_change(trial)
         if self.kill:
             await trial.cluster.kill(self.member)
         else:
@@ -220,12 +223,12 @@ class MoveLog(Step):
     partition: int = one_of(0, -1)
 
     async def run(self, trial):
-        _note_leader_change(trial)
+        note_leader_change(trial)
         handle = await trial.handle_of(trial.reference.partition(self.partition))
         await trial.cluster.move(handle.pchannel)
 
 
-_RETRIED = {
+RETRIED = {
     "send": Send(how="send", count=3),
     "produce": Produce(count=3),
     "transaction": KafkaTransaction(),
@@ -238,13 +241,13 @@ DELAYS_MS = (2, 4, 6, 8, 10, 13, 16, 20, 25, 30, 40)
 class CrashDuring(Step):
     """A member is killed during a call, which the client retries. It must take effect once."""
 
-    call: str = one_of(*_RETRIED)
+    call: str = one_of(*RETRIED)
     after_ms: int = one_of(*DELAYS_MS)
     member: int | None = one_of(None, 0, 1)
 
     async def run(self, trial):
         trial.was_interrupted = True
-        call = asyncio.create_task(_RETRIED[self.call].run(trial))
+        call = asyncio.create_task(RETRIED[self.call].run(trial))
         await asyncio.sleep(self.after_ms / 1000)
         await Restart(member=self.member).run(trial)
         await call

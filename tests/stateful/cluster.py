@@ -61,6 +61,8 @@ class Cluster:
             **(eager if setup.eager_archive else {}),
         )
         plan = Plan(members=setup.members, combined=True, net_ms=(0.1, 0.5), settings=settings)
+        if setup.old_client:
+            plan.old_clients = "a"
         self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)
         self._numbers = itertools.count()
         self._members = {}
@@ -100,8 +102,11 @@ class Cluster:
                     break
         await asyncio.sleep(RECOVERY_S)
 
+    async def ask(self, request):
+        return await self._console.ask(request, "ask the coordinator")
+
     async def _logs(self):
-        return (await self._console.ask(DescribeCluster(), "describe the cluster")).pchannels
+        return (await self.ask(DescribeCluster())).pchannels
 
     def _chosen(self, member):
         machines = list(self._members.values())
@@ -127,7 +132,7 @@ class Cluster:
         """Move a log to another member, if there is one."""
         (log,) = (one for one in await self._logs() if one.pchannel == pchannel)
         if others := [name for name in self._members if name != log.node]:
-            await self._console.ask(Move(pchannel=pchannel, node=others[0]), "move a log")
+            await self.ask(Move(pchannel=pchannel, node=others[0]))
             await self._until_led()
 
     async def back_up(self, directory):

@@ -54,7 +54,7 @@ def main():
     gc.freeze()
     missing = dict(FAULTS)
     for seed in range(MAX_SEEDS):
-        steps = draw(seed, mirrors=False)
+        steps = draw(seed, new_features=False)
         # This only saves time, because a seed without a fault's steps cannot shrink to them.
         if not any(_has(steps, pattern) for _, pattern in missing.values()):
             continue

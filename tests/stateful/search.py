@@ -18,6 +18,7 @@ from tests.stateful.mirroring import with_mirror
 from tests.stateful.reading import READERS, Read
 from tests.stateful.reference import Disagreement
 from tests.stateful.sending import KafkaTransaction, Send
+from tests.stateful.splitting import with_splits
 from tests.stateful.step import KINDS
 from tests.stateful.subscribing import ALL, SUBSCRIPTIONS, Take
 from tests.stateful.trial import Setup, Trial
@@ -41,12 +42,13 @@ class Failure:
         return f'{self.details}\n  python -m tests.stateful --replay "{steps}"'
 
 
-def draw(seed, *, mirrors=True):
+def draw(seed, *, new_features=True):
     """Return the steps of a seed.
 
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
-    In every fourth seed the channel begins as a mirror, unless ``mirrors`` is false.
+    In every fourth seed the channel begins as a mirror, and every third one splits logs, unless
+    ``new_features`` is false.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -65,12 +67,16 @@ def draw(seed, *, mirrors=True):
         return kind(**drawn | fixed)
 
     middle = rng.choices(kinds, [kind.weight for kind in kinds], k=STEPS)
-    if mirrors and seed % 4 == 3:
+    if new_features and seed % 4 == 3:
         middle = with_mirror(middle, rng)
+    splits = new_features and seed % 3 == 1
+    if splits:
+        middle = with_splits(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)
-    return [*map(draw_step, (Setup, *middle)), *itertools.chain(*ending)]
+    fixed = {"own_log": False, "old_client": rng.random() < 0.5} if splits else {}
+    return [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
 
 
 def run(steps, coverage=None):

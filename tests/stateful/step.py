@@ -30,7 +30,7 @@ class Step:
 
     @classmethod
     def choices(cls):
-        return {one.name: one.metadata["values"] for one in fields(cls)}
+        return {one.name: one.metadata["values"] for one in fields(cls) if one.metadata}
 
     def _changed_fields(self):
         return [one for one in fields(self) if getattr(self, one.name) != one.default]

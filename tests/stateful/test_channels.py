@@ -46,6 +46,20 @@ def test_a_mirror_keeps_its_messages_and_refuses_writers_until_it_is_promoted():
     assert coverage["removed by retention"] == 3
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize("old_client", [False, True])
+def test_a_partition_keeps_its_state_through_two_splits_and_a_restore(old_client):
+    steps = (
+        f"Setup(members=2, partitions=2, eager_archive=True, {old_client=}); Send(count=6); Take(); "
+        "Take(name='queue'); Wait(); Produce(); Split(moves='all but one', during='transaction'); "
+        "Send(); Split(during='send'); Read(old_handle=True); Restore(); Take(); "
+        "Take(name='queue'); Poll(); Read()"
+    )
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["splits decided"] == 2
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

@@ -33,6 +33,8 @@ class Setup(Step):
     own_log: bool = one_of(False, False, False, True)
     partitions: int = one_of(1, 1, 2)
     retention_age_s: int = one_of(0, 20)
+    # The application knows nothing of splits, so its old handles depend on forwarding.
+    old_client: bool = False
 
     async def run(self, trial):
         trial.setup = self

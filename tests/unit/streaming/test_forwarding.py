@@ -25,37 +25,18 @@ from woodpecker.streaming.core.access import Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.txn_participant import closed_number
 from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
 from woodpecker.testing.internal.stream_sim.town import SlotDialer
 
 NAMES = ("root", "child", "grandchild")
 CHILD, GRANDCHILD = "p5000", "p5001"
 
 
-class Old:
-    """Wraps a dialer, endpoint or stream, and drops the fields that released clients lack."""
-
-    def __init__(self, inner):
-        self._inner = inner
-
-    def __getattr__(self, name):
-        found = getattr(self._inner, name)
-        is_wrapped = name in ("endpoint", "produce", "discover")
-        return (lambda *args: Old(found(*args))) if is_wrapped else found
-
-    async def send(self, frame):
-        is_attach = isinstance(frame, frames.Attach)
-        await self._inner.send(replace(frame, vcid=0) if is_attach else frame)
-
-    async def receive(self):
-        frame = await self._inner.receive()
-        return replace(frame, cessions=()) if isinstance(frame, frames.MapChange) else frame
-
-
 async def old_handles(cluster, principal=INSIDE):
     for name in NAMES:
         await cluster.client.create_channel(name, exist_ok=True)
     await cluster.grow()
-    dialer = Old(SlotDialer(cluster.town, "old", principal))
+    dialer = OldDialer(SlotDialer(cluster.town, "old", principal))
     client = await cluster.town.client(cluster.application, dialer=dialer).open()
     return [await client.open_channel(name) for name in NAMES]
 

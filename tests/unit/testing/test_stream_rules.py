@@ -6,6 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.splits import Split
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_sim import rules
 from woodpecker.testing.internal.stream_sim.books import (
@@ -292,3 +294,20 @@ def test_holders_of_a_cursor_are_handed_everything_and_again_what_they_did_not_a
     assert rules.unacknowledged(book, "mailer") == {b"b"}
     book.cursors["mailer"] = replace(record, type="a")
     assert rules.handed(book, "mailer", WHOLE) == []
+
+
+@pytest.mark.parametrize(
+    ("pchannel", "written", "rule"),
+    [
+        ("p0", Written(4, 40, 1, 2, "Data"), None),
+        ("p0", Written(6, 60, 2, 1, "Data"), None),
+        ("p0", Written(6, 60, 2, 2, "Data"), "C207"),
+        ("p5000", Written(6, 60, 2, 2, "Data"), None),
+        ("p5000", Written(6, 50, 2, 2, "Data"), "C206"),
+        ("p5000", Written(6, 60, 1, 2, "Data"), "C206"),
+    ],
+)
+def test_the_two_sides_of_a_split(pchannel: str, written: Written, rule: str | None) -> None:
+    cession = Cession(parent="p0", child="p5000", below=3, slots=(2,))
+    split = Split(cession=cession, seq=6, low=0, tick=50, term=1, log_id="", node="")
+    assert broken(rules.splits(pchannel, [written], [split])) == ([rule] if rule else [])

@@ -61,6 +61,7 @@ class Nemesis:
         self._replace = replace
         self._ambushed = ambushed
         self._trap: _Trap | None = None
+        self._countdowns: dict[str, tuple[int, Fault]] = {}
         self.sleepers: dict[str, Machine] = {}
         self._late_sleepers: set[str] = set()
         for server in world.servers:
@@ -162,6 +163,10 @@ class Nemesis:
 
     # --- ambushes ---
 
+    def ambush(self, machine: Machine, requests: int, fault: Fault) -> None:
+        """Kill or stop a machine once it has made this many more requests, of whatever kind."""
+        self._countdowns[machine.name] = requests, fault
+
     def before(self, process: Process, what: str) -> None:
         """See ``line.Ambush``."""
         self._spring(process, what, is_before=True)
@@ -169,6 +174,13 @@ class Nemesis:
     def after(self, process: Process, what: str) -> None:
         """See ``line.Ambush``."""
         self._spring(process, what, is_before=False)
+        if process.name in self._countdowns:
+            machine = self._world.machines[process.name]
+            requests, fault = self._countdowns.pop(process.name)
+            if requests:
+                self.ambush(machine, requests - 1, fault)
+            elif self._can_be_struck(machine):
+                self._strike_at_request(machine, fault, f"after {what}")
 
     def _spring(self, process: Process, what: str, *, is_before: bool) -> None:
         trap = self._trap
@@ -178,8 +190,11 @@ class Nemesis:
         if not machine.is_client or not self._can_be_struck(machine):
             return
         self._trap = None
-        self._world.say("world", f"ambush {'before' if is_before else 'after'} {what}")
-        if trap.fault is Fault.KILLED_AT_REQUEST:
-            self._kill(machine, trap.fault)
+        self._strike_at_request(machine, trap.fault, f"{'before' if is_before else 'after'} {what}")
+
+    def _strike_at_request(self, machine: Machine, fault: Fault, when: str) -> None:
+        self._world.say("world", f"ambush {when}")
+        if fault is Fault.KILLED_AT_REQUEST:
+            self._kill(machine, fault)
         else:
-            self._stop(machine, trap.fault)
+            self._stop(machine, fault)

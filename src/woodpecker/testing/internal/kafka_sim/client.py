@@ -141,6 +141,8 @@ class SimClient:
         response = await self._ask(await self._anybody(), request)
         for one in response.topics[0].partitions:
             if one.partition_index == partition.index and one.leader_id >= 0:
+                epochs = self._ledger.epochs
+                epochs[partition] = max(epochs[partition], one.leader_epoch)
                 return f"n{one.leader_id}"
         raise ConnectionLost(f"{partition} has no leader")
 

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.core import archive
+from woodpecker.streaming.core.splits import LayoutRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.testing.internal.kafka_sim import checks
 from woodpecker.testing.internal.kafka_sim.ledger import Partition, Scan
@@ -18,6 +19,7 @@ from woodpecker.testing.internal.kafka_sim.readers import (
     Overtaken,
 )
 from woodpecker.testing.internal.kafka_sim.writers import check_offset
+from woodpecker.testing.internal.stream_sim.splitting import layout_of, pchannels_of
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S
 
 SETTLE_S = 90.0
@@ -28,12 +30,17 @@ class Judge(KafkaReader, NativeReader):
 
     async def run(self) -> None:
         until_s = self.town.loop.time() + SETTLE_S
-        while unfinished := list(self._unfinished()):
+        while unfinished := list(self._unfinished(await layout_of(self.town))):
             if self.town.loop.time() > until_s:
                 self.expect(f"after {SETTLE_S} s of rest: {'; '.join(unfinished)}")
                 break
             await asyncio.sleep(0.5)
+        epochs, self.ledger.epochs = self.ledger.epochs, Counter()
         finals = {one: await self._read_twice(one) for one in self.ledger.alive}
+        for partition in finals:
+            # Kafka's clients would ignore such a leader forever [C208].
+            if self.ledger.epochs[partition] < epochs[partition]:
+                self.expect(f"the leader epoch of {partition} has fallen from {epochs[partition]}")
         names = {one.transactional_id for one in self.ledger.transactions.values()}
         for name in sorted(names):
             await check_offset(self, name)
@@ -46,32 +53,34 @@ class Judge(KafkaReader, NativeReader):
 
     # --- coming to rest ---
 
-    def _unfinished(self) -> Iterator[str]:
+    def _unfinished(self, layout: LayoutRecord) -> Iterator[str]:
         """Yield the work that the service still has to do without being asked."""
         leaders = self._leaders()
-        if len(leaders) < self.plan.settings.new_pchannels:
+        if set(leaders) != set(pchannels_of(self.town, layout)):
             yield "a log has no leader"
         for leader in leaders.values():
             fold = leader.sequencer.fold
             if fold.open_txns or any(row.is_unfinished for row in fold.transactional_ids.values()):
                 yield f"{leader.name} has an unfinished transaction"
             if archive.is_archived(fold):
-                yield from (f"{leader.name} {what}" for what in self._untidy(leader))
+                yield from (
+                    f"{leader.name} {what}" for what in self._untidy(leader, leaders.values())
+                )
 
     def _leaders(self) -> dict[str, PchannelLeader]:
-        town = self.town
-        nodes = [
-            one.member.node for at, one in town.sides.items() if not town.machines[at].has_ended
-        ]
-        serving = [owner.serving for node in nodes if node for owner in node.owners.values()]
-        newest_last = sorted((one for one in serving if one), key=lambda one: one.term)
+        newest_last = sorted((one for _, one in self.town.leaders()), key=lambda one: one.term)
         return {one.name: one for one in newest_last}
 
-    def _untidy(self, leader: PchannelLeader) -> Iterator[str]:
+    def _untidy(self, leader: PchannelLeader, all_: Iterable[PchannelLeader]) -> Iterator[str]:
         fold = leader.sequencer.fold
         if fold.uncopied or fold.aborted_txns:
             yield "has messages or aborts that are not archived"
-        named = {archive.name_of(one) for one in fold.archive_objects.values()}
+        named = {
+            archive.name_of(one)
+            for user in all_
+            for one in user.sequencer.fold.archive_objects.values()
+            if (one.stored_in or user.name) == leader.name
+        }
         stored = {
             key[key.index(archive.PREFIX) :]
             for key in self.town.bucket.objects
@@ -83,7 +92,7 @@ class Judge(KafkaReader, NativeReader):
             kept = fold.archives.of(vcid)
             if not kept.slices:
                 continue
-            if leader.earliest < kept.slices[-1].end_seq:
+            if max(leader.earliest, leader.lineage.first_seq) < kept.slices[-1].end_seq:
                 yield f"is not trimmed behind the archive of {channel.name}"
             if channel.retention_age_s is not None:
                 yield f"keeps messages of {channel.name}, which expire"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from dataclasses import dataclass, field
 
 from woodpecker.streaming.core.values import Position
@@ -137,6 +138,8 @@ class Ledger:
         self.transactions: dict[int, Transaction] = {}
         self.has_topics = asyncio.Event()
         self.has_level = asyncio.Event()
+        # The highest leader epoch that any client has seen.
+        self.epochs = Counter[Partition]()
         self.is_deleting = False
 
     @property

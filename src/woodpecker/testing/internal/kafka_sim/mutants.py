@@ -9,6 +9,7 @@ from woodpecker.streaming.core import txn_coordinator
 from woodpecker.streaming.core.txn_records import TxnDecision
 from woodpecker.streaming.node.archive import compaction, copying
 from woodpecker.streaming.node.read import isolation
+from woodpecker.streaming.node.upkeep import sharing
 from woodpecker.streaming.node.upkeep.dead_objects import DeadObjects
 from woodpecker.testing.sim.mutants import Patches, mutant
 from woodpecker.testing.sim.plan import KAFKA
@@ -58,3 +59,13 @@ def kafka_never_sweeps() -> Patches:
         return
 
     return [(DeadObjects, "sweep", nothing)]
+
+
+@mutant("a parent keeps the objects that its descendants need", KAFKA)
+def kafka_parent_deletes_shared_objects() -> Patches:
+    return [(sharing, "is_needed", lambda *_: False)]
+
+
+@mutant("a parent keeps the entries that its descendants need", KAFKA)
+def kafka_parent_trims_for_itself_alone() -> Patches:
+    return [(sharing, "trim_limit", lambda *_: None)]

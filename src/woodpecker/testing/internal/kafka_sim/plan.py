@@ -42,7 +42,7 @@ def draw(seed: int) -> KafkaPlan:
     intensity = rng.choice((0.0, 0.2, 0.6, 1.0))
     is_calm = rng.random() < 0.05
     writers = "t" * rng.choice((1, 1, 2)) + "k" * rng.choice((0, 1)) + "p" * rng.choice((0, 1))
-    return KafkaPlan(
+    plan = KafkaPlan(
         members=rng.choice((2, 2, 3)),
         combined=True,
         topics=_topics(rng),
@@ -62,6 +62,10 @@ def draw(seed: int) -> KafkaPlan:
         on_objects=stream_plan.draw_weather(rng, OBJECT_FAULTS, intensity),
         on_records=stream_plan.draw_weather(rng, RECORD_FAULTS, intensity),
     )
+    stream_plan.draw_splits(seed, plan)
+    if plan.splits:
+        plan.topics = (Topic(name=KEPT, partitions=3), *plan.topics[1:])
+    return plan
 
 
 def _topics(rng: random.Random) -> tuple[Topic, ...]:

@@ -17,6 +17,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.upkeep import retention
 from woodpecker.streaming.requests import Drain
 from woodpecker.testing.internal.stream_sim.plan import Plan
+from woodpecker.testing.internal.stream_sim.splitting import Splitter, count_splits, layout_of
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, serve
 from woodpecker.testing.sim.loop import run_after, simulated_loop
 from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
@@ -162,15 +163,21 @@ class Course(ABC):
         town = self.town
         if Fault.CLOCK_JUMP in self._plan.strikes:
             self._jump()
-        storm = asyncio.ensure_future(self._nemesis.run()) if self._plan.strikes else None
+        tasks = [asyncio.ensure_future(self._nemesis.run())] if self._plan.strikes else []
+        if self._plan.splits:
+            tasks.append(asyncio.ensure_future(Splitter(town, self._nemesis).run()))
         until_s = town.loop.time() + self._plan.active_s
         while (  # noqa: ASYNC110  several things end it; virtual time is free
             town.loop.time() < until_s and town.requests < MAX_REQUESTS
         ):
             await asyncio.sleep(0.2)
-        if storm is not None:
-            storm.cancel()
-            await asyncio.gather(storm, return_exceptions=True)
+        for task in tasks:
+            task.cancel()
+        for outcome in await asyncio.gather(*tasks, return_exceptions=True):
+            if isinstance(outcome, Exception):
+                raise outcome
+        if self._plan.splits:
+            count_splits(town, await layout_of(town))
 
     def _jump(self) -> None:
         """The wall clock of a member jumps, now and then."""

@@ -18,18 +18,22 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.batch_meta import Broadcast, Records
+from woodpecker.streaming.core.cutting import child_fold
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
+from woodpecker.streaming.core.splits import log_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.read.lineage import Lineage, open_lineage
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest
 from woodpecker.streaming.unpacking import unpacked
 from woodpecker.testing.internal.stream_sim import rules
 from woodpecker.testing.internal.stream_sim.books import Book, History, Shown, Trims, Written, shown
 from woodpecker.testing.internal.stream_sim.kafka import Line, read_all
+from woodpecker.testing.internal.stream_sim.splitting import layout_of, pchannels_of
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, Town, opened
 from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
@@ -171,17 +175,20 @@ class Judge:
     async def _check_logs(self, client: Client) -> None:
         everything: list[Written] = []
         earliest = 0
-        for number in range(self._town.plan.settings.new_pchannels):
-            name = f"p{number}"
-            log = await client.open_log(f"stream.{name}")
+        layout = await layout_of(self._town)
+        for name in pchannels_of(self._town, layout):
+            log = await client.open_log(log_of(name))
+            lineage = await open_lineage(client, layout, name, log)
             records = StreamRecords(client.environment.catalog.store, self._machine.runtime)
-            await self._check_trims(records, log, name)
-            await self._check_tables(records, log, name)
+            await self._check_tables(records, lineage, name)
             begin, batches = await _whole(log)
             self._fail(rules.log(name, batches))
             everything += batches
-            earliest = max(earliest, begin)
-            self._town.coverage["log trimmed"] += begin > 0
+            self._fail(rules.splits(name, batches, layout.splits))
+            if begin > lineage.first_seq:
+                await self._check_trims(records, log, name)
+                earliest = max(earliest, begin)
+                self._town.coverage["log trimmed"] += 1
         for book in self._town.books.values():
             self._fail(rules.told_by_log(book, everything, earliest))
 
@@ -197,13 +204,13 @@ class Judge:
         seqs = tuple(ref.seq for ref in kept.checkpoints)
         self._fail(rules.trims(name, Trims(earliest, seqs, lows)))
 
-    async def _check_tables(self, records: StreamRecords, log: Log, name: str) -> None:
+    async def _check_tables(self, records: StreamRecords, lineage: Lineage, name: str) -> None:
         """S8, S9: each checkpoint reaches the log, and the rest on it is the same; the same as all if all is there."""
         folds: list[Fold] = []
         until_s = self._town.loop.time() + SETTLE_S
         while not folds or (folds[0].open and self._town.loop.time() < until_s):
             try:
-                folds = await _folds(records, log)
+                folds = await _folds(records, lineage)
             except (Corrupt, NotFound) as error:  # what was read was replaced meanwhile, or ...
                 if self._town.loop.time() > until_s:
                     self._town.fail("S9", f"{name}: {error}")
@@ -219,10 +226,20 @@ class Judge:
             self._town.fail("S5", f"{name}: {ignored} verdicts came after others")
 
 
-async def _folds(records: StreamRecords, log: Log) -> list[Fold]:
+async def _first_fold(lineage: Lineage) -> Fold:
+    """Compute the fold with which a log began from its ancestors' logs, without any checkpoint."""
+    fold = Fold()
+    for split, parent in reversed(lineage.ancestors):
+        await fold_rest(parent, fold, split.seq, Progress())
+        fold = child_fold(fold, split.cession)
+    return fold
+
+
+async def _folds(records: StreamRecords, lineage: Lineage) -> list[Fold]:
     """The whole log, if it is there, and what each checkpoint makes of it. Raises: Corrupt, NotFound."""
+    log = lineage.log
     kept = (await records.load(CHECKPOINTS.key(log.log_id))).record or CheckpointsRecord()
-    folds = [] if kept.checkpoints and await log.earliest() else [Fold()]
+    folds = [] if kept.checkpoints and await lineage.earliest() else [await _first_fold(lineage)]
     for ref in kept.checkpoints:
         data = await log.objects.get(ref.object)
         folds.append(decode_checkpoint(memoryview(data), where=ref.object))

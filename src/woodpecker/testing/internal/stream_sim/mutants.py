@@ -24,15 +24,17 @@ from woodpecker.streaming.core.acks import Acks
 from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, Records
 from woodpecker.streaming.core.cursors import CursorRecord
+from woodpecker.streaming.core.cutting import child_fold
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.kafka_admission import Again
 from woodpecker.streaming.core.permissions import Permissions
 from woodpecker.streaming.core.records import CheckpointsRecord
+from woodpecker.streaming.core.slots import Cession
 from woodpecker.streaming.core.tables.producers import ProducerTable
 from woodpecker.streaming.core.tail_buffer import TailBuffer
 from woodpecker.streaming.core.ticks import Ticks
 from woodpecker.streaming.core.values import Position
-from woodpecker.streaming.node import leader, unary_requests
+from woodpecker.streaming.node import leader, splitting, unary_requests
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read import starts
 from woodpecker.streaming.node.sequencer import Sequencer
@@ -339,3 +341,13 @@ def stream_rights_are_for_ever() -> Patches:
 @mutant("rights are asked for", STREAM)
 def stream_rights_are_not_asked_for() -> Patches:
     return [(Permissions, "allow", lambda *_: True)]
+
+
+@mutant("a child gets its partitions' subscriptions", STREAM)
+def stream_child_has_no_subscriptions() -> Patches:
+    def incomplete(fold: Fold, cession: Cession) -> Fold:
+        child = child_fold(fold, cession)
+        child.subscriptions.clear()
+        return child
+
+    return [(splitting, "child_fold", incomplete)]

@@ -7,6 +7,7 @@ import asyncio
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.core.splits import FIRST_CHILD
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import Drain, Move
 from woodpecker.testing.internal.stream_sim.books import Announced
@@ -27,6 +28,7 @@ class OperatorUser:
 
     async def main(self) -> None:
         rng, plan = self._machine.rng, self._town.plan
+        logs = (0, 1, FIRST_CHILD, FIRST_CHILD + 1) if plan.splits else (0, 1)
         while not self._machine.is_over:
             await asyncio.sleep(rng.expovariate(0.25))
             address = rng.choice(self._town.addresses)
@@ -37,7 +39,7 @@ class OperatorUser:
                 if drain:
                     await endpoint.call(Drain(node=node, draining=rng.random() < 0.5))
                 else:
-                    await endpoint.call(Move(pchannel=f"p{rng.randrange(2)}", node=node))
+                    await endpoint.call(Move(pchannel=f"p{rng.choice(logs)}", node=node))
                 self._town.coverage["operator: drain" if drain else "operator: move"] += 1
             except Refused:
                 continue

@@ -46,6 +46,8 @@ class Plan:
         timeout_s: of whoever writes. retention_age_s: of all channels.
         migrate_s: the store begins at the last level that keeps subscriptions in cursors, and is
             upgraded after this time. With None it begins at the newest level.
+        splits: logs are split while the faults strike.
+        old_clients: the letters of the slots whose native clients know nothing of splits.
     """
 
     members: int = 3
@@ -81,6 +83,8 @@ class Plan:
     kafka_readers: int = 1
     guests: int = 1
     migrate_s: float | None = None
+    splits: bool = False
+    old_clients: str = ""
 
     def __str__(self) -> str:
         return " ".join(
@@ -99,7 +103,7 @@ def draw(seed: int) -> Plan:
     rng = random.Random(f"stream plan {seed}")
     intensity = rng.choice((0.0, 0.2, 0.6, 1.0))
     calm = rng.random() < 0.1
-    return Plan(
+    plan = Plan(
         members=rng.choice((2, 3, 3)),
         coordinators=rng.choice((1, 2)),
         combined=rng.random() < 0.4,
@@ -134,6 +138,20 @@ def draw(seed: int) -> Plan:
         guests=rng.choice((0, 1, 2)),
         migrate_s=rng.choice((None, None, None, 4.0, 10.0, math.inf)),
     )
+    draw_splits(seed, plan)
+    if plan.splits:
+        plan.channels = 3
+        plan.migrate_s = plan.migrate_s and min(plan.migrate_s, 4.0)
+    return plan
+
+
+def draw_splits(seed: int, plan: Plan) -> None:
+    """Make two of every five seeds split their logs."""
+    if seed % 5 in (0, 2):
+        rng = random.Random(f"stream splits {seed}")
+        plan.splits = True
+        # These are the producers, deleters, readers, subscribers, guests and workers.
+        plan.old_clients = "".join(letter for letter in "pdrsvw" if rng.random() < 0.5)
 
 
 def _settings(rng: random.Random) -> StreamSettings:

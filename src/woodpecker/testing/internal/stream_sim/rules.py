@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations, pairwise
 
+from woodpecker.streaming.core.splits import Split
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_sim.books import (
     Announced,
@@ -238,6 +239,17 @@ def log(pchannel: str, batches: Iterable[Written]) -> Faults:
             if (batch.vcid, batch.number) in announced:
                 yield "S12", f"{pchannel}: {batch} is there for the second time"
             announced.add((batch.vcid, batch.number))
+
+
+def splits(pchannel: str, batches: Sequence[Written], all_: Iterable[Split]) -> Faults:
+    """C206, C207: a child continues above its parent, which writes no more for what it has ceded."""
+    for split in all_:
+        cession = split.cession
+        for batch in batches:
+            if pchannel == cession.child and (batch.tick <= split.tick or batch.term <= split.term):
+                yield "C206", f"{pchannel}: {batch} does not follow {split}"
+            if pchannel == cession.parent and batch.seq >= split.seq and cession.covers(batch.vcid):
+                yield "C207", f"{pchannel}: {batch} belongs to {cession.child}"
 
 
 def told_by_log(book: Book, batches: Iterable[Written], earliest: int) -> Faults:

@@ -13,10 +13,12 @@ from woodpecker.streaming.auth.authorizer import INSIDE, Principal
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.ports import Endpoint
 from woodpecker.streaming.transport.memory import MemoryDialer, MemoryNetwork
 from woodpecker.testing.internal.stream_sim.books import Announced, Book
 from woodpecker.testing.internal.stream_sim.brokers import Side, broker
+from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
 from woodpecker.testing.internal.stream_sim.plan import Plan
 from woodpecker.testing.sim.loop import SimLoop
 from woodpecker.testing.sim.trace import Trace
@@ -61,12 +63,23 @@ class Town(World):
         others = 0 if self.plan.combined else self.plan.coordinators
         return [*nodes, *(f"c{number}" for number in range(others))]
 
+    def leaders(self) -> list[tuple[Machine, PchannelLeader]]:
+        """Return all leaders that believe they serve a log, each with its machine."""
+        return [
+            (self.machines[name], owner.serving)
+            for name, side in self.sides.items()
+            if side.member.node is not None and not self.machines[name].has_ended
+            for owner in side.member.node.owners.values()
+            if owner.serving is not None
+        ]
+
     def client(
         self, machine: Machine, *, timeout_s: float = 60.0, dialer: SlotDialer | None = None
     ) -> StreamingClient:
         """A client on a machine."""
+        dialer = dialer or SlotDialer(self, machine.name)
         return StreamingClient(
-            dialer or SlotDialer(self, machine.name),
+            OldDialer(dialer) if machine.name[0] in self.plan.old_clients else dialer,
             self.addresses,
             timeout_s=timeout_s,
             name=machine.name,

@@ -1,0 +1,90 @@
+"""The steps that split logs. ``with_splits`` puts them among the steps of a seed."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from tests.stateful.administration import RETRIED, Restart, note_leader_change
+from tests.stateful.reference import require
+from tests.stateful.step import Step, one_of
+from tests.stateful.trial import NEIGHBOUR
+
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.testing.internal.stream_sim.town import SlotDialer
+
+# ``known_faults.py`` imports this module with a release that cannot split, and draws no such step.
+with suppress(ImportError):
+    from woodpecker.streaming import split_requests
+    from woodpecker.streaming.core.slots import slot_of
+
+
+def _leader_of(trial, vcid):
+    leaders = trial.cluster.town.leaders()
+    (found,) = (one for one in leaders if vcid in one[1].sequencer.fold.vchannels)
+    return found
+
+
+class Split(Step):
+    """Splits the log of a partition, which either moves to the child or stays alone in the parent."""
+
+    weight = 0
+
+    partition: int = one_of(0, -1)
+    moves: str = one_of("the partition", "the partition", "all but one", "the others")
+    during: str = one_of("", "", "", *RETRIED)
+    crash_after_ms: int = one_of(*[0] * 20, *range(10, 130, 10))
+
+    async def run(self, trial):
+        cluster = trial.cluster
+        handle = await trial.handle_of(trial.reference.partition(self.partition))
+        # A new channel goes to the log with the fewest, so this one soon has something to divide.
+        while len(_leader_of(trial, handle.vcid)[1].sequencer.fold.vchannels) < 2:
+            count = (await trial.client.open_channel(NEIGHBOUR)).partitions
+            await trial.client.alter_channel(NEIGHBOUR, partitions=count + 1)
+        machine, leader = _leader_of(trial, handle.vcid)
+        others = [one for one in leader.sequencer.fold.vchannels if one != handle.vcid]
+        moving = {
+            "the partition": [handle.vcid],
+            "all but one": [handle.vcid, *others[1:]],
+            "the others": others,
+        }[self.moves]
+        slots = sorted(set(map(slot_of, moving)))
+        portion = split_requests.Portion(node=cluster.town.addresses[-1], slots=slots)
+        order = split_requests.SplitLog(pchannel=leader.name, term=leader.term, portions=[portion])
+        note_leader_change(trial)
+        trial.was_interrupted = True
+        calls = [asyncio.create_task(RETRIED[self.during].run(trial))] if self.during else []
+        calls.append(asyncio.create_task(self._order(cluster.town, machine, order)))
+        if self.crash_after_ms:
+            await asyncio.sleep(self.crash_after_ms / 1000)
+            await Restart().run(trial)
+        await asyncio.gather(*calls)
+        await cluster.start()
+        has_moved = _leader_of(trial, moving[0])[1].name != leader.name
+        require(has_moved or self.crash_after_ms, "a split fails without a crash", order)
+        trial.coverage["splits decided" if has_moved else "splits undone"] += 1
+
+    async def _order(self, town, machine, order):
+        try:
+            await SlotDialer(town, "operator").endpoint(machine.name).call(order)
+        except Refused:
+            if not self.crash_after_ms:
+                raise
+
+
+class Rebalance(Step):
+    weight = 0
+
+    async def run(self, trial):
+        note_leader_change(trial)
+        await trial.cluster.ask(split_requests.Rebalance())
+        await trial.cluster.start()
+
+
+def with_splits(kinds, rng):
+    """Return the kinds of steps with a few splits among them."""
+    found = list(kinds)
+    for kind in (Split, *rng.sample((Split, Split, Rebalance), rng.choice((0, 1, 2)))):
+        found.insert(rng.randrange(3, len(found) + 1), kind)
+    return found
