@@ -6,7 +6,8 @@
 - [C203] Each child is a new log that begins at the parent's next seq, and has its checkpoint before
   the decision.
 - [C204] One compare-and-swap replaces the attempt with its splits, if the attempt is still there.
-  A leader that has stopped admitting writes never resumes, whatever the outcome.
+  A leader that has stopped admitting writes never resumes, whatever the outcome. Its proofs of
+  ownership fail from before that swap, because a child may serve before the parent is fenced.
 - [C205] Every new leader reads the layout after it has fenced the log. It cancels an attempt of its
   log, and cedes what its fold has not ceded yet, before it serves.
 - [C206] Only a decided child gets a pchannel record. Its terms and ticks begin above those of the

@@ -111,6 +111,7 @@ _OF_HANDOVER = {
     "a leader resumes while its decision is under way": Rules(
         steps=(*OPEN, *SPLIT[:-1], "begin_term", "decide")
     ),
+    "a leader proves its ownership after its decision": _without("resign"),
     "an undecided child gets a leader": Rules(child_awaits_decision=False),
     "an undecided child is deleted": Rules(deletable=lambda layout: layout.attempts),
     "a child begins at term 1": Rules(child_continues_terms=False),

@@ -40,7 +40,7 @@ from woodpecker.testing.internal.stream_model.splits.requests import (
 
 LAST_TERM = 3
 OPEN = ("fence", "read_layout", "cancel_attempt", "begin_term")
-SPLIT = ("store_attempt", "close", "seal", "create_child", "decide")
+SPLIT = ("store_attempt", "close", "seal", "create_child", "resign", "decide")
 NO_LAYOUT = LayoutRecord()
 
 
@@ -81,6 +81,7 @@ class State(NamedTuple):
         fenced: the term of the last leader that has fenced the parent's log.
         safe: the part of that log which survives a lost buffer, and how many requests it has.
         lost: the term in which the buffer was lost, or 0.
+        resigned: whether the leader of term ``fenced`` has stopped proving its ownership.
         mapped: the holder according to the coordinator's map.
         acknowledged: the requests that were written, without those of a lost buffer.
         epoch: the newest leader epoch that a client has seen.
@@ -92,6 +93,7 @@ class State(NamedTuple):
     layout: LayoutRecord = NO_LAYOUT
     fenced: int = 1
     lost: int = 0
+    resigned: bool = False
     has_ceded: bool = False
     mapped: str = ROOT
     acknowledged: tuple[str, ...] = ()
@@ -149,6 +151,12 @@ class HandoverModel(Model[State]):
             return f"C203, C206: the holder {holder} has no log"
         if any(fold_of(state.parent).next_seq < one.seq for one in state.layout.splits):
             return "C202: the parent has lost seqs that its child reads"
+        parent = fold_of(state.parent)
+        # A closed log takes no writes, but until it is fenced its leader can prove its ownership.
+        if parent.is_closed and state.may_write(parent.term) and not state.resigned:
+            current = fold_of(never_split(state.acknowledged))
+            if _end_of(parent) != _end_of(current):
+                return "C204, S10: the parent's read point misses what its child has acknowledged"
         for name, log in state.serving().items():
             if wrong := _wrong_answer(
                 self.rules.answer, log, state.acknowledged, is_holder=name == holder
@@ -210,7 +218,11 @@ class HandoverModel(Model[State]):
         yield f"leader {leader.term}: {name}", after._replace(leaders=running)
 
     def _fence(self, state: State, leader: Leader) -> _Stepped:
-        return (state._replace(fenced=leader.term), leader) if state.fenced < leader.term else None
+        return (
+            (state._replace(fenced=leader.term, resigned=False), leader)
+            if state.fenced < leader.term
+            else None
+        )
 
     def _read_layout(self, state: State, leader: Leader) -> _Stepped:
         return state, leader._replace(
@@ -262,6 +274,9 @@ class HandoverModel(Model[State]):
     def _create_child(self, state: State, leader: Leader) -> _Stepped:
         return state.with_log(leader.child, self._split_of(leader)[1]), leader
 
+    def _resign(self, state: State, leader: Leader) -> _Stepped:
+        return state._replace(resigned=state.resigned or state.fenced == leader.term), leader
+
     def _decide(self, state: State, leader: Leader) -> _Stepped:
         layout = self.rules.decided(state.layout, str(leader.term), [self._split_of(leader)[0]])
         return state._replace(layout=layout), leader
@@ -269,6 +284,10 @@ class HandoverModel(Model[State]):
     def _split_of(self, leader: Leader) -> tuple[Split, bytes]:
         cession = Cession(parent=ROOT, child=leader.child, below=MOVING + 1, slots=(MOVING,))
         return split_off(leader.log, cession, self.rules.cut)
+
+
+def _end_of(fold: Fold) -> int | None:
+    return fold.offsets[MOVING].next if MOVING in fold.offsets else None
 
 
 @cache
