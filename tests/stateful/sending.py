@@ -36,6 +36,9 @@ def _writes(run):
             require_equal(failed.error, Error.POLICY_VIOLATION, "a mirror's error code")
             if isinstance(step, KafkaTransaction):
                 await trial.kafka.end_transaction(commit=False)
+                # This records the abort as complete. A new leader would otherwise repeat its
+                # marker, which takes an offset if the mirror has been promoted by then.
+                await trial.kafka.init_producer(TRANSACTIONAL_ID)
         is_same = ends == [one.end for one in trial.reference.partitions]
         require(is_same and trial.transaction is None, "a mirror accepts a write", step)
 
