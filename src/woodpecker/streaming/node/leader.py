@@ -141,11 +141,10 @@ class PchannelLeader:
     ) -> None:
         settings, runtime, budget = context.settings, context.runtime, context.budget
         start = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=runtime.now_us())
-        self.name, self.term = name, term
+        self.name, self.term, self.layout = name, term, layout
         self.log, self.writer, self.history = log, writer, history
-        self.runtime, self.settings = runtime, settings
+        self.context, self.runtime, self.settings = context, runtime, settings
         self.earliest, self.index, self.lineage = earliest, index, index.lineage
-        self.context, self.layout = context, layout
         self.ended = asyncio.Event()
         self.sequencer = Sequencer(
             BatchQueue(writer),

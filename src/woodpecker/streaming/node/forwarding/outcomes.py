@@ -33,6 +33,7 @@ async def find_outcome(
     if vcid := request.vcid or channel_of(session.producer):
         log = leader.sequencer.fold.child_for(vcid) or leader.name
         aliases, is_complete = {log: aliases.get(log, session)}, True
+    found = forgotten = TransactionState(state=FORGOTTEN)
     for log, alias in aliases.items():
         asked = replace(request, producer=alias.producer, epoch=alias.epoch)
         if log == leader.name:
@@ -44,4 +45,4 @@ async def find_outcome(
             is_complete = False
         elif found.reason != NEVER_BEGUN:
             return found
-    return found if is_complete else TransactionState(state=FORGOTTEN)
+    return found if is_complete else forgotten
