@@ -14,7 +14,7 @@ from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming.codec.records import FEATURES, LAYOUT
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.requests import CreateChannel, DescribeCluster, Freeze
+from woodpecker.streaming.requests import ChangeChannel, CreateChannel, DescribeCluster, Freeze
 from woodpecker.streaming.split_requests import Rebalance
 
 
@@ -69,12 +69,14 @@ def test_a_dry_run_changes_nothing_and_leaves_out_a_frozen_member():
     run_cluster(scenario)
 
 
-def test_new_channels_use_the_new_logs_and_a_fourth_member_gets_one_more():
+def test_new_partitions_use_the_new_logs_and_a_fourth_member_gets_one_more():
     async def scenario(cluster):
         await grown(cluster)
         await cluster.rebalance()
         await cluster.client.create_channel("later", partitions=3)
         assert await cluster.spread("later") == [1, 1, 1]
+        await cluster.ask(ChangeChannel(name="orders", partitions=9))
+        assert await cluster.spread("orders") == [3, 3, 3]
         await cluster.grow(4)
         await cluster.client.create_channel("last", partitions=4)
         assert await cluster.spread("last") == [1, 1, 1, 1]

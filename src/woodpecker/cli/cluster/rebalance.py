@@ -88,5 +88,5 @@ def _cost_line(dollars: float | None) -> str:
         return "Requests to this store are free, so the new logs add nothing to the bill."
     return (
         f"At the present rate and S3's prices, the new logs add about ${dollars:,.0f} a month "
-        "for writing messages."
+        "for writing messages. That grows with the load, unless --max-cost-per-month limits it."
     )
