@@ -162,7 +162,7 @@ def test_a_channel_follows_the_default_retention_on_request(cli, channel) -> Non
     def age_s():
         return cli.json("channel", "describe", channel)["retention_age_s"]
 
-    assert cli("cluster", "retention", "--age-s", "1", "--apply-to", "misspelt").exit_code
+    assert cli("cluster", "retention", "--age-s", "1s", "--apply-to", "misspelt").exit_code
     assert b"forever" in cli.ok("cluster", "retention")
     assert b"604,800 s" in cli.ok("cluster", "retention", "--age-s", "7d")
     assert age_s() is None

@@ -59,3 +59,25 @@ def test_an_acl_is_added_listed_and_removed(cli):
     assert "describe-configs" in cli("acl", "add", "ann", "manage", "topic", "t").stderr
     cli.ok("acl", "remove", *words, "--deny")
     assert cli.json("acl", "list") == []
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("read topic *.cards", "a prefix followed by *"),
+        ("read topic a,b", "a prefix followed by *"),
+        ("read group *-test", "a prefix followed by *"),
+        ("write group g", "use all, read, delete"),
+        ("read cluster", "use all, create, alter"),
+    ],
+)
+def test_a_denial_that_would_deny_nothing_is_refused(cli, words, advice):
+    assert advice in cli.fails(3, "acl", "add", "ann", *words.split(), "--deny")
+    assert cli.json("acl", "list") == []
+
+
+def test_an_acl_for_an_unknown_user_is_added_with_a_warning(cli):
+    set_password(cli, "secret")
+    assert "no user 'nan'" in cli("acl", "add", "nan", "all", "topic", "*", "--deny").stderr
+    assert not cli("acl", "add", "*", "create", "cluster").stderr
+    assert len(cli.json("acl", "list")) == 2

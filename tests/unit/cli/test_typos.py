@@ -99,3 +99,8 @@ def test_who_takes_a_channel_for_a_log_is_told_what_to_type(cli: Cli) -> None:
     assert "use `woodpecker consume mail`" in cli.fails(4, "read", "mail")
     assert "use `woodpecker channel describe mail`" in cli.fails(4, "log", "describe", "mail")
     assert "'male' does not exist" in cli.fails(4, "append", "male", __file__)
+
+
+def test_a_short_default_retention_needs_its_unit(tmp_path):
+    done = Cli(str(tmp_path))("cluster", "retention", "--age-s", "7")
+    assert (done.exit_code, "7d" in done.stderr) == (2, True)

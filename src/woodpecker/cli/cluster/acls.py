@@ -8,7 +8,7 @@ import typer
 
 from woodpecker.cli.cluster.users import change, load_rules
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.output import print_json, print_table
+from woodpecker.cli.common.output import print_json, print_table, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, NotFound
 
@@ -56,12 +56,17 @@ def add(
     For example: woodpecker acl add alice read topic 'orders.*'
     """
     from woodpecker.streaming.core import users
+    from woodpecker.streaming.core.permissions import check_effect
 
     acl = _acl(user, operation, resource, name, host, is_deny=deny)
+    check_effect(acl)
     change(ctx, lambda before: users.with_acls(before, [acl]), f"added ACL: {acl}", waits=True)
     session: Session = ctx.obj
-    if not session.with_client(load_rules, reads=True).users:
+    known = session.with_client(load_rules, reads=True).users
+    if not known:
         typer.echo("ACLs apply to users, and there are none yet: see `woodpecker user`", err=True)
+    elif acl.user not in (*known, "*"):
+        warn(f"there is no user {acl.user!r} yet: check the name with `woodpecker user list`")
 
 
 def remove(

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.retention_requests import DefaultRetention
 
 MAX_AGE_S = ((1 << 63) - 1) // 1000
+UNIT_NEEDED_BELOW_S = 3_600
 
 
 def add_to(cluster: typer.Typer) -> None:
@@ -24,14 +25,24 @@ def add_to(cluster: typer.Typer) -> None:
     cluster.command("retention")(retention)
 
 
+def _age(text: str) -> float:
+    age_s = amount("_s", 0, MAX_AGE_S)(text)
+    # Someone who means 7 days or 168 hours would empty every topic that follows the default.
+    if 0 < age_s < UNIT_NEEDED_BELOW_S and text.strip()[-1].isdigit():
+        raise typer.BadParameter(
+            f"this would delete messages after {age_s} seconds: add a unit, as in {age_s}d or {age_s}s"
+        )
+    return age_s
+
+
 def retention(
     ctx: typer.Context,
     age_s: Annotated[
         int | None,
         typer.Option(
-            parser=amount("_s", 0, MAX_AGE_S),
+            parser=_age,
             metavar="AGE",
-            help="Set the default, in seconds or as a duration such as 7d. 0 removes it.",
+            help="Set the default, as a duration such as 7d. 0 removes it.",
         ),
     ] = None,
     apply_to: Annotated[

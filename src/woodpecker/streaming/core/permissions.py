@@ -201,6 +201,28 @@ class Permissions:
         return may(rules, who, Right.READ, name, topic) is not AccessVerdict.UNSEEN
 
 
+def check_effect(acl: Acl) -> None:
+    """Refuse a mistyped ACL that would decide nothing. Kafka's own requests accept those.
+
+    Raises:
+        InvalidRequest: Its operation does not exist for its resource, or its name matches nothing.
+    """
+    used = {
+        Operation.ALL,
+        *(one.operation for one in NEEDS.values() if one.resource is acl.resource),
+    }
+    if acl.resource is Resource.CLUSTER:
+        used |= {Operation.CREATE, Operation.CLUSTER_ACTION, Operation.IDEMPOTENT_WRITE}
+    if acl.operation not in used:
+        choices = ", ".join(one for one in Operation if one in used)
+        raise InvalidRequest(f"a {acl.resource} has no operation {acl.operation}: use {choices}")
+    has_inner_wildcard = WILDCARD in acl.name and (acl.is_prefix or acl.name != WILDCARD)
+    if has_inner_wildcard or (acl.resource is Resource.TOPIC and not _can_match_a_channel(acl)):
+        raise InvalidRequest(
+            f"{acl.name!r} would match no {acl.resource}: give one name, or a prefix followed by *"
+        )
+
+
 def _can_match_a_channel(acl: Acl) -> bool:
     """Kafka accepts names such as the literal ``orders*``, which match no topic."""
     try:
