@@ -101,3 +101,26 @@ def test_a_standby_takes_over_when_its_source_is_gone(start, tmp_path):
         assert "orders is promoted" in standby.run("mirror", "promote", "orders*", "--force")
     standby.produce("orders", [("k", "after the failover")])
     assert standby.group_lags() == {"billing": 1}
+
+
+def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_path):
+    primary, reader = start("primary", "--read", "orders")
+    standby, _ = start("standby")
+    for name in ("orders", "hidden"):
+        primary.run("channel", "create", name)
+    file = tmp_path / "source.properties"
+    file.write_text(
+        f"bootstrap.servers={primary.service.servers[0].kafka}\nsecurity.protocol=SASL_SSL\n"
+        f"ssl.ca.location={reader.login.tls.ca_file}\nsasl.mechanism=PLAIN\n"
+        f"sasl.username=ann\nsasl.password={reader.login.key.partition(':')[2]}\n"
+    )
+    config = f"--client-config={file}"
+    plan = standby.json("mirror", "run", config, "--topics=orders,hidden", "--dry-run")
+    standby.run("mirror", "run", config, "--once")
+    for _ in range(2):
+        standby.run("mirror", "promote", "orders", config)
+    for side in (primary, standby):
+        side.produce("orders", [("k", "late")])
+    with pytest.raises((AssertionError, Refused), match="offsets 0 to 0 only in the source"):
+        standby.run("mirror", "promote", "orders", config)
+    assert "no topic that matches hidden" in plan["notes"][0]

@@ -26,6 +26,7 @@ TICK_MS = 50
 RETRY_MS = 500
 SURVEY_MS = 5_000
 SETTINGS_MS = 30_000
+IDLE_GROUP_ROUNDS = 6
 RECHECK_MS = 60_000
 REPEAT_WARNING_MS = 60_000
 
@@ -91,6 +92,7 @@ class Copier:
         self._groups: dict[str, dict[Key, Committed]] = {}
         self._warned_ms: dict[str, float] = {}
         self._recheck_ms = 0.0
+        self._group_rounds = 0
         self._needs_retry = False
 
     @property
@@ -289,11 +291,14 @@ class Copier:
         placed = [one for one in self._positions if one.first_end >= 0]
         ends = {(one.there.topic, one.there.number): (one.here, one.copied) for one in placed}
         errors = []
+        # A group that is idle in the source may have been deleted here, or may have expired.
+        includes_idle = self._group_rounds % IDLE_GROUP_ROUNDS == 0
+        self._group_rounds += 1
 
         async def copy(group: SourceGroup) -> None:
             try:
                 wanted = await wanted_offsets(self._link, group, ends)
-                if wanted and wanted != self._groups.get(group.name):
+                if wanted and (includes_idle or wanted != self._groups.get(group.name)):
                     own = {key: ends[key] for key in wanted}
                     state, arrived = await copy_group(self._link, group, own)
                     self._groups[group.name] = wanted if state.has_moved else arrived

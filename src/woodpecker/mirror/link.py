@@ -11,7 +11,7 @@ from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
 from woodpecker.kafka.backend.topics import change_request, create_request
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, is_name
-from woodpecker.mirror.core.rules import Comparison, identity_problem
+from woodpecker.mirror.core.rules import NOT_A_MIRROR, Comparison, identity_problem
 from woodpecker.mirror.core.settings import CopiedSettings, changes
 from woodpecker.mirror.source import Source, SourcePartition, SourceTopic, grouped
 from woodpecker.runtime.retry import with_retries
@@ -134,6 +134,6 @@ def topic_problem(here: Channel, topic: SourceTopic | None, *, allow_gaps: bool 
     """Say why a topic here cannot continue as the copy of ``topic``, or return "" if it can."""
     mirrored = source_of(here.attributes)
     if mirrored is None:
-        return "a topic of this name exists here and is not a mirror: delete it here first"
+        return NOT_A_MIRROR
     stopped = "" if allow_gaps else dict(here.attributes).get(STOPPED, "")
     return identity_problem(mirrored.topic_id, None if topic is None else topic.id) or stopped

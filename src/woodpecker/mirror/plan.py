@@ -43,9 +43,7 @@ async def plan_topics(
     """
     there = [one for one in (await link.source.topics()).values() if one.name in selection]
     if not there:
-        raise NotFound(
-            f"{link.source.servers} shows this user no topic that matches {', '.join(selection.patterns)}"
-        )
+        raise NotFound(no_match(link.source.servers, selection.patterns))
     existing = {one.name: one for one in await link.mirrors.topics()}
 
     async def plan(topic: SourceTopic) -> PlannedTopic:
@@ -69,6 +67,14 @@ async def plan_topics(
         return planned
 
     return await in_pool(plan, there, AT_ONCE)
+
+
+def no_match(servers: str, patterns: Sequence[str]) -> str:
+    """Say that these patterns select nothing in the source, and what the reason may be."""
+    return (
+        f"{servers} shows this user no topic that matches {', '.join(patterns)}: check the user's "
+        "permissions and --exclude, and write patterns such as 'orders*', not regular expressions"
+    )
 
 
 async def plan_groups(link: Link, selection: Selection) -> tuple[list[str], list[str]]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from woodpecker.errors import Conflict, OutcomeUnknown, Unavailable
-from woodpecker.mirror.core.rules import Selection
+from woodpecker.mirror.core.rules import NOT_A_MIRROR, Selection
 from woodpecker.mirror.groups import Ends, copy_group, wanted_offsets
-from woodpecker.mirror.link import AT_ONCE, STOPPED, Link
+from woodpecker.mirror.link import AT_ONCE, STOPPED, Compared, Link
 from woodpecker.mirror.source import SourceGroup
 from woodpecker.mirror.status import ComparedTopic, compare_topics
 from woodpecker.runtime.waves import in_pool
@@ -46,16 +46,34 @@ async def promote(link: Link, topics: Sequence[Channel], selection: Selection) -
 
     complete = await link.patiently(lambda: _prepare(link, topics, selection))
     promoted = await in_pool(make_writable, complete, AT_ONCE)
+    await check_late_writes(link, [one.name for one in topics])
+    return promoted
+
+
+async def check_late_writes(link: Link, names: Collection[str]) -> None:
+    """Check that the source still ends where these topics were promoted.
+
+    Raises:
+        Conflict: It has more.
+        OutcomeUnknown: It could not be asked.
+    """
+
+    async def compare() -> list[Compared]:
+        there = await link.source.topics()
+        wanted = there.keys() & names
+        topics = [one for one in await link.mirrors.topics() if one.name in wanted]
+        pairs = await in_pool(lambda one: link.pairs(there[one.name], one), topics, AT_ONCE)
+        return await link.compare({one: own[one] for own in pairs for one in own})
+
     try:
-        after = await link.patiently(lambda: compare_topics(link, topics))
+        after = await link.patiently(compare)
     except Unavailable as error:
         raise OutcomeUnknown(
             f"the topics are promoted, but the source could not be checked for late writes: {error}"
         ) from error
     late = [
         f"{one.there} has offsets {one.offsets.copied} to {one.offsets.end - 1} only in the source"
-        for topic in after
-        for one in topic.partitions
+        for one in after
         if one.offsets.end > one.offsets.copied
     ]
     if late:
@@ -63,7 +81,6 @@ async def promote(link: Link, topics: Sequence[Channel], selection: Selection) -
             "the topics are promoted, but a producer still wrote to the source; stop it, and send "
             f"these messages again: {'; '.join(late)}"
         )
-    return promoted
 
 
 async def force(mirrors: Mirrors, topics: Sequence[Channel]) -> list[Promoted]:
@@ -102,16 +119,17 @@ async def _prepare(
     link: Link, topics: Sequence[Channel], selection: Selection
 ) -> list[ComparedTopic]:
     """Check the messages, and copy the latest settings, starts and group offsets."""
-    known = {one.name for one in await link.mirrors.topics()}
-    absent = [
-        name for name in await link.source.topics() if name in selection and name not in known
-    ]
-    _refuse(
-        [
-            f"{name} exists only in the source: mirror it, or leave it out with --exclude"
-            for name in absent
-        ]
-    )
+    known = {one.name: one for one in await link.mirrors.topics()}
+
+    async def why_not_copied(name: str) -> str:
+        if name not in known:
+            return f"{name} exists only in the source: mirror it, or leave it out with --exclude"
+        # A client that was moved too early may have created an empty topic of this name.
+        is_copy = source_of(known[name].attributes) or await link.is_promoted(known[name])
+        return "" if is_copy else f"{name}: {NOT_A_MIRROR}"
+
+    selected = [name for name in await link.source.topics() if name in selection]
+    _refuse(await in_pool(why_not_copied, selected, AT_ONCE))
     compared = await _complete(link, topics)
     await in_pool(lambda topic: _align(link, topic), compared, AT_ONCE)
     ends = {

@@ -87,7 +87,7 @@ class Source:
                 raise
             # Kafka's protocol has no error for this. The broker just closes the connection.
             raise Unavailable(
-                f"{error}; if it needs TLS or a login, check --client-config"
+                f"{error}; check that this is a Kafka port and, for TLS or a login, check --client-config"
             ) from error
         topics = (_topic_of(answer, one) for one in answer.topics if not one.is_internal)
         return {one.name: one for one in sorted(topics, key=lambda one: one.name)}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from woodpecker.mirror.core.rules import Selection, copy_problem, promotion_problem
+from woodpecker.mirror.core.rules import START_AGAIN, Selection, copy_problem, promotion_problem
 from woodpecker.mirror.link import AT_ONCE, Compared, Link, topic_problem
 from woodpecker.mirror.source import SourceGroup, SourcePartition, SourceTopic
 from woodpecker.runtime.waves import in_pool
@@ -66,8 +66,12 @@ class ComparedTopic:
         """Why the topic cannot be promoted, or ""."""
         if self.stop_reason or self.there is None:
             return self.stop_reason
-        if len(self.there.partitions) != self.here.partitions:
-            return f"it has {self.here.partitions} partitions here and {len(self.there.partitions)} in the source: let `mirror run` catch up"
+        here, there = self.here.partitions, len(self.there.partitions)
+        counts = f"it has {here} partitions here and {there} in the source"
+        if 0 < there < here:
+            return f"{counts}: add the others to the source too, or {START_AGAIN}"
+        if here != there:
+            return f"{counts}: let `mirror run` catch up"
         return self._first([promotion_problem(one.offsets) for one in self.partitions])
 
     @staticmethod

@@ -11,8 +11,10 @@ from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.mirror.kit import ALL, Pair, a_pair, messages_of
 
 from woodpecker.errors import Conflict
+from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest
 from woodpecker.kafka.wire.records_api import FetchRequest
 from woodpecker.mirror import pipeline, promotion
+from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.plan import plan_topics
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -240,4 +242,43 @@ async def test_a_plan_names_what_cannot_be_copied_and_creates_nothing():
         new, taken = await plan_topics(pair.link, ALL, is_thorough=True)
         assert (new.action, new.lag, taken.action) == ("create", 2, "refuse")
         assert "confluent.tier.enable=true is not copied" in new.notes[0]
+        assert "check that the source is not this service" in taken.problem
         assert [one.name for one in await pair.mirrors.topics()] == ["taken"]
+
+
+@on_virtual_time
+async def test_promotion_does_not_take_an_ordinary_topic_of_the_same_name_for_a_copy():
+    async with a_pair() as pair:
+        await pair.there.create("earlier")
+        await pair.copy()
+        earlier, topic = await pair.mirrors.topics()
+        await promotion.force(pair.mirrors, [earlier])
+        for side in (pair.here, pair.there):
+            await side.create("taken")
+        with pytest.raises(Conflict, match=r"nothing was promoted; taken: .* not a mirror"):
+            await promotion.promote(pair.link, [topic], ALL)
+        assert await promotion.promote(pair.link, [topic], Selection(excluded=["taken"]))
+
+
+@on_virtual_time
+async def test_promotion_says_what_to_do_about_partitions_that_were_added_here():
+    async with a_pair() as pair:
+        await pair.copy()
+        await pair.target.context.topics.grow("t", 2)
+        with pytest.raises(Conflict, match="add the others to the source"):
+            await pair.promote()
+        await pair.source.context.topics.grow("t", 2)
+        assert [one.ends for one in await pair.promote()] == [[0, 0]]
+
+
+@on_virtual_time
+async def test_an_idle_group_is_copied_again_after_it_was_deleted_here():
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"0", b"1"))
+        await commit(pair.there, "g", "t", 1)
+        async with pair.running():
+            await asyncio.sleep(6)
+            await commit(pair.here, "g", "t", 2)
+            await pair.here.ask(DeleteGroupsRequest(groups_names=["g"]))
+            await asyncio.sleep(32)
+            assert await offsets(pair.here, "g") == {"t": 1}

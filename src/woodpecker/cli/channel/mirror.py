@@ -10,7 +10,7 @@ import typer
 
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers
-from woodpecker.cli.common.output import counted, print_json, print_table, time_text
+from woodpecker.cli.common.output import counted, print_json, print_table, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.core.text import one_line
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from woodpecker.mirror.promotion import Promoted
     from woodpecker.mirror.status import GroupStatus, TopicStatus
     from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.requests import Channel
 
 PATTERNS = "Names or patterns such as 'orders*'."
 ConfigFile = Annotated[
@@ -180,18 +181,38 @@ def promote(
         )
     selection = _selection(patterns, exclude)
 
+    async def check_again(admin: AdminClient, names: list[str], stored: str) -> None:
+        # A promoted topic no longer names its source.
+        if source or client_config:
+            async with open_link(
+                admin.mirrors, *find_source(source, client_config, stored or source or "")
+            ) as link:
+                await promotion.check_late_writes(link, names)
+        else:
+            warn(
+                f"did not check the source for late writes to {counted(len(names), 'topic')} promoted "
+                "earlier: to do that, add --source HOST:PORT"
+            )
+
     async def work(admin: AdminClient) -> list[Promoted]:
         found = await mirrored_topics(admin.mirrors, selection)
         topics = [one for own in found.values() for one in own]
         earlier = await promotion.promoted_earlier(admin.mirrors, selection)
         names = [*(one.name for one in topics), *(one.topic for one in earlier)]
-        for pattern in selection.patterns:
-            if not any(name in Selection([pattern]) for name in names):
-                raise NotFound(
-                    f"no mirrored topic matches {pattern!r}: see `woodpecker mirror status`"
-                )
-        if force or not topics:
+        if unmatched := selection.unmatched(names):
+            raise NotFound(
+                f"no mirrored topic matches {unmatched[0]!r}: see `woodpecker mirror status`"
+            )
+        if force:
             return earlier + await promotion.force(admin.mirrors, topics)
+        promoted = await promote_checked(admin, found) if found else []
+        if earlier:
+            await check_again(admin, [one.topic for one in earlier], min(found, default=""))
+        return earlier + promoted
+
+    async def promote_checked(
+        admin: AdminClient, found: dict[str, list[Channel]]
+    ) -> list[Promoted]:
         if len(found) > 1 and not source:
             raise InvalidRequest(
                 f"these topics come from {' and '.join(found)}: promote them separately, or give --source if that is one cluster"
@@ -205,7 +226,8 @@ def promote(
                 raise Unavailable(
                     f"{error}; if the source is gone for good, use --force"
                 ) from error
-            return earlier + await promotion.promote(link, topics, selection)
+            topics = [one for own in found.values() for one in own]
+            return await promotion.promote(link, topics, selection)
 
     promoted = sorted(with_admin(session, work), key=lambda one: one.topic)
     lines = [

@@ -20,7 +20,14 @@ from woodpecker.mirror.client_config import ClientConfig
 from woodpecker.mirror.copier import Copier, Progress
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.link import Link
-from woodpecker.mirror.plan import PROMOTED, REFUSE, PlannedTopic, plan_groups, plan_topics
+from woodpecker.mirror.plan import (
+    PROMOTED,
+    REFUSE,
+    PlannedTopic,
+    no_match,
+    plan_groups,
+    plan_topics,
+)
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.admin import AdminClient
@@ -66,7 +73,8 @@ class MirrorRun:
         self, link: Link, topics: list[PlannedTopic], acls: AclCopier | None
     ) -> None:
         groups, share_groups = await link.patiently(lambda: plan_groups(link, self.selection))
-        notes = [f"{one.topic}: {note}" for one in topics for note in one.notes]
+        notes = self._unmatched(topics)
+        notes += [f"{one.topic}: {note}" for one in topics for note in one.notes]
         notes += [f"the state of share group {name} is not copied" for name in share_groups]
         problems, acl_count = [f"{one.topic}: {one.problem}" for one in topics if one.problem], 0
         if acls is None:
@@ -107,6 +115,8 @@ class MirrorRun:
                 f"{counted(len(refused), 'topic')} cannot be mirrored (see --dry-run and --exclude); "
                 f"{refused[0].topic}: {refused[0].problem}"
             )
+        for note in self._unmatched(topics):
+            warn(note)
         remember(self.servers, self.file)
         if acls is not None:
             await acls.copy(_copied(topics))
@@ -123,6 +133,11 @@ class MirrorRun:
         finally:
             await cancel_and_wait(reporting)
             self._print(copier.progress, 0)
+
+    def _unmatched(self, topics: list[PlannedTopic]) -> list[str]:
+        # This is no error, because such a topic may be created later.
+        patterns = self.selection.unmatched([one.topic for one in topics])
+        return [no_match(self.servers, patterns)] if patterns else []
 
     async def _report(self, copier: Copier, runtime: Runtime) -> None:
         before, pause_ms = copier.progress, FIRST_PROGRESS_MS

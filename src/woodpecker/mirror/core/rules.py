@@ -9,6 +9,10 @@ from fnmatch import fnmatchcase
 START_AGAIN = "delete the topic here to copy it again"
 OR_ALLOW_GAPS = f"{START_AGAIN}, or accept the loss with `mirror run --allow-gaps`"
 OR_FORCE = f"{START_AGAIN}, or keep the copy with `mirror promote --force`"
+NOT_A_MIRROR = (
+    "a topic of this name exists here and is not a mirror: check that the source is not this "
+    "service, then leave the topic out with --exclude, or delete it here if nobody needs its messages"
+)
 TOMBSTONES_LOST = (
     "the copy has lagged for longer than delete.retention.ms, so it may hold keys whose tombstones "
     f"the source has removed: {OR_ALLOW_GAPS}"
@@ -25,6 +29,10 @@ class Selection:
     def __contains__(self, name: str) -> bool:
         is_excluded = any(fnmatchcase(name, one) for one in self.excluded)
         return not is_excluded and any(fnmatchcase(name, one) for one in self.patterns)
+
+    def unmatched(self, names: Sequence[str]) -> list[str]:
+        """Return the patterns that match none of these names."""
+        return [one for one in self.patterns if not any(fnmatchcase(name, one) for name in names)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
