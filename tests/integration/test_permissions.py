@@ -724,8 +724,8 @@ KAFKA = {
         OPERATE,
         kafka(replicas_api.AlterReassignmentsRequest(topics=[])),
     ),
-    # These four neither show nor change anything.
-    "ListPartitionReassignments": (ANY_USER, kafka(replicas_api.ListReassignmentsRequest())),
+    "ListPartitionReassignments": (OPERATE, kafka(replicas_api.ListReassignmentsRequest())),
+    # These three neither show nor change anything.
     "DescribeClientQuotas": (ANY_USER, kafka(cluster_api.DescribeClientQuotasRequest())),
     "AlterClientQuotas": (ANY_USER, kafka(cluster_api.AlterClientQuotasRequest(entries=[]))),
     "ListConfigResources": (ANY_USER, kafka(cluster_api.ListConfigResourcesRequest())),

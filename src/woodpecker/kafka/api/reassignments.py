@@ -40,9 +40,13 @@ CANNOT_MOVE = (
 
 
 async def list_ongoing(
-    _context: RequestContext, _request: ListReassignmentsRequest
+    context: RequestContext, _request: ListReassignmentsRequest
 ) -> ListReassignmentsResponse:
     """Report that no reassignment is in progress, which is always so."""
+    try:
+        check(context, Action.DESCRIBE_CLUSTER)
+    except KafkaRefusal as refused:
+        return ListReassignmentsResponse(error_code=refused.reason, error_message=refused.message)
     return ListReassignmentsResponse()
 
 
