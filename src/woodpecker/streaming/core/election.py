@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from woodpecker.core.membership import Sighting
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.reachability import is_lost
 from woodpecker.streaming.core.records import CoordinatorRecord
 
@@ -46,7 +47,7 @@ def may_stand_early(
 def elected(before: CoordinatorRecord | None, holder: str, address: str) -> CoordinatorRecord:
     """The record of a new holder: the epoch grows with every change."""
     epoch = 0 if before is None else before.epoch
-    return CoordinatorRecord(epoch=epoch + 1, holder=holder, address=address)
+    return CoordinatorRecord(epoch=epoch + 1, holder=holder, address=address, features_max=LEVEL)
 
 
 def beaten(record: CoordinatorRecord, ttl_ms: int = 0) -> CoordinatorRecord:

@@ -38,6 +38,7 @@ class CoordinatorRecord:
     address: str
     beat: int = 0
     ttl_ms: int = 0
+    features_max: int = 1  # versions before level 5 do not write it
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.codec.records import COUNTERS, FEATURES, NODES
+from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES
 from woodpecker.streaming.core.features import FIRST, LEVEL, first_level, too_old
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -65,13 +65,21 @@ async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
 
     Owners notice by themselves: at the next request that needs it, or within a minute.
 
-    Raises: Refused: INVALID: a node that is there does not know the level: upgrade or drain it first.
+    Raises: Refused: INVALID: a node or the coordinator does not know the level: upgrade or drain it first.
         WoodpeckerError.
     """
     nodes = [stored.record for stored in (await records.all(NODES)).values()]
     old = too_old(nodes, level)
     if old:
         text = f"nodes {', '.join(old)} do not know feature level {level}: upgrade them first"
+        raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+    # A coordinator that runs by itself has no node record, and an old one would ignore ACLs.
+    leading = (await records.load(COORDINATOR)).record
+    if leading is not None and leading.holder and leading.features_max < level:
+        text = (
+            f"the coordinator at {leading.address} does not know feature level {level}: "
+            "start it with this version first"
+        )
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
     def decide(found: Features | None) -> Features:

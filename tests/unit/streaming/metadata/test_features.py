@@ -5,9 +5,10 @@ from __future__ import annotations
 import pytest
 
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
-from woodpecker.streaming.codec.records import COUNTERS, FEATURES, NODES
+from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES
+from woodpecker.streaming.core.election import abdicated, elected
 from woodpecker.streaming.core.features import FIRST, LEVEL
-from woodpecker.streaming.core.records import Counters, Features, NodeRecord
+from woodpecker.streaming.core.records import CoordinatorRecord, Counters, Features, NodeRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.features import find_level, raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -60,5 +61,18 @@ def test_a_store_that_is_first_used_between_the_two_reads_is_not_taken_for_an_ol
 
         store.load = overtaken
         assert await find_level(store) == LEVEL
+
+    run(story())
+
+
+def test_an_older_coordinator_without_a_node_prevents_the_upgrade():
+    async def story():
+        store, old = records(), CoordinatorRecord(epoch=1, holder="a", address="h:1")
+        version = await store.put(COORDINATOR, old, expect=None)
+        with pytest.raises(Refused, match="coordinator at h:1"):
+            await raise_level(store)
+        for successor in (abdicated(old), elected(old, "b", "h:1")):
+            version = await store.put(COORDINATOR, successor, expect=version)
+            assert await raise_level(store) == Features(level=LEVEL)
 
     run(story())
