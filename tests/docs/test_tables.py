@@ -1,9 +1,9 @@
 """docs/tables.md: its blocks run as printed."""
 
 import asyncio
-from datetime import UTC, datetime, timedelta
 from importlib.util import find_spec
 
+import msgspec
 import pyarrow as pa
 import pytest
 from tests.docs import pages
@@ -20,8 +20,7 @@ ORDER = b'{"state": "NY", "total": 2.5, "paid_at": "2013-01-01T10:00:00Z"}'
 def names():
     modules = ("duckdb", "pandas", "polars")
     found = {name: pytest.importorskip(name, reason="pip install -e '.[dev]'") for name in modules}
-    an_hour_ago = datetime.now(UTC) - timedelta(hours=1)
-    return {**found, "pyarrow": pa, "asyncio": asyncio, "an_hour_ago": an_hour_ago}
+    return {**found, "pyarrow": pa, "asyncio": asyncio}
 
 
 async def test_the_flights(names, tmp_path, capsys):
@@ -36,7 +35,7 @@ async def test_the_flights(names, tmp_path, capsys):
 
 
 def test_the_blocking_blocks(names):
-    first, _, with_schema, _ = pages.blocks(PAGE, "python")
+    first, _, with_schema, *_ = pages.blocks(PAGE, "python")
     with (
         wp.blocking.connect("memory://") as store,
         wp.blocking.streaming.Standalone(store) as service,
@@ -49,6 +48,10 @@ def test_the_blocking_blocks(names):
         assert eval(first.splitlines()[1], names).fetchall() == [("NY", 5.0)]
         exec(with_schema, names)
         assert names["orders"].read_all()["paid_at"][0].as_py().year == 2013
+        with names["log"].open_writer() as writer:
+            writer.append(msgspec.msgpack.encode({"celsius": 20}))
+        exec(pages.blocks(PAGE, "python", section="Other formats")[0], names)
+        assert names["readings"].read_all()["celsius"].to_pylist() == [20]
 
 
 async def test_the_asyncio_block(names, tmp_path):

@@ -51,8 +51,18 @@ def test_a_consumer_reads_twice_and_gets_errors_with_their_position(channel, tot
         seq = producer.send(b'{"total": "much"}').seq
     assert total(orders) == 45
     with pytest.raises(Exception, match=rf"position {seq}\.0 of channel 'orders' \(partition 2"):
-        total(channel.to_arrow(payload="json"))
+        total(channel.to_arrow(payload="json", infer_rows=1))
     assert total(channel.to_arrow(payload="json", errors="null")) == 45
+
+
+def test_duckdb_reads_mixed_types_and_names_that_differ_in_case(channel, caplog):
+    with channel.producer() as producer:
+        producer.send(b'{"total": "much", "userId": 1, "userID": 18446744073709551615}')
+    with duckdb.connect() as connection:
+        connection.register("orders", channel.to_arrow(payload="json"))
+        query = "select userId, userID_1 from orders where total = 'much'"
+        assert connection.sql(query).fetchall() == [(1, 2**64 - 1)]
+    assert "'userID' differs from 'userId' only in case" in caplog.text
 
 
 def test_duckdb_joins_a_stream_with_itself(channel):

@@ -18,4 +18,4 @@ def test_it_shows_rates_and_memory(tmp_path):
     assert [[*row["figures"], *row["limit"]] for row in rows] == [
         ["rows_s", "rows_s"],
         ["peak_rss_mb", "peak_rss_mb"],
-    ] * 2
+    ] * 2 + [["rows_s", "rows_s"]]

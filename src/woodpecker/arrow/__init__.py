@@ -5,6 +5,7 @@ The modules of this package import pyarrow, so callers load them only after ``re
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from importlib import import_module
 from typing import Literal
 
@@ -13,6 +14,8 @@ from woodpecker.errors import InvalidRequest
 PayloadForm = Literal["binary", "text", "json"]
 OnError = Literal["raise", "null"]
 OnUnknownField = Literal["error", "ignore"]
+InferRows = int | Literal["all"]
+DecodeFunction = Callable[[bytes], object]
 
 
 def require_pyarrow() -> None:

@@ -1,100 +1,213 @@
-"""Infers a schema from JSON payloads.
+"""Infers a schema that holds every value of some decoded payloads.
 
-Arrow's own inference gives up at the first conflict and takes some strings for times. This one
-chooses the type that most values of a field have, so that only the odd payloads do not fit.
+Arrow's own inference gives up at the first conflict, rounds large integers, and takes some strings
+for times. This one falls back to text for a field whose values have no common type.
 """
 
 from __future__ import annotations
 
-from codecs import BOM_UTF8
-from collections import Counter
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from itertools import chain, repeat
+from types import NoneType
+from typing import Any
 
 import msgspec
 import pyarrow as pa
 
-from woodpecker.errors import InvalidRequest
+from woodpecker.arrow.decoding import Repeated
+from woodpecker.arrow.floats import MAX_EXACT_INTEGER, is_rounded, may_be_rounded
 
 MAX_FIELDS = 2_000
 # Arrow's C interface refuses types that are nested more than 64 levels deep.
 MAX_DEPTH = 32
+DECIMAL_DIGITS = 38
+# An object with this many fields probably has data, such as ids, as its keys.
+_MAP_FIELDS = 500
 
+_SAME_AS: dict[type, type] = {msgspec.Raw: float, tuple: list}
 _SCALARS: dict[type, pa.DataType] = {
     bool: pa.bool_(),
-    int: pa.int64(),
-    float: pa.float64(),
     str: pa.string(),
+    bytes: pa.binary(),
+    date: pa.date32(),
+    time: pa.time64("us"),
+    timedelta: pa.duration("us"),
 }
+
+
+@dataclass(frozen=True, slots=True)
+class Fields:
+    """The schema of payloads. With ``has_others``, one more column takes the fields it lacks."""
+
+    schema: pa.Schema
+    has_others: bool = False
 
 
 class _Shape:
     """Describes the values that were found at one place in the payloads."""
 
-    __slots__ = ("counts", "fields", "item")
-
-    def __init__(self) -> None:
-        self.counts: dict[type, int] = {}
+    def __init__(self, depth: int) -> None:
+        self.depth = depth
+        self.counts = Counter[type]()
         self.fields: dict[str, _Shape] = {}
         self.item: _Shape | None = None
+        self.lowest = self.highest = 0
+        self.scale = self.whole_digits = 0
+        self.has_zone = False
+        self.is_text = depth > MAX_DEPTH
+
+    def make_text(self) -> None:
+        self.is_text, self.fields, self.item = True, {}, None
+
+    def walk(self) -> Iterator[_Shape]:
+        yield self
+        for inner in filter(None, (*self.fields.values(), self.item)):
+            yield from inner.walk()
+
+    def size(self) -> int:
+        return sum(len(shape.fields) for shape in self.walk())
+
+    def votes(self) -> Counter[type]:
+        """Count the values by type. Integers count as fractions if there are any."""
+        number = next((kind for kind in (float, Decimal) if kind in self.counts), int)
+        votes = Counter[type]()
+        for kind, count in self.counts.items():
+            votes[number if kind is int else kind] += count
+        return votes
 
 
 class Inference:
-    """Counts the types of the values in each field."""
+    """Collects the types of each field.
 
-    def __init__(self) -> None:
-        self._shape = _Shape()
-        self._fields = 0
+    With ``by_majority``, a field of several types gets the most common one instead of text.
+    """
 
-    def add(self, payloads: Iterable[bytes | None]) -> None:
-        """Count the values of these payloads. Raises: InvalidRequest: there are too many fields."""
-        for payload in payloads:
-            try:
-                value = msgspec.json.decode((payload or b"").removeprefix(BOM_UTF8))
-            except (msgspec.DecodeError, ValueError, RecursionError):
-                # Reading reports this payload.
-                continue
-            if type(value) is dict:
-                self._count(self._shape, value, 0)
+    def __init__(self, *, by_majority: bool) -> None:
+        self._by_majority = by_majority
+        self._root = _Shape(0)
+        self._has_others = False
 
-    def schema(self) -> pa.Schema:
+    def add(self, payloads: list[dict[str, Any] | None]) -> None:
+        """Take these decoded payloads into account."""
+        self._add_objects(self._root, list(filter(None, payloads)))
+        self._limit_fields()
+
+    def fields(self) -> Fields:
         """Return the fields in the order in which they first appeared."""
-        return pa.schema([(name, _type_of(shape)) for name, shape in self._shape.fields.items()])
+        fields = [(name, _type_of(shape)) for name, shape in self._root.fields.items()]
+        return Fields(pa.schema(fields), self._has_others)
 
-    def _count(self, shape: _Shape, value: object, depth: int) -> None:
-        if value is None or depth > MAX_DEPTH:
+    def is_irregular(self) -> bool:
+        """Return whether some values had to become text."""
+        return self._has_others or any(shape.is_text for shape in self._root.walk())
+
+    def _add(self, shape: _Shape, values: list[Any]) -> None:
+        kinds = dict.fromkeys(map(type, values))
+        for kind in kinds:
+            if kind is NoneType or kind is Repeated or shape.is_text:
+                continue
+            alike = values if len(kinds) == 1 else [one for one in values if type(one) is kind]
+            shape.counts[_SAME_AS.get(kind, kind)] += len(alike)
+            if kind is dict:
+                self._add_objects(shape, alike)
+            elif kind is list or kind is tuple:
+                shape.item = shape.item or _Shape(shape.depth + 1)
+                self._add(shape.item, list(chain.from_iterable(alike)))
+            else:
+                _measure(shape, kind, alike)
+        if not self._by_majority and len(shape.counts) > 1 and len(shape.votes()) > 1:
+            shape.make_text()
+
+    def _add_objects(self, shape: _Shape, objects: list[dict[str, Any]]) -> None:
+        for name, values in _by_field(objects).items():
+            if name not in shape.fields:
+                if len(shape.fields) < MAX_FIELDS:
+                    shape.fields[name] = _Shape(shape.depth + 1)
+                elif shape is self._root:
+                    self._has_others = True
+                    continue
+                else:
+                    shape.make_text()
+                    return
+            self._add(shape.fields[name], values)
+
+    def _limit_fields(self) -> None:
+        """Turn objects into text until few enough fields remain: first maps, then rare objects."""
+        excess = self._root.size() - MAX_FIELDS
+        if excess <= 0:
             return
-        kind = type(value)
-        shape.counts[kind] = shape.counts.get(kind, 0) + 1
-        if type(value) is dict:
-            for name, item in value.items():
-                if name not in shape.fields:
-                    self._count_field()
-                    shape.fields[name] = _Shape()
-                self._count(shape.fields[name], item, depth + 1)
-        elif type(value) is list:
-            shape.item = shape.item or _Shape()
-            for item in value:
-                self._count(shape.item, item, depth + 1)
+        objects = [shape for shape in self._root.walk() if shape.fields and shape.depth]
+        objects.sort(key=lambda one: (len(one.fields) < _MAP_FIELDS, one.counts[dict], -one.depth))
+        for shape in objects:
+            excess -= shape.size()
+            # The inner objects are emptied too, so that their fields are not subtracted again.
+            for inner in list(shape.walk()):
+                inner.make_text()
+            if excess <= 0:
+                return
 
-    def _count_field(self) -> None:
-        self._fields += 1
-        if self._fields > MAX_FIELDS:
-            raise InvalidRequest(
-                f"the payloads have more than {MAX_FIELDS} different fields: give a schema with "
-                "those that you need and unknown_fields='ignore', or use payload='text'"
-            )
+
+def _by_field(objects: list[dict[str, Any]]) -> dict[str, list[Any]]:
+    names = dict.fromkeys(chain.from_iterable(objects))
+    # Looking up every name in every object is faster, unless most of them are missing.
+    if len(names) * len(objects) <= 3 * sum(map(len, objects)):
+        return {name: list(map(dict.get, objects, repeat(name))) for name in names}
+    found = defaultdict(list)
+    for one in objects:
+        for name, value in one.items():
+            found[name].append(value)
+    return found
+
+
+def _measure(shape: _Shape, kind: type, values: list[Any]) -> None:
+    """Note the range and precision that a column needs for these values."""
+    if kind is int:
+        shape.lowest = min(shape.lowest, *values)
+        shape.highest = max(shape.highest, *values)
+    elif kind is msgspec.Raw:
+        if may_be_rounded(msgspec.json.encode(values)) and any(map(is_rounded, values)):
+            shape.make_text()
+    elif kind is datetime:
+        shape.has_zone = shape.has_zone or any(value.tzinfo for value in values)
+    elif kind is Decimal:
+        if all(map(Decimal.is_finite, values)):
+            shape.scale = max(shape.scale, *(-value.as_tuple().exponent for value in values))
+            shape.whole_digits = max(shape.whole_digits, max(map(Decimal.adjusted, values)) + 1)
+        else:
+            shape.make_text()
 
 
 def _type_of(shape: _Shape | None) -> pa.DataType:
-    if shape is None or not shape.counts:
+    if shape is None or shape.is_text or not shape.counts:
         return pa.string()
-    votes = Counter[type]()
-    for kind, count in shape.counts.items():
-        votes[float if kind is int and float in shape.counts else kind] += count
     # In a tie, the type that came first wins.
-    kind = max(votes, key=votes.__getitem__)
+    [(kind, _)] = shape.votes().most_common(1)
     if kind is dict:
+        fields = [(name, _type_of(inner)) for name, inner in shape.fields.items()]
         # Parquet and DuckDB have no struct without fields.
-        fields = shape.fields or {"_": _Shape()}
-        return pa.struct([(name, _type_of(inner)) for name, inner in fields.items()])
-    return pa.list_(_type_of(shape.item)) if kind is list else _SCALARS[kind]
+        return pa.struct(fields or [("_", pa.string())])
+    if kind is list:
+        return pa.list_(_type_of(shape.item))
+    if kind is datetime:
+        return pa.timestamp("us", "UTC") if shape.has_zone else pa.timestamp("us")
+    if kind in (int, float, Decimal):
+        return _number_type(shape, kind)
+    return _SCALARS.get(kind, pa.string())
+
+
+def _number_type(shape: _Shape, kind: type) -> pa.DataType:
+    largest = max(shape.highest, -shape.lowest)
+    if kind is float:
+        return pa.float64() if largest <= MAX_EXACT_INTEGER else pa.string()
+    if kind is int and shape.lowest >= -(1 << 63) and shape.highest < 1 << 63:
+        return pa.int64()
+    if kind is int and shape.lowest >= 0 and shape.highest < 1 << 64:
+        return pa.uint64()
+    room = DECIMAL_DIGITS - shape.scale
+    if shape.whole_digits <= room and largest < 10**room:
+        return pa.decimal128(DECIMAL_DIGITS, shape.scale)
+    return pa.string()

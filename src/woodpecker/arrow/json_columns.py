@@ -1,24 +1,25 @@
-"""Parses JSON payloads into columns, with exactly one row for each payload."""
+"""Parses a batch of regular JSON payloads with one call of Arrow's parser.
+
+This is only a shortcut. It declines every batch for which ``builders.py`` might give another result.
+"""
 
 from __future__ import annotations
 
-import re
-from codecs import BOM_UTF8
 from collections import deque
-from collections.abc import Iterator
 from typing import Any
 
 import msgspec
 import pyarrow as pa
+import pyarrow.compute as pc
 from pyarrow import json as arrow_json
 
 from woodpecker.arrow import OnUnknownField
+from woodpecker.arrow.decoding import NOT_JSON
+from woodpecker.arrow.floats import MAX_EXACT_INTEGER, may_be_rounded
 from woodpecker.arrow.rows import Column
-from woodpecker.errors import InvalidRequest
+from woodpecker.arrow.times import DAYS
 
-REASON_CHARS = 300
-# Arrow counts the rows of the text that it was given, which would mislead.
-_NOISE = re.compile(r"^JSON parse error: | in row \d+\.?$")
+MAX_SKIPPED_BATCHES = 16
 
 
 class _AnyObject(msgspec.Struct, gc=False):
@@ -26,96 +27,62 @@ class _AnyObject(msgspec.Struct, gc=False):
 
 
 _check = msgspec.json.Decoder(_AnyObject).decode
-_NOT_AN_OBJECT = (msgspec.DecodeError, ValueError, RecursionError)
 
 
 class JsonParser:
-    """Parses many payloads with one call of Arrow's parser.
-
-    That parser reads a stream of values and does not know where a payload ends. An empty payload or
-    one with two values would shift the rows, so each is first checked to be exactly one object.
-    """
+    """Parses the batches in which every payload matches the schema exactly."""
 
     def __init__(self, schema: pa.Schema, unknown_fields: OnUnknownField) -> None:
-        """Raises: InvalidRequest: JSON cannot be parsed into one of the schema's types."""
         self._options = arrow_json.ParseOptions(
             explicit_schema=schema, unexpected_field_behavior=unknown_fields
         )
-        # Tombstones and errors are null even in the fields that a payload must have.
-        self.fields = [field.with_nullable(True) for field in schema]  # noqa: FBT003  pyarrow's API
-        if len(set(schema.names)) < len(schema):
-            raise InvalidRequest("the schema has two fields of the same name")
+        self._failures = self._batches_to_skip = 0
+
+    def parse(self, payloads: Column) -> list[Column] | None:
+        """Return a column for each field, or None if the payloads must be decoded one by one."""
+        if self._batches_to_skip:
+            self._batches_to_skip -= 1
+            return None
         try:
-            _read([b"{}"], arrow_json.ParseOptions(explicit_schema=pa.schema(self.fields)))
-        except pa.ArrowException as error:
-            raise InvalidRequest(f"JSON cannot be parsed with this schema: {error}") from None
+            columns = self._parse(payloads)
+        except (pa.ArrowException, *NOT_JSON):
+            columns = None
+        if columns is None:
+            # A failed attempt can cost as much as a successful one.
+            self._batches_to_skip = min(2 * self._failures, MAX_SKIPPED_BATCHES)
+        self._failures = self._failures + 1 if columns is None else 0
+        return columns
 
-    def parse(self, payloads: Column, *, stop: bool) -> tuple[list[Column], dict[int, str]]:
-        """Return the columns, and by row the reasons why payloads do not fit.
-
-        With ``stop``, the first such payload ends the work, and no columns are returned.
-        """
-        texts: list[Any] = payloads.to_pylist()
-        rows, reasons = _screen(texts, has_nulls=payloads.null_count > 0)
-        tables, kept = [], list[int]()
-        for part, outcome in self._attempts(texts, rows):
-            if isinstance(outcome, str):
-                reasons[part[0]] = outcome
-                if stop:
-                    break
-            else:
-                tables.append(outcome)
-                kept += part
-        if (stop and reasons) or not self.fields:
-            return [], reasons
-        if not tables:
-            return [pa.nulls(len(texts), field.type) for field in self.fields], reasons
-        columns = [_whole(column) for column in pa.concat_tables(tables).columns]
-        if len(kept) < len(texts):
-            found = {row: at for at, row in enumerate(kept)}
-            indexes = pa.array(list(map(found.get, range(len(texts)))), pa.int32())
-            columns = [column.take(indexes) for column in columns]
-        return columns, reasons
-
-    def _attempts(
-        self, texts: list[bytes], rows: list[int]
-    ) -> Iterator[tuple[list[int], pa.Table | str]]:
-        """Yield runs of rows with their table, and single rows with their error, in order."""
-        if not rows:
-            return
-        try:
-            table = _read([texts[row] for row in rows], self._options)
-        except pa.ArrowInvalid as error:
-            if len(rows) == 1:
-                yield rows, self._reason(texts[rows[0]], error)
-                return
-        else:
-            assert table.num_rows == len(rows) or not self.fields
-            yield rows, table
-            return
-        step = -(-len(rows) // 8)
-        for first in range(0, len(rows), step):
-            yield from self._attempts(texts, rows[first : first + step])
-
-    def _reason(self, text: bytes, error: Exception) -> str:
-        reason = _NOISE.sub("", str(error))
-        if "unexpected field" in reason:
-            try:
-                name = _unknown_field(msgspec.json.decode(text), pa.struct(self.fields))
-            except _NOT_AN_OBJECT:
-                name = None
-            if name is not None:
-                reason = f"the field {name!r} is not in the schema"
-        return reason[:REASON_CHARS]
+    def _parse(self, payloads: Column) -> list[Column] | None:
+        texts: Any = payloads.cast(pa.string())
+        if texts.null_count:
+            texts = texts.fill_null("{}")
+        if not _are_in_braces(texts) and not _are_in_braces(pc.ascii_trim_whitespace(texts)):
+            return None
+        if self._options.unexpected_field_behavior == "ignore":
+            # Arrow need not validate the values that it skips.
+            deque(map(_check, texts.to_pylist()), maxlen=0)
+        lines: Any = pa.ListArray.from_arrays([0, len(texts)], texts)
+        joined: Any = pc.binary_join(lines, "\n")
+        data = joined[0].as_buffer()
+        # Arrow cuts blocks at newlines, which may be inside a payload, so there must be only one.
+        one_block = arrow_json.ReadOptions(use_threads=False, block_size=len(data) + 1)
+        file: Any = pa.BufferReader(data)
+        table = arrow_json.read_json(file, one_block, self._options)
+        # The parser does not know where a payload ends. But no JSON value contains "}\n{", so each
+        # payload has given at least one row, and equal counts mean that each has given exactly one.
+        if table.num_rows != len(texts):
+            return None
+        table.validate(full=True)
+        columns = [_whole(column) for column in table.columns]
+        leaves = [leaf for column in columns for leaf in _leaves(column)]
+        if any(pa.types.is_floating(leaf.type) for leaf in leaves) and may_be_rounded(data):
+            return None
+        return columns if all(map(_is_in_range, leaves)) else None
 
 
-def is_malformed(payload: bytes, reason: str) -> bool:
-    """Return whether a payload that does not fit for ``reason`` would fit no other schema either."""
-    try:
-        value = msgspec.json.decode(payload.removeprefix(BOM_UTF8))
-    except _NOT_AN_OBJECT:
-        return True
-    return not isinstance(value, dict) or "was specified twice" in reason
+def _are_in_braces(texts: pa.StringArray) -> bool:
+    return not (pc.starts_with(texts, "{").false_count or pc.ends_with(texts, "}").false_count)
 
 
 def _whole(column: pa.ChunkedArray[Any]) -> Column:
@@ -124,49 +91,19 @@ def _whole(column: pa.ChunkedArray[Any]) -> Column:
     return whole
 
 
-def _read(texts: list[bytes], options: arrow_json.ParseOptions) -> pa.Table:
-    data = b"\n".join([*texts, b""])
-    # Arrow cuts blocks at newlines, which may be inside a payload, so there must be only one block.
-    one_block = arrow_json.ReadOptions(use_threads=False, block_size=len(data) + 1)
-    file: Any = pa.BufferReader(data)
-    table = arrow_json.read_json(file, one_block, options)
-    # Older versions of the parser let invalid UTF-8 through.
-    table.validate(full=True)
-    return table
+def _leaves(column: Column) -> list[Column]:
+    if isinstance(column, pa.StructArray):
+        return [leaf for inner in column.flatten() for leaf in _leaves(inner)]
+    return _leaves(column.values) if isinstance(column, pa.ListArray) else [column]
 
 
-def _screen(texts: list[Any], *, has_nulls: bool) -> tuple[list[int], dict[int, str]]:
-    """Return the rows that are one JSON object, and the reasons for the others but tombstones.
-
-    Byte order marks are removed from ``texts``.
-    """
-    if not has_nulls:
-        try:
-            deque(map(_check, texts), maxlen=0)
-            return list(range(len(texts))), {}
-        except _NOT_AN_OBJECT:
-            pass
-    rows, reasons = [], {}
-    for row, text in enumerate(texts):
-        if text is None:
-            continue
-        texts[row] = text.removeprefix(BOM_UTF8)
-        try:
-            _check(texts[row])
-            rows.append(row)
-        except _NOT_AN_OBJECT as error:
-            reasons[row] = f"it is not one JSON object: {error}" if text else "it is empty"
-    return rows, reasons
-
-
-def _unknown_field(value: object, kind: pa.DataType) -> str | None:
-    """Return the path of the first field of ``value`` that ``kind`` lacks."""
-    if isinstance(value, list) and isinstance(kind, pa.ListType):
-        return next(filter(None, (_unknown_field(item, kind.value_type) for item in value)), None)
-    if isinstance(value, dict) and isinstance(kind, pa.StructType):
-        for name, item in value.items():
-            if kind.get_field_index(name) < 0:
-                return str(name)
-            if inner := _unknown_field(item, kind.field(name).type):
-                return f"{name}.{inner}"
-    return None
+def _is_in_range(column: Column) -> bool:
+    """Return false if Arrow may have rounded an integer, or taken 20260131 for a count of days."""
+    if pa.types.is_floating(column.type):
+        allowed = range(1 - MAX_EXACT_INTEGER, MAX_EXACT_INTEGER)
+    elif pa.types.is_date32(column.type):
+        allowed, column = DAYS, column.view(pa.int32())
+    else:
+        return True
+    ends: Any = pc.min_max(column).as_py()
+    return all(end is None or allowed.start <= end < allowed.stop for end in ends.values())

@@ -2,21 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeAlias, get_args
+from typing import Any, get_args
 
 import pyarrow as pa
 
-from woodpecker.arrow import OnError, OnUnknownField, PayloadForm
-from woodpecker.arrow.json_columns import JsonParser, is_malformed
-from woodpecker.arrow.rows import Column, Rows, Source
+from woodpecker.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
+from woodpecker.arrow.builders import OTHER_FIELDS, Options, PayloadBuilder
+from woodpecker.arrow.decoding import Decoder, FunctionDecoder, JsonDecoder
+from woodpecker.arrow.inference import Fields
+from woodpecker.arrow.json_columns import JsonParser
+from woodpecker.arrow.misfits import Cause, Misfit, Misfits, malformed
+from woodpecker.arrow.notices import Notices
+from woodpecker.arrow.rows import DECODED_ROWS, Column, Rows, Source
+from woodpecker.arrow.schemas import SchemaInput
 from woodpecker.errors import InvalidRequest
-
-SchemaInput: TypeAlias = "pa.Schema | Mapping[str, Any] | Iterable[tuple[str, Any]]"
 
 INFER_ROWS = 10_000
 ERROR = "error"
+REASON_CHARS = 300
+
+
+class SampleTooSmallError(Exception):
+    """The cause of an ``InvalidRequest`` that inferring from the whole range would avoid."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,7 +35,8 @@ class Form:
     schema: SchemaInput | None
     errors: OnError
     unknown_fields: OnUnknownField
-    infer_rows: int | None
+    infer_rows: InferRows | None
+    decode: DecodeFunction | None
 
     def __post_init__(self) -> None:
         for name, choices in (
@@ -37,79 +46,135 @@ class Form:
         ):
             if (value := getattr(self, name)) not in choices:
                 raise InvalidRequest(f"{name}={value!r}: use {' or '.join(map(repr, choices))}")
+        if self.decode is not None and not callable(self.decode):
+            raise InvalidRequest(f"decode={self.decode!r}: give a function from bytes to a dict")
+        if self.decode is not None and self.payload == "text":
+            raise InvalidRequest("give either decode or payload='text'")
         for name, is_given in (
             ("a schema", self.schema is not None),
             ("unknown_fields='ignore'", self.unknown_fields == "ignore"),
             ("infer_rows", self.infer_rows is not None),
         ):
-            if is_given and self.payload != "json":
+            if is_given and not self.has_fields:
                 raise InvalidRequest(f"{name} needs payload='json'")
-        if self.errors == "null" and self.payload == "binary":
+        if self.errors == "null" and self.payload == "binary" and not self.has_fields:
             raise InvalidRequest("errors='null' needs payload='text' or payload='json'")
         if self.infer_rows is not None:
             if self.schema is not None:
                 raise InvalidRequest("give either a schema or infer_rows")
-            if type(self.infer_rows) is not int or self.infer_rows < 1:
-                raise InvalidRequest(f"infer_rows must be 1 or more, not {self.infer_rows!r}")
+            count = self.infer_rows
+            if count != "all" and (type(count) is not int or count < 1):
+                raise InvalidRequest(f"infer_rows must be 1 or more, or 'all', not {count!r}")
 
-    def given_schema(self) -> pa.Schema | None:
-        """Return the caller's schema, if there is one. Raises: InvalidRequest."""
-        fields: Any = self.schema
-        try:
-            return None if fields is None else pa.schema(fields)
-        except (TypeError, ValueError) as error:
-            raise InvalidRequest(
-                f"schema: give a pyarrow.Schema or a dict such as {{'total': 'float64'}} ({error})"
-            ) from None
+    @property
+    def has_fields(self) -> bool:
+        """Whether each field of the payloads gets a column."""
+        return self.payload == "json" or self.decode is not None
+
+    @property
+    def may_infer_from_all(self) -> bool:
+        """Whether the caller has left it to the table what to do if its sample is too small."""
+        return self.schema is None and self.infer_rows is None and self.errors == "raise"
+
+    def decoder(self) -> Decoder:
+        """Return the decoder for payloads that have fields. A table asks for it once."""
+        return JsonDecoder() if self.decode is None else FunctionDecoder(self.decode)
 
 
 class Converter:
-    """Builds the record batches of one table. ``fields`` is the schema of JSON payloads."""
+    """Builds the record batches of one table. ``fields`` is None if the payload is one column."""
 
-    def __init__(self, source: Source, form: Form, fields: pa.Schema | None) -> None:
+    def __init__(
+        self, source: Source, form: Form, fields: Fields | None, decoder: Decoder, notices: Notices
+    ) -> None:
         self._source = source
         self._form = form
-        self._parser = None if fields is None else JsonParser(fields, form.unknown_fields)
+        self._decoder = decoder
+        self._builder: PayloadBuilder | None = None
+        self._parser: JsonParser | None = None
         own: list[pa.Field[Any]]
-        if self._parser is not None:
-            own = _renamed(self._parser.fields, [*source.fixed.names, ERROR])
-        else:
+        if fields is None:
             own = [pa.field("payload", pa.string() if form.payload == "text" else pa.binary())]
+        else:
+            options = Options(
+                notices=notices,
+                is_given=form.schema is not None,
+                ignore_unknown=form.unknown_fields == "ignore",
+            )
+            self._builder = PayloadBuilder(fields, options)
+            if isinstance(decoder, JsonDecoder) and not fields.has_others:
+                self._parser = JsonParser(fields.schema, form.unknown_fields)
+            own = _columns_of(fields, [*source.fixed.names, ERROR])
+            notices.check_names(own)
         if form.errors == "null":
             own.append(pa.field(ERROR, pa.string()))
         self.schema = pa.schema([*source.fixed, *own])
 
-    def convert(self, rows: Rows) -> pa.RecordBatch:
+    async def convert(self, rows: Rows) -> pa.RecordBatch:
         """Return one row for each of ``rows``. Raises: InvalidRequest: a payload does not fit."""
-        stop = self._form.errors == "raise"
-        if self._parser is not None:
-            columns, reasons = self._parser.parse(rows.payloads, stop=stop)
+        if self._builder is not None:
+            columns, misfits = await self._as_fields(rows.payloads, self._builder)
         elif self._form.payload == "text":
-            columns, reasons = _as_text(rows.payloads)
+            columns, misfits = _as_text(rows.payloads)
         else:
-            columns, reasons = [rows.payloads], {}
-        if not stop:
-            errors = list(map(reasons.get, range(len(rows))))
-            columns.append(pa.array(errors, pa.string()))
-        elif reasons:
-            row = min(reasons)
-            advice = self._advice(rows.payloads[row].as_py(), reasons[row])
+            columns, misfits = [rows.payloads], []
+        if self._form.errors == "null":
+            columns.append(_error_column(len(rows), misfits))
+        elif misfits:
+            row, misfit = min(misfits, key=lambda pair: pair[0])
+            is_avoidable = self._form.may_infer_from_all and misfit.cause is not Cause.MALFORMED
             raise InvalidRequest(
                 f"the payload at {self._source.describe(rows, row)} does not fit: "
-                f"{reasons[row].rstrip('. ')}. {advice}"
-            )
+                f"{misfit.reason[:REASON_CHARS].rstrip('. ')}. {self._advice(misfit)}"
+            ) from (SampleTooSmallError() if is_avoidable else None)
         return pa.RecordBatch.from_arrays([*rows.fixed.columns, *columns], schema=self.schema)
 
-    def _advice(self, payload: bytes, reason: str) -> str:
+    async def _as_fields(
+        self, payloads: Column, builder: PayloadBuilder
+    ) -> tuple[list[Column], Misfits]:
+        if self._parser is not None and (columns := self._parser.parse(payloads)) is not None:
+            return columns, []
+        parts = []
+        misfits: Misfits = []
+        for first in range(0, len(payloads), DECODED_ROWS):
+            decoded = await self._decoder.decode(payloads.slice(first, DECODED_ROWS).to_pylist())
+            columns, found = builder.build(decoded.values)
+            parts.append(columns)
+            misfits += [(first + row, one) for row, one in malformed(decoded.reasons) + found]
+            if misfits and self._form.errors == "raise":
+                return [], misfits
+        return [pa.concat_arrays(chunks) for chunks in zip(*parts, strict=True)], misfits
+
+    def _advice(self, misfit: Misfit) -> str:
+        """List the remedies, beginning with the one that loses nothing."""
         form = self._form
-        advice = "Use errors='null' to get nulls and an error column instead"
-        if form.payload == "json" and form.schema is None and not is_malformed(payload, reason):
-            count = form.infer_rows or INFER_ROWS
-            return (
-                f"The schema was inferred from up to {count} payloads at the start. "
-                f"{advice}, or give a schema, or raise infer_rows"
-            )
-        return advice
+        lossy = "errors='null' to get null and an error column instead"
+        if misfit.cause is Cause.MALFORMED:
+            return f"Use {lossy}"
+        if misfit.cause is Cause.UNKNOWN_FIELD:
+            lossy = "unknown_fields='ignore' to leave out such fields"
+        if form.schema is not None or form.infer_rows == "all":
+            return f"Give a schema that can hold it, or use {lossy}"
+        return (
+            f"The schema was inferred from up to {form.infer_rows or INFER_ROWS} payloads at the "
+            f"start. Use infer_rows='all' to keep every value, or {lossy}"
+        )
+
+
+def _error_column(count: int, misfits: Misfits) -> Column:
+    errors: list[str | None] = [None] * count
+    for row, misfit in misfits:
+        earlier = errors[row]
+        errors[row] = (f"{earlier}; {misfit.reason}" if earlier else misfit.reason)[:REASON_CHARS]
+    return pa.array(errors, pa.string())
+
+
+def _columns_of(fields: Fields, reserved: list[str]) -> list[pa.Field[Any]]:
+    # Tombstones and errors are null even in the fields that a payload must have.
+    own = [field.with_nullable(True) for field in fields.schema]  # noqa: FBT003  pyarrow's API
+    if fields.has_others:
+        return [*_renamed(own, [*reserved, OTHER_FIELDS]), pa.field(OTHER_FIELDS, pa.string())]
+    return _renamed(own, reserved)
 
 
 def _renamed(fields: list[pa.Field[Any]], reserved: list[str]) -> list[pa.Field[Any]]:
@@ -126,9 +191,9 @@ def _renamed(fields: list[pa.Field[Any]], reserved: list[str]) -> list[pa.Field[
     return renamed
 
 
-def _as_text(payloads: Column) -> tuple[list[Column], dict[int, str]]:
+def _as_text(payloads: Column) -> tuple[list[Column], Misfits]:
     try:
-        return [payloads.cast(pa.string())], {}
+        return [payloads.cast(pa.string())], []
     except pa.ArrowInvalid:
         pass
     texts: list[str | None] = []
@@ -139,4 +204,4 @@ def _as_text(payloads: Column) -> tuple[list[Column], dict[int, str]]:
         except UnicodeDecodeError as error:
             texts.append(None)
             reasons[row] = f"it is not UTF-8: {error.reason} at byte {error.start}"
-    return [pa.array(texts, pa.string())], reasons
+    return [pa.array(texts, pa.string())], malformed(reasons)

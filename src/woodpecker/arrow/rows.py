@@ -19,6 +19,8 @@ BATCH_BYTES = 4 << 20
 BATCH_ROWS = 65_536
 # A null takes as much memory as a value, so small payloads can make large rows.
 BATCH_CELLS = 2_000_000
+# Payloads are decoded this many at a time, because Python objects take far more memory than columns.
+DECODED_ROWS = 4_096
 
 TIME = pa.timestamp("us", "UTC")
 # Names may repeat, which the consumers of Arrow's map type do not allow.

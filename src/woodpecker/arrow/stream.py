@@ -7,13 +7,18 @@ import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Generator, Iterator
 from concurrent import futures
 from contextlib import aclosing, suppress
+from copy import copy
+from dataclasses import replace
 from typing import Any, Self, TypeVar
 
 import pyarrow as pa
 
-from woodpecker.arrow.inference import Inference
-from woodpecker.arrow.payloads import INFER_ROWS, Converter, Form
+from woodpecker.arrow.inference import Fields
+from woodpecker.arrow.notices import Notices, UnusedFields
+from woodpecker.arrow.payloads import Converter, Form, SampleTooSmallError
 from woodpecker.arrow.rows import BATCH_CELLS, BATCH_ROWS, Source
+from woodpecker.arrow.sampling import infer
+from woodpecker.arrow.schemas import schema_of
 from woodpecker.errors import Closed, InvalidRequest
 
 T = TypeVar("T")
@@ -41,7 +46,9 @@ class ArrowStream:
     def __init__(self, source: Source, form: Form) -> None:
         self._source = source
         self._form = form
-        self._given = form.given_schema()
+        self._given = None if form.schema is None else Fields(schema_of(form.schema))
+        self._decoder = form.decoder()
+        self._notices = Notices(source)
         self._converter: Converter | None = None
         self._opening = asyncio.Lock()
         self._loop = _running_loop()
@@ -58,18 +65,33 @@ class ArrowStream:
         Awaiting the stream does the same.
 
         Raises:
-            InvalidRequest: The given ``schema`` cannot be used for JSON, for example because the
-                parser does not support one of its types.
+            InvalidRequest: The given ``schema`` has a type that is not supported.
         """
+        await self.open_for(None)
+        return self
+
+    async def open_for(self, limit: int | None) -> None:
+        """Internal: open the stream for a caller that never reads more than ``limit`` rows."""
         self._loop = asyncio.get_running_loop()
         async with self._opening:
             if self._converter is None:
                 await self._source.pin()
-                fields = self._given
-                if fields is None and self._form.payload == "json":
-                    fields = await self._infer()
-                self._converter = Converter(self._source, self._form, fields)
-        return self
+                await self._choose_schema(self._form, limit)
+
+    async def widened(self, error: InvalidRequest, limit: int | None = None) -> ArrowStream:
+        """Internal: return this range with a schema that avoids ``error``, or raise that again."""
+        if not isinstance(error.__cause__, SampleTooSmallError):
+            raise error
+        # This stream keeps its schema, because a consumer may have planned a query with it.
+        wider = copy(self)
+        await wider._choose_schema(replace(self._form, infer_rows="all"), limit)  # noqa: SLF001  a copy of self
+        return wider
+
+    async def _choose_schema(self, form: Form, limit: int | None) -> None:
+        fields = self._given
+        if fields is None and form.has_fields:
+            fields = await infer(self._source, form, self._decoder, limit)
+        self._converter = Converter(self._source, form, fields, self._decoder, self._notices)
 
     @property
     def schema(self) -> pa.Schema:
@@ -91,22 +113,38 @@ class ArrowStream:
         await self.open()
         assert self._converter is not None
         batch_rows = min(BATCH_ROWS, BATCH_CELLS // _width(pa.struct(self.schema)))
+        unused = UnusedFields()
         for partition in range(self._source.partitions):
             if limit is not None and limit <= 0:
-                return
+                break
             async with aclosing(self._source.read(partition, batch_rows)) as found:
                 async for rows in found:
-                    yield self._converter.convert(rows if limit is None else rows.head(limit))
+                    batch = await self._converter.convert(
+                        rows if limit is None else rows.head(limit)
+                    )
+                    if self._given is not None:
+                        unused.add(
+                            self._given.schema.names, batch.columns[rows.fixed.num_columns :]
+                        )
+                    yield batch
                     if limit is not None and (limit := limit - len(rows)) <= 0:
-                        return
+                        break
+        unused.report(self._notices)
 
     def __aiter__(self) -> AsyncIterator[pa.RecordBatch]:
         return self.batches()
 
     async def read_all(self) -> pa.Table:
-        """Read the whole range into memory. The errors are those of ``batches``."""
-        batches = [batch async for batch in self.batches()]
-        return pa.Table.from_batches(batches, self.schema)
+        """Read the whole range into memory. The errors are those of ``batches``.
+
+        If a payload does not fit a schema that was inferred with the default arguments, the range
+        is read again as with ``infer_rows="all"``. The result's columns then differ from ``schema``.
+        """
+        try:
+            return pa.Table.from_batches([batch async for batch in self.batches()], self.schema)
+        except InvalidRequest as error:
+            wider = await self.widened(error)
+        return await wider.read_all()
 
     def __arrow_c_schema__(self) -> object:
         self._call(self.open)
@@ -120,20 +158,6 @@ class ArrowStream:
         """Internal: return the PyCapsule of an Arrow C stream that pulls from ``batches``."""
         reader: Any = pa.RecordBatchReader.from_batches(self.schema, batches)
         return reader.__arrow_c_stream__(requested_schema)
-
-    async def _infer(self) -> pa.Schema:
-        inference = Inference()
-        share = -(-(self._form.infer_rows or INFER_ROWS) // self._source.partitions)
-        for partition in range(self._source.partitions):
-            left = share
-            async with aclosing(self._source.read(partition, min(share, BATCH_ROWS))) as found:
-                async for rows in found:
-                    payloads = rows.payloads.drop_null().slice(0, left)
-                    inference.add(payloads.to_pylist())
-                    left -= len(payloads)
-                    if not left:
-                        break
-        return inference.schema()
 
     def _pull(self) -> Iterator[pa.RecordBatch]:
         # If the consumer drops this generator, asyncio closes the inner one in its own loop.

@@ -7,6 +7,7 @@ batched calls and msgspec, so it is as fast as a careful user would make it.
 from __future__ import annotations
 
 import asyncio
+import logging
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -17,12 +18,13 @@ import pyarrow as pa
 
 from woodpecker.app import client as logs
 from woodpecker.app import streaming
+from woodpecker.arrow import notices
 from woodpecker.arrow.stream import ArrowStream
 from woodpecker.bench import kafka
 from woodpecker.bench.append import Say
 from woodpecker.bench.figures import Slice, total
 from woodpecker.bench.filled_log import filled
-from woodpecker.bench.pairs import Plan, measure
+from woodpecker.bench.pairs import Pairs, Plan, measure
 from woodpecker.bench.processes import (
     HOST,
     free_port,
@@ -33,7 +35,7 @@ from woodpecker.bench.target import Target
 from woodpecker.client.log import Log
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now, peak_rss_mb
+from woodpecker.host.machine import cpu_seconds, now, peak_rss_mb
 from woodpecker.kafka import client as kafka_client
 from woodpecker.kafka.wire import records_api
 from woodpecker.streaming.client.channel import Channel
@@ -44,11 +46,15 @@ TOPIC = "orders"
 RECORDS_PER_BATCH = 1000
 # The rates are measured on the start of the data, because both sides keep their whole table.
 LOG_ROWS, KAFKA_BATCHES = 1_000_000, 200
+JSON_ROWS = 100_000
 _STATES = ("CA", "NY", "TX", "WA", "FL")
 
 
 async def run(target: Target, pairs: int, volume_bytes: int, say: Say) -> list[Row]:
-    """Return, for a log and for Kafka's JSON, a row of speed and a row of memory."""
+    """Return, for a log and for Kafka's JSON, a row of speed and a row of memory.
+
+    The last row compares messy JSON with clean JSON.
+    """
     plan = Plan(pairs=pairs, seconds=0)
     say("a log into Arrow")
     async with target.connect(background=False) as client:
@@ -73,7 +79,33 @@ async def run(target: Target, pairs: int, volume_bytes: int, say: Say) -> list[R
         rows.append(await _speed("to_arrow, JSON from Kafka batches", ours, loop, plan))
         where = ("channel", f"{HOST}:{port}", TOPIC)
         rows.append(await _memory("JSON", where, (tenth.seq, last.seq), sent_bytes))
-    return rows
+    say("messy JSON into Arrow")
+    return [*rows, await _messy_json(min(count, JSON_ROWS), plan)]
+
+
+async def _messy_json(count: int, plan: Plan) -> Row:
+    """Compare CPU times, including inference, on logs in memory, where reading costs least."""
+
+    async def timed(log: Log, _seconds: float) -> Slice:
+        begin = cpu_seconds()
+        rows = (await log.to_arrow(payload="json").read_all()).num_rows
+        return Slice(entries=rows, bytes=rows, seconds=cpu_seconds() - begin)
+
+    async with logs.connect("memory://", background=False) as client:
+        messy, clean = await client.create_log("messy"), await client.create_log("clean")
+        for log, make in ((messy, _messy_order), (clean, _order)):
+            async with log.open_writer() as writer:
+                for first in range(0, count, RECORDS_PER_BATCH):
+                    orders = map(make, range(first, first + RECORDS_PER_BATCH))
+                    await writer.append_many(list(map(msgspec.json.encode, orders)))
+        level = notices.logger.level
+        # Every table would warn about the same fields again.
+        notices.logger.setLevel(logging.ERROR)
+        try:
+            pairs = await measure(partial(timed, messy), partial(timed, clean), plan)
+        finally:
+            notices.logger.setLevel(level)
+    return _rates("to_arrow, messy JSON", pairs, "the limit is clean JSON, both by CPU time")
 
 
 async def _speed(
@@ -90,13 +122,17 @@ async def _speed(
         return Slice(entries=count, bytes=count, seconds=now() - begin)
 
     pairs = await measure(partial(timed, ours.read_all), partial(timed, theirs), plan)
-    fast, slow = total(pairs.ours), total(pairs.limits)
+    return _rates(name, pairs, "the limit is a hand-written loop that builds the same table")
+
+
+def _rates(name: str, pairs: Pairs, note: str) -> Row:
+    ours, limit = total(pairs.ours), total(pairs.limits)
     return Row(
         name=name,
-        figures={"rows_s": fast.entries / fast.seconds},
-        limit={"rows_s": slow.entries / slow.seconds},
+        figures={"rows_s": ours.entries / ours.seconds},
+        limit={"rows_s": limit.entries / limit.seconds},
         ratio=pairs.throughput_ratio,
-        note="the limit is a hand-written loop that builds the same table",
+        note=note,
     )
 
 
@@ -127,8 +163,8 @@ async def _channel_loop(channel: Channel, stop: Position, schema: pa.Schema) -> 
     return pa.Table.from_batches(batches, schema)
 
 
-def _order(number: int) -> Record:
-    order = {
+def _order(number: int) -> dict[str, object]:
+    return {
         "id": number,
         "customer": f"customer-{number * 7919 % 10_007}",
         "state": _STATES[number % len(_STATES)],
@@ -137,6 +173,22 @@ def _order(number: int) -> Record:
         "is_gift": number % 11 == 0,
         "note": f"Please leave parcel {number} with the neighbour at the second door on the left.",
     }
+
+
+def _messy_order(number: int) -> dict[str, object]:
+    """Return an order in which two fields vary in type, and one appears only after the sample."""
+    order = _order(number)
+    if number % 10 == 0:
+        order["items"] = "n/a"
+    if number % 7 == 0:
+        order["customer"] = {"id": number}
+    if number >= JSON_ROWS // 2:
+        order["coupon"] = "SPRING"
+    return order
+
+
+def _record(number: int) -> Record:
+    order = _order(number)
     return Record(number, 1_700_000_000_000 + number, b"%d" % number, msgspec.json.encode(order))
 
 
@@ -144,7 +196,7 @@ async def _produce(
     address: str, channel: Channel, volume_bytes: int
 ) -> tuple[Position, Position, Position, int]:
     """Send batches. Return the ends of the timed part, of a tenth and of all, and the bytes sent."""
-    data = pack(list(map(_order, range(RECORDS_PER_BATCH))), base_offset=0)
+    data = pack(list(map(_record, range(RECORDS_PER_BATCH))), base_offset=0)
     part = records_api.ProducePartition(index=0, records=data)
     topic = records_api.ProduceTopic(name=TOPIC, partition_data=[part])
     request = records_api.ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=[topic])

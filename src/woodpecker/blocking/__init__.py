@@ -33,12 +33,12 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from importlib import import_module
 from typing import TYPE_CHECKING, Self
 
 from woodpecker.app import client
-from woodpecker.arrow import OnError, OnUnknownField, PayloadForm
+from woodpecker.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
 from woodpecker.blocking.arrow import ArrowStream
 from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror
 from woodpecker.client import client as client_module
@@ -54,7 +54,7 @@ from woodpecker.runtime.portal import Portal
 from woodpecker.storage.url import OptionValue
 
 if TYPE_CHECKING:
-    from woodpecker.arrow.payloads import SchemaInput
+    from woodpecker.arrow.schemas import SchemaInput
     from woodpecker.blocking import streaming
 
 __all__ = [
@@ -233,8 +233,8 @@ class LogObjects:
     delete = mirror(objects_module.LogObjects.delete)
 
 
-Start = int | str | datetime | Cursor
-End = int | str | datetime | None
+Start = int | str | datetime | timedelta | Cursor
+End = int | str | datetime | timedelta | None
 
 
 class Log(Shown):
@@ -286,7 +286,8 @@ class Log(Shown):
         schema: SchemaInput | None = None,
         errors: OnError = "raise",
         unknown_fields: OnUnknownField = "error",
-        infer_rows: int | None = None,
+        infer_rows: InferRows | None = None,
+        decode: DecodeFunction | None = None,
     ) -> ArrowStream:
         """Return the entries as a table for any Arrow consumer. See ``woodpecker.Log.to_arrow``."""
         place = start.position if isinstance(start, Cursor) else start
@@ -298,6 +299,7 @@ class Log(Shown):
             errors=errors,
             unknown_fields=unknown_fields,
             infer_rows=infer_rows,
+            decode=decode,
         )
         return ArrowStream(inner, self._portal)
 

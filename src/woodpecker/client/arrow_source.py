@@ -16,7 +16,7 @@ from woodpecker.client.batch import Batch
 from woodpecker.client.environment import Environment
 from woodpecker.client.reader_start import resolve_range
 from woodpecker.codec.columns import Headers
-from woodpecker.core.reading import Earliest, parse_end, parse_start
+from woodpecker.core.reading import Earliest, absolute, parse_end, parse_start
 
 
 class LogSource:
@@ -31,6 +31,8 @@ class LogSource:
         self._env = env
         self._name = name
         self._log_id = log_id
+        now_us = env.runtime.now_us()
+        start, end = absolute(start, now_us), absolute(end, now_us)
         self._start, self._end = parse_start(start), parse_end(end)
         self._first: int | str = "earliest"
         self._end_seq = 0

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
-from woodpecker.arrow import OnError, OnUnknownField, PayloadForm, require_pyarrow
+from woodpecker.arrow import (
+    DecodeFunction,
+    InferRows,
+    OnError,
+    OnUnknownField,
+    PayloadForm,
+    require_pyarrow,
+)
 from woodpecker.client import export as export_module
 from woodpecker.client import holds, reader, retention, salvage, takeover, verify
 from woodpecker.client.cursor import Cursor, find_cursor, list_cursors, open_cursor
@@ -21,11 +28,11 @@ from woodpecker.errors import Closed, InvalidRequest, LogEnded, NotFound
 from woodpecker.runtime.opening import Opening
 
 if TYPE_CHECKING:
-    from woodpecker.arrow.payloads import SchemaInput
+    from woodpecker.arrow.schemas import SchemaInput
     from woodpecker.arrow.stream import ArrowStream
 
-Start = int | str | datetime | Cursor
-End = int | str | datetime | None
+Start = int | str | datetime | timedelta | Cursor
+End = int | str | datetime | timedelta | None
 
 
 class Log:
@@ -123,8 +130,8 @@ class Log:
         Args:
             start: A seq, ``"earliest"``, ``"latest"`` or a ``Cursor``. A negative number counts
                 back from the tail. A datetime with a time zone selects the first entry at or after
-                that time.
-            end: Where to stop, exclusive. It is a seq, a datetime, or ``"tail"``, which is where
+                that time. A timedelta, or a duration such as ``"1h"``, means that long ago.
+            end: Where to stop, exclusive. It is a seq, a time, or ``"tail"``, which is where
                 the log ends when the read begins. Without ``follow``, the default is ``"tail"``.
             follow: Wait for new entries until the reader reaches ``end``, or the log is ended
                 permanently with ``Log.end``.
@@ -145,7 +152,8 @@ class Log:
         schema: SchemaInput | None = None,
         errors: OnError = "raise",
         unknown_fields: OnUnknownField = "error",
-        infer_rows: int | None = None,
+        infer_rows: InferRows | None = None,
+        decode: DecodeFunction | None = None,
     ) -> ArrowStream:
         """Return the entries as a table with the columns seq, time, headers and payload.
 
@@ -156,10 +164,13 @@ class Log:
             payload: With ``"binary"`` or ``"text"``, the payload is one column. With ``"json"``,
                 each field of a JSON object gets its own column.
             schema: The fields of JSON payloads. By default they are inferred.
-            errors: With ``"null"``, a payload that cannot be converted raises no exception. Its
-                payload columns are null, and the column ``error`` gives the reason.
+            errors: With ``"null"``, a value that does not fit its column becomes null instead of
+                raising an exception, and the column ``error`` gives the reason.
             unknown_fields: With ``"ignore"``, JSON fields that are not in the schema are left out.
-            infer_rows: The number of payloads from which the schema is inferred, 10,000 by default.
+            infer_rows: The number of payloads from which the schema is inferred, 10,000 by default,
+                or ``"all"``.
+            decode: A function that turns a payload into a dict, for formats other than JSON. Each
+                field gets its own column, as with ``payload="json"``.
         Raises:
             InvalidRequest: An argument is invalid, or the ``arrow`` extra is not installed.
         """
@@ -173,6 +184,7 @@ class Log:
             errors=errors,
             unknown_fields=unknown_fields,
             infer_rows=infer_rows,
+            decode=decode,
         )
         source = arrow_source.LogSource(self._env, self.name, self.log_id, start, end)
         return stream.ArrowStream(source, form)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Protocol, Self
 
 from woodpecker.client.batch import Batch
@@ -11,7 +11,7 @@ from woodpecker.client.entry import Entry
 from woodpecker.client.environment import Environment
 from woodpecker.client.reader_start import seq_at, tail
 from woodpecker.client.reader_walk import Walk
-from woodpecker.core.reading import parse_end, parse_start
+from woodpecker.core.reading import absolute, parse_end, parse_start
 from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.runtime.closing import Closing
 
@@ -26,8 +26,8 @@ class HasPosition(Protocol):
         """The next seq to read. All earlier entries have been processed."""
 
 
-Start = int | str | datetime | HasPosition
-End = int | str | datetime
+Start = int | str | datetime | timedelta | HasPosition
+End = int | str | datetime | timedelta
 
 
 def read_batches(
@@ -91,6 +91,8 @@ class BatchReader(Closing):
         end: End | None,
         follow: bool,
     ) -> None:
+        now_us = env.runtime.now_us()
+        start, end = absolute(start, now_us), absolute(end, now_us)
         walk = Walk(env, name, log_id, parse_start(start), parse_end(end), follow=follow)
         # The generator has no reference to this object, so dropping the reader ends it at once.
         self._batches = walk.batches()

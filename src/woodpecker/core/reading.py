@@ -22,9 +22,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
+from typing import TypeVar
 
+from woodpecker.core.amounts import seconds_in
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange
+
+T = TypeVar("T")
 
 MAX_SEQ = (1 << 63) - 1
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -201,6 +205,21 @@ Spot = AtSeq | BeforeTail | AtTime | Earliest
 EndSpot = AtSeq | BeforeTail | AtTime
 
 
+def absolute(place: T, now_us: int) -> T | datetime:
+    """Turn a timedelta or a duration such as "1h" into the time that long ago, whatever its sign.
+
+    Any other start or end of a range is returned unchanged.
+    """
+    seconds = None
+    if isinstance(place, timedelta):
+        seconds = abs(place.total_seconds())
+    elif isinstance(place, str):
+        seconds = seconds_in(place.removeprefix("-"))
+    if seconds is None:
+        return place
+    return EPOCH + timedelta(microseconds=max(0, now_us - round(seconds * 1e6)))
+
+
 def parse_start(start: object) -> Spot:
     """What a ``start`` argument means: seq, -n, "earliest", "latest", datetime, or with a ``position``.
 
@@ -218,7 +237,7 @@ def parse_start(start: object) -> Spot:
             return AtSeq(seq=position)
     raise InvalidRequest(
         f"start={start!r}: use a seq, -n (n before the tail), 'earliest', 'latest', "
-        "a datetime with a timezone, or a cursor"
+        "a datetime with a timezone, a duration such as '1h', or a cursor"
     )
 
 
@@ -235,7 +254,9 @@ def parse_end(end: object) -> EndSpot | None:
         return AtTime(timestamp_us=as_timestamp_us(end))
     if isinstance(end, int) and not isinstance(end, bool) and 0 <= end <= MAX_SEQ:
         return AtSeq(seq=end)
-    raise InvalidRequest(f"end={end!r}: use a seq, a datetime with a timezone, or 'tail'")
+    raise InvalidRequest(
+        f"end={end!r}: use a seq, a datetime with a timezone, a duration such as '1h', or 'tail'"
+    )
 
 
 def as_timestamp_us(moment: datetime) -> int:

@@ -1,7 +1,7 @@
 """Channels as tables have exactly the messages that a consumer gets."""
 
 import asyncio
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pyarrow as pa
 import pytest
@@ -166,6 +166,27 @@ async def test_a_broken_stream_resumes_without_a_gap_or_a_repeat():
             break
         await asyncio.sleep(1)
         assert not lane._readers
+
+
+@on_virtual_time
+async def test_a_duration_means_that_long_ago():
+    async with a_store() as store, service_on(store) as service:
+        log, channel = await store.create_log("log"), await service.native.create_channel("t")
+        async with log.open_writer() as writer, channel.producer() as producer:
+            for payload in (b"old", b"new"):
+                await writer.append(payload)
+                await producer.send(payload)
+                await asyncio.sleep(10)
+        for ago in ("15s", "-15s", timedelta(seconds=15)):
+            for source in (log, channel):
+                assert await payloads(source.to_arrow(ago)) == [b"new"]
+                assert await payloads(source.to_arrow("1h", end=ago)) == [b"old"]
+            assert [entry.payload async for entry in log.read(timedelta.max, ago)] == [b"old"]
+            assert [one.payload async for one in channel.consume(ago, end="tail")] == [b"new"]
+        async with channel.subscribe("recent", start="15s") as subscription:
+            assert (await anext(aiter(subscription))).payload == b"new"
+        with pytest.raises(wp.InvalidRequest, match="such as '1h'"):
+            log.to_arrow("1 fortnight")
 
 
 @settings(max_examples=150, deadline=None)

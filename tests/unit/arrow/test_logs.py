@@ -4,6 +4,7 @@ import asyncio
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
+from itertools import product
 from types import SimpleNamespace
 
 import pyarrow as pa
@@ -108,7 +109,7 @@ def test_an_inferred_schema(log):
 
 
 MISFITS = [
-    b"", b" \n", b"1", b"null", b'"a"', b'[{"n": 1}]', b'{"n": 1}{"n": 2}', b'{"n": 1}\n{"n": 2}',
+    b"1", b"null", b'"a"', b'[{"n": 1}]', b'{"n": 1}{"n": 2}', b'{"n": 1}\n{"n": 2}',
     b'{"n":', b"1}", b'{"s": "\xff"}', b'{"\xff": 1}', b'{"s": "\\ud800"}', b'{"n": 1, "n": 2}',
     b'{"n": 9223372036854775808}', b'{"n": 1' + b"0" * 5000 + b"}", b'{"n": 1.5}', b'{"n": "1"}',
     b'{"n": NaN}', b'{"new": 1}', b'{"n": 1}\0', b'{"n":' + b"[" * 50_000 + b"]" * 50_000 + b"}",
@@ -117,8 +118,8 @@ MISFITS = [
 
 @pytest.mark.parametrize("misfit", MISFITS, ids=lambda misfit: repr(misfit[:20]))
 def test_a_payload_that_does_not_fit_is_named_or_marked(log, misfit):
-    write(log, [b'{"n": 0, "s": ""}', misfit, b'{"n": 2}', b""])
-    with pytest.raises(wp.InvalidRequest, match=r"seq 1 of log 'orders'.*errors='null'"):
+    write(log, [b'{"n": 0, "s": ""}', misfit, b'{"n": 2}', b"}"])
+    with pytest.raises(wp.InvalidRequest, match=r"seq 1 of log 'orders'.*(errors='null'|'ignore')"):
         log.to_arrow(payload="json", infer_rows=1).read_all()
     table = log.to_arrow(payload="json", infer_rows=1, errors="null")
     assert column(table, "n") == [0, None, 2, None]
@@ -131,10 +132,30 @@ def test_a_payload_that_does_not_fit_is_named_or_marked(log, misfit):
 @given(st.lists(st.one_of(st.integers(0, 9), st.none(), st.sampled_from(MISFITS[:-1]))))
 def test_rows_never_shift(items):
     payloads = [b'{"n":\n%d}' % item if isinstance(item, int) else item for item in items]
-    parser = JsonParser(pa.schema({"n": pa.int64(), "s": pa.string()}), "error")
-    columns, reasons = parser.parse(pa.array(payloads, pa.binary()), stop=False)
-    assert columns[0].to_pylist() == [item if isinstance(item, int) else None for item in items]
-    assert sorted(reasons) == [row for row, item in enumerate(items) if isinstance(item, bytes)]
+    with blocking.connect("memory://", background=False) as client:
+        log = client.create_log("orders")
+        write(log, [b"{}", *(payload or b"" for payload in payloads)])
+        schema = {"n": "int64", "s": "string"}
+        table = log.to_arrow(1, payload="json", schema=schema, errors="null").read_all()
+    assert column(table, "n") == [item if isinstance(item, int) else None for item in items]
+    assert list(map(bool, column(table, "error"))) == [isinstance(item, bytes) for item in items]
+
+
+@pytest.mark.parametrize("unknown_fields", ["error", "ignore"])
+def test_arrows_parser_is_not_trusted_with_payloads_that_only_add_up(unknown_fields):
+    schema = pa.schema({"o": pa.struct({"s": pa.string()}), "s": pa.string()})
+
+    def parse(*payloads):
+        return JsonParser(schema, unknown_fields).parse(pa.array(payloads, pa.binary()))
+
+    assert parse(b'{"s":\n"a"}\r\n', None, b"{}")[1].to_pylist() == ["a", None, None]
+    broken = [b"{}{}", b'{"o":{}', b"{}}", b'{"s":"}', b'{"}', b"{},{}", b"{} null {}", b'{"x":[{}']
+    for count in (1, 2):
+        for payloads in product(broken, repeat=count):
+            assert parse(*payloads) is None, payloads
+    for payload in MISFITS:
+        if unknown_fields == "error":
+            assert parse(b"{}", payload, b"{}") is None
 
 
 def test_a_given_schema_drops_fields_only_when_asked(log):
@@ -153,10 +174,8 @@ def test_json_without_rows_or_fields(log):
     assert errors == [None, "the field 'a' is not in the schema"]
 
 
-def test_wide_rows_come_in_smaller_batches_and_too_many_fields_are_refused(log):
+def test_wide_rows_come_in_smaller_batches(log):
     write(log, *[[b'{"f%d": 1}' % (n + k) for k in range(500)] for n in range(0, 2500, 500)])
-    with pytest.raises(wp.InvalidRequest, match="more than 2000 different fields"):
-        log.to_arrow(payload="json")
     wide = log.to_arrow(payload="json", infer_rows=2000, unknown_fields="ignore")
     assert len(list(wide)) > 1
 
@@ -224,7 +243,9 @@ READERS = {"parquet": pq.read_table, "arrow": lambda file: pa.ipc.open_file(file
 @pytest.mark.parametrize("form", READERS)
 def test_the_command_writes_a_file_that_is_complete_or_unreadable(cli, form):
     def table(*flags):
-        return READERS[form](pa.BufferReader(cli.ok("read", "orders", "--format", form, *flags)))
+        done = cli("read", "orders", "--format", form, *flags)
+        assert (done.exit_code, bool(done.stderr)) == (0, "null" in flags)
+        return READERS[form](pa.BufferReader(done.stdout_bytes))
 
     assert table("--from", "2")["payload"].to_pylist() == [b"broken"]
     assert table("--limit", "0").num_rows == 0
@@ -278,10 +299,9 @@ def test_integers_and_fractions_count_together(log):
     ("misfit", "helps"),
     [
         (b'{"n":', False),
-        (b"", False),
         (b"[]", False),
         (b'{"n":1,"n":2}', False),
-        (b'{"a":1}', True),
+        (b'{"n":"a"}', True),
     ],
 )
 def test_a_schema_is_advised_only_where_it_would_help(log, misfit, helps):

@@ -10,17 +10,18 @@ from woodpecker.bench.target import open_target
 
 LOG = Goal("`to_arrow`, a log of 100-byte entries", 3.0)
 JSON = Goal("`to_arrow`, JSON from Kafka batches", 1.0)
+MESSY = Goal("`to_arrow`, CPU time of messy JSON", 3.0, "x")
 MEGABYTES_PER_SECOND = 1000
 
 
 async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
-    """Measure both rates and both peaks of memory."""
+    """Measure the rates and the peaks of memory."""
     client_library("pyarrow", "'woodpecker-wal[arrow]'")
     from woodpecker.bench import tables  # noqa: PLC0415  it imports pyarrow
 
     megabytes = plan.megabytes or plan.seconds * MEGABYTES_PER_SECOND
     async with open_target(base) as target:
-        rows = await tables.run(target, plan.pairs, int(megabytes * 1e6), say)
+        *rows, messy = await tables.run(target, plan.pairs, int(megabytes * 1e6), say)
     found = []
     for goal, speed, memory in zip((LOG, JSON), rows[::2], rows[1::2], strict=True):
         ours, limit = (f"{side['rows_s']:,.0f} rows/s" for side in (speed.figures, speed.limit))
@@ -30,4 +31,6 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
         found.append(
             Found(goal=flat, value=memory.ratio or 0, ours=ours, limit=f"a tenth: {limit}")
         )
-    return found
+    slow, fast = messy.figures["rows_s"], messy.limit["rows_s"]
+    ours, limit = f"{slow:,.0f} rows/s", f"clean JSON: {fast:,.0f} rows/s"
+    return [*found, Found(goal=MESSY, value=fast / slow, ours=ours, limit=limit)]

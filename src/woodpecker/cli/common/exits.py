@@ -43,6 +43,7 @@ WORDS = {
     "payload='text'": "--payload text",
     "errors='null'": "--errors null",
     "unknown_fields='ignore'": "--unknown-fields ignore",
+    "infer_rows='all'": "--infer-rows all",
     "infer_rows": "--infer-rows",
     "read_only=True": "WOODPECKER_READ_ONLY=true",
 }

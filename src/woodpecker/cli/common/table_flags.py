@@ -35,6 +35,12 @@ class OnUnknownField(StrEnum):
     IGNORE = "ignore"
 
 
+def _count_or_all(text: str) -> str:
+    if text != "all" and int(text) < 1:
+        raise typer.BadParameter("give a number of 1 or more, or all")
+    return text
+
+
 _PANEL = "With --format parquet or arrow"
 Payload = Annotated[
     PayloadAs | None,
@@ -55,7 +61,7 @@ Schema = Annotated[
 Errors = Annotated[
     OnError | None,
     typer.Option(
-        help="What to do with a payload that does not fit. null writes nulls and an error "
+        help="What to do with a value that does not fit. null writes null and an error "
         "column. [default: raise]",
         rich_help_panel=_PANEL,
     ),
@@ -68,11 +74,11 @@ UnknownFields = Annotated[
     ),
 ]
 InferRows = Annotated[
-    int | None,
+    str | None,
     typer.Option(
-        min=1,
-        metavar="N",
-        help="Infer the schema from the first N payloads. [default: 10000]",
+        parser=_count_or_all,
+        metavar="N|all",
+        help="Infer the schema from the first N payloads, or from all. [default: 10000]",
         rich_help_panel=_PANEL,
     ),
 ]
@@ -87,7 +93,7 @@ class TableFlags:
     schema: str | None
     errors: OnError | None
     unknown_fields: OnUnknownField | None
-    infer_rows: int | None
+    infer_rows: str | None
 
     def checked(self, *, follow: bool, template: str | None) -> Shape | TableFlags:
         """Return the format of entries, or these flags for a table. Raises: InvalidRequest."""

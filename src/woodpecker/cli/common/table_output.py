@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import io
+import os
+import stat
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Any, BinaryIO
 
 from woodpecker.arrow import require_pyarrow
 from woodpecker.cli.common.exits import drop_stdout
 from woodpecker.cli.common.formats import Output
+from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.table_flags import TableFlags
 from woodpecker.errors import InvalidRequest
 
@@ -19,32 +22,23 @@ if TYPE_CHECKING:
 def arguments_of(flags: TableFlags) -> dict[str, Any]:
     """Return the keyword arguments of ``to_arrow``. Raises: InvalidRequest."""
     require_pyarrow()
+    count = flags.infer_rows
     return {
         "payload": str(flags.payload or "binary"),
         "schema": None if flags.schema is None else _fields_of(flags.schema),
         "errors": str(flags.errors or "raise"),
         "unknown_fields": str(flags.unknown_fields or "error"),
-        "infer_rows": flags.infer_rows,
+        "infer_rows": count if count is None or count == "all" else int(count),
     }
 
 
-def _fields_of(text: str) -> list[tuple[str, object]]:
-    import pyarrow as pa
+def _fields_of(text: str) -> object:
+    from woodpecker.arrow.schemas import parse_fields
 
-    fields: list[tuple[str, object]] = []
-    for field in text.split(","):
-        name, _, alias = field.rpartition(":")
-        kind: Any = alias.strip()
-        try:
-            if not name:
-                raise ValueError
-            fields.append((name.strip(), pa.type_for_alias(kind)))
-        except ValueError:
-            raise InvalidRequest(
-                f"--schema: {field!r} is not NAME:TYPE with a type such as string, int64, "
-                "float64, bool or timestamp[ms]"
-            ) from None
-    return fields
+    try:
+        return parse_fields(text)
+    except ValueError as error:
+        raise InvalidRequest(f"--schema: {error}") from None
 
 
 class _Sink(io.RawIOBase):
@@ -80,10 +74,34 @@ async def write_table(
     stream: ArrowStream, output: Output, limit: int | None, out: BinaryIO
 ) -> None:
     """Write the file. After an error it lacks its footer, so no reader takes it for complete."""
+    await stream.open_for(limit)
+    can_restart = _is_empty_file(out)
+    try:
+        await _write(stream, output, limit, out)
+    except InvalidRequest as error:
+        if not can_restart:
+            raise
+        wider = await stream.widened(error, limit)
+        out.seek(0)
+        out.truncate()
+        await _write(wider, output, limit, out)
+
+
+def _is_empty_file(out: BinaryIO) -> bool:
+    try:
+        status = os.fstat(out.fileno())
+    except OSError:
+        return False
+    return stat.S_ISREG(status.st_mode) and not status.st_size
+
+
+async def _write(stream: ArrowStream, output: Output, limit: int | None, out: BinaryIO) -> None:
     import pyarrow as pa
     import pyarrow.parquet as pq
 
-    await stream.open()
+    from woodpecker.arrow.payloads import ERROR
+
+    misfits = 0
     sink = _Sink()
     file = pa.PythonFile(sink, mode="w")
     writer: pq.ParquetWriter | pa.RecordBatchFileWriter
@@ -96,4 +114,8 @@ async def write_table(
             async for batch in batches:
                 writer.write_batch(batch)
                 sink.drain(out)
+                if ERROR in batch.schema.names:
+                    misfits += len(batch) - batch[ERROR].null_count
     sink.drain(out)
+    if misfits:
+        warn(f"{counted(misfits, 'row')} had values that did not fit: see the column {ERROR!r}")

@@ -7,7 +7,15 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
 
-from woodpecker.arrow import OnError, OnUnknownField, PayloadForm, require_pyarrow
+from woodpecker.arrow import (
+    DecodeFunction,
+    InferRows,
+    OnError,
+    OnUnknownField,
+    PayloadForm,
+    require_pyarrow,
+)
+from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
@@ -38,7 +46,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import GetReadPoint
 
 if TYPE_CHECKING:
-    from woodpecker.arrow.payloads import SchemaInput
+    from woodpecker.arrow.schemas import SchemaInput
     from woodpecker.arrow.stream import ArrowStream
 
 
@@ -181,6 +189,7 @@ class Channel(ChannelAdmin):
             start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. Pass a message's position
                 to start with that message, or ``position.after()`` to start after it. A ``Tick``,
                 or a datetime with a time zone, selects the first message at or after that time.
+                A timedelta, or a duration such as ``"1h"``, means that long ago.
             end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"``, which is
                 where the channel ends when the read begins. With None, the iterator waits for new
                 messages forever.
@@ -222,7 +231,8 @@ class Channel(ChannelAdmin):
         schema: SchemaInput | None = None,
         errors: OnError = "raise",
         unknown_fields: OnUnknownField = "error",
-        infer_rows: int | None = None,
+        infer_rows: InferRows | None = None,
+        decode: DecodeFunction | None = None,
     ) -> ArrowStream:
         """Return the messages of all partitions as a table for any library that reads Arrow.
 
@@ -240,6 +250,7 @@ class Channel(ChannelAdmin):
             errors=errors,
             unknown_fields=unknown_fields,
             infer_rows=infer_rows,
+            decode=decode,
         )
         asked = self._asked(start, end, where, ticks=False)
         self._layout.check_places(asked.start, asked.stop)
@@ -390,10 +401,11 @@ class Channel(ChannelAdmin):
         return point.stable if stable and point.stable is not None else point.position
 
     def _asked(self, start: StartInput, end: StopInput, where: Where, *, ticks: bool) -> Asked:
+        now_us = self._env.runtime.now_us()
         return Asked(
             vcid=self.vcid,
-            start=parse_start(start),
-            stop=parse_stop(end),
+            start=parse_start(absolute(start, now_us)),
+            stop=parse_stop(absolute(end, now_us)),
             where=as_where(where),
             ticks=ticks,
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Tick
 from woodpecker.streaming.core.values import (
@@ -15,8 +16,8 @@ from woodpecker.streaming.core.values import (
     Stop,
 )
 
-StartInput = str | int | datetime | Tick | Position
-StopInput = str | int | datetime | Tick | Position | None
+StartInput = str | int | datetime | timedelta | Tick | Position
+StopInput = str | int | datetime | timedelta | Tick | Position | None
 
 MAX_PLACE = (1 << 63) - 1  # what frames carry
 SKEW_US = 60_000_000  # between clocks
@@ -63,7 +64,8 @@ def parse_start(start: StartInput) -> Start:
         case int() if not isinstance(start, bool):
             return Start(form=StartForm.SEQ, value=_in_bounds(start))
     raise InvalidRequest(
-        f"start {start!r}: give 'earliest', 'latest', a position, a seq, a datetime or a Tick"
+        f"start {start!r}: give 'earliest', 'latest', a position, a seq, a datetime, "
+        "a duration such as '1h', or a Tick"
     )
 
 
@@ -72,7 +74,7 @@ def parse_lasting_start(start: StartInput, now_us: int) -> Start:
 
     Raises: InvalidRequest.
     """
-    parsed = parse_start(start)
+    parsed = parse_start(absolute(start, now_us))
     if parsed.form in _TIMES and parsed.value > now_us + SKEW_US:
         raise InvalidRequest(
             f"start {start!r} is in the future, where no message has a position yet: use 'latest', or consume(), "
@@ -100,7 +102,9 @@ def parse_stop(end: StopInput) -> Stop:
             return Stop(form=EndForm.TICK, value=_microseconds(end))
         case int() if not isinstance(end, bool):
             return Stop(form=EndForm.POSITION, value=_in_bounds(end))
-    raise InvalidRequest(f"end {end!r}: give 'tail', a position, a seq, a datetime or a Tick")
+    raise InvalidRequest(
+        f"end {end!r}: give 'tail', a position, a seq, a datetime, a duration such as '1h', or a Tick"
+    )
 
 
 def _check(place: Position) -> None:

@@ -1,0 +1,56 @@
+"""Describes the payloads and values that do not fit a table."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from typing import TypeAlias
+
+import msgspec
+import pyarrow as pa
+
+from woodpecker.arrow.times import expected_form
+
+VALUE_CHARS = 80
+
+
+class Cause(Enum):
+    """Why something does not fit, which decides the remedy."""
+
+    UNKNOWN_FIELD = auto()
+    WRONG_TYPE = auto()
+    # No other schema would help.
+    MALFORMED = auto()
+
+
+class Misfit(msgspec.Struct, frozen=True, gc=False):
+    """One thing that is wrong with a payload."""
+
+    cause: Cause
+    reason: str
+
+
+# Each misfit comes with the index of its value in the column that was being built.
+Misfits: TypeAlias = list[tuple[int, Misfit]]
+
+
+def malformed(reasons: dict[int, str]) -> Misfits:
+    """Return the misfits of the payloads that could not be decoded."""
+    return [(row, Misfit(Cause.MALFORMED, reason)) for row, reason in reasons.items()]
+
+
+def wrong_value(path: str, value: object, kind: pa.DataType) -> Misfit:
+    """Explain why a column of type ``kind`` cannot hold ``value``."""
+    try:
+        shown = repr(value) if isinstance(value, float) else msgspec.json.encode(value).decode()
+    except UnicodeError:
+        return Misfit(Cause.MALFORMED, f"the field {path!r} is not valid UTF-8")
+    except RecursionError:
+        return Misfit(Cause.MALFORMED, f"the field {path!r} is nested too deeply")
+    except TypeError:
+        # Of all decoded values, only ``Repeated`` has no JSON form.
+        return Misfit(Cause.MALFORMED, f"the field {path!r}, or one inside it, occurs twice")
+    if len(shown) > VALUE_CHARS:
+        shown = f"{shown[:VALUE_CHARS]}..."
+    name = str(kind).partition("<")[0]
+    problem = f"needs {expected_form(kind)}" if pa.types.is_temporal(kind) else "cannot hold that"
+    return Misfit(Cause.WRONG_TYPE, f"the field {path!r} is {shown}, but its type {name} {problem}")
