@@ -13,12 +13,16 @@ flight until it gets a response.
   batches with GAP. They are renumbered once each has its response, and only if none of them was
   cut, because a copy that a leader still buffers under the old number would be written twice.
   Otherwise the session is abandoned.
+- A batch whose outcome is still unknown at its deadline can stay in flight as an *orphan*, for
+  which no caller waits. It keeps its number, so C1 and C2 still order it and write it at most once.
+  It is sent again only when a later batch needs it out of the way, and never in a new session.
 - A transaction that has lost a batch loses all its later batches except the abort, so that no part
   of it is ever committed.
 """
 
 from __future__ import annotations
 
+import math
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -61,6 +65,8 @@ class Draft:
     # The outcome is unknown: the stream ended before the response, or the leader could not tell.
     was_cut: bool = False
     refusal: Refusal | None = None  # the last refusal that it received
+    is_submitted: bool = False  # holds a message from ``submit``, whose future may be ignored
+    is_orphan: bool = False
 
     def takes(self, other: Draft) -> bool:
         """Return whether ``other`` can be merged into this draft."""
@@ -213,12 +219,19 @@ class InFlightWindow:
         assert self.is_quiet
         self.expected = next_sequence
         self.is_forgotten = False
+        # The new session could not recognize an orphan that the old one has written.
+        self.flying = deque(draft for draft in self.flying if not draft.is_orphan)
         self._renumber()
 
+    def on_expired(self) -> None:
+        """Note that the leader refuses this session, so no orphan can be written from now on [C8]."""
+        for draft in self.flying:
+            draft.was_cut = draft.was_cut and not draft.is_orphan
+
     def drafts(self) -> Iterator[Draft]:
-        """Yield the ephemerals that were sent, and then all other drafts, oldest first."""
+        """Yield the ephemerals that were sent, and then all drafts but orphans, oldest first."""
         yield from self.ephemerals
-        yield from self.flying
+        yield from (draft for draft in self.flying if not draft.is_orphan)
         yield from self.waiting
 
     # --- sending ---
@@ -227,10 +240,14 @@ class InFlightWindow:
         """Return the draft to send next, or None. It stays here until ``sent`` is called."""
         if self.is_forgotten or (self._hole_at is not None and not self._close_hole()):
             return None
+        # The program may have turned to a new producer, and sent these messages again there.
+        if not self.waiting and self.flying and self.flying[-1].is_orphan:
+            return None
         for draft in self.flying:
             if not draft.is_out:
                 return draft if now_ms >= self._paused_until_ms else None
-        if not self.waiting:
+        # While an orphan is unanswered, any batch that is sent would end up in doubt as well.
+        if not self.waiting or (self.flying and self.flying[0].is_orphan):
             return None
         head = self.waiting[0]
         # Ephemerals have no sequence number, so a later batch could pass one that is refused.
@@ -296,6 +313,8 @@ class InFlightWindow:
             # The leader does not know batches that were acknowledged, so the session is lost.
             refusal = Refusal(kind=ErrorCode.EXPIRED, message=refusal.message)
         draft.refusal = refusal
+        if refusal.kind is ErrorCode.EXPIRED:
+            self.on_expired()
         verdict = judge(draft, refusal, may_renew=is_anonymous and not self.has_cut)
         if refusal.kind is ErrorCode.UNKNOWN:
             draft.was_cut = True
@@ -370,6 +389,23 @@ class InFlightWindow:
         for draft in taken:
             self.drop(draft)
         return taken
+
+    def orphan_late(self, now_ms: float) -> list[Draft]:
+        """Turn the late batches into orphans if one may have been written, and return them.
+
+        It returns none if the session must end instead. That is so for a transaction, and while
+        submitted messages are pending, because their sender might not notice a gap.
+        """
+        late = [draft for draft in self.flying if draft.deadline_ms <= now_ms]
+        if (
+            not any(draft.is_out or draft.was_cut for draft in late)
+            or any(draft.txn != NO_TXN for draft in late)
+            or any(draft.is_submitted for draft in self.drafts())
+        ):
+            return []
+        for draft in late:
+            draft.is_orphan, draft.deadline_ms = True, math.inf
+        return late
 
     def late(self, now_ms: float) -> tuple[list[Draft], bool]:
         """Remove the drafts that are past their deadline, if none of them can have been written.

@@ -45,8 +45,13 @@ class Producer:
     """Sends messages to one channel, as returned by ``Channel.producer``.
 
     Use it in ``async with``. The producer retries after failures and changes of leader, and never
-    writes a message twice. If it cannot find out whether a message was written, it ends, and you
-    need a new one.
+    writes a message twice. If it cannot find out in time whether a message was written, the call
+    raises ``OutcomeUnknown``. That message is stored at most once, and never after a later message
+    of this producer in its partition.
+
+    The producer stays usable after such a timeout, with three exceptions: it has a name, messages
+    from ``submit`` were pending, or the message was above 4 MiB or part of a transaction. It then
+    ends, and you need a new one.
 
     Any number of tasks of one event loop may share a producer. Within a partition, messages keep
     the order of the calls. It is not thread-safe.
@@ -183,11 +188,11 @@ class Producer:
             NotFound: The channel was deleted.
             NotWritten, Overloaded: The message was not written, although it was retried until the
                 client's ``timeout_s`` ran out.
-            OutcomeUnknown, ProducerExpired: The message may have been written, and the producer has
-                ended.
+            OutcomeUnknown: The message may have been written, or may still be written.
+            ProducerExpired: The message may have been written, and the producer has ended.
             Fenced: This producer has ended, because a newer one has the same name. The error's
                 attribute ``outcome`` tells what is known about the message.
-            Closed: The producer is not open.
+            Closed: The producer is not open, or has ended.
         """
         message = self.message(payload, key, properties, type)
         if self._route is not None and (other := self._route(message)) is not self:
@@ -264,6 +269,7 @@ class Producer:
             text = f"{session.room.taken_bytes} of {session.room.limit_bytes} bytes are queued"
             raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
         future: asyncio.Future[Any] = self._put([message], size_bytes, is_open=True)
+        session.window.waiting[-1].is_submitted = True
         return future
 
     async def flush(self) -> None:

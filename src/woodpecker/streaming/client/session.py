@@ -192,6 +192,7 @@ class ProducerSession:
         tail.waiters.append(Waiter(future, len(tail.messages), None))
         tail.messages.append(payload)
         tail.size_bytes += size_bytes
+        tail.is_submitted = True
         return future
 
     async def flush(self) -> None:
@@ -270,6 +271,7 @@ class ProducerSession:
         refusal = Refusal(
             kind=ErrorCode.EXPIRED, message=f"the session of this producer is gone: {why}"
         )
+        self.window.on_expired()
         if self.is_anonymous and not self.window.has_cut and not self.transactions:
             self.window.is_forgotten = True
             self.standing = AttachState.AWAY
@@ -294,12 +296,18 @@ class ProducerSession:
 
     def acknowledge(self, draft: Draft, ack: Ack, term: int) -> None:
         """Release the bytes of an acknowledged draft, and resolve its waiters."""
+        if draft.is_orphan:
+            return
         self.room.leave(draft.size_bytes)
         for waiter in draft.waiters:
             waiter.resolve(draft, ack, term)
 
     def fail(self, draft: Draft, error: WoodpeckerError) -> None:
         """Release the bytes of a draft that was removed from the window, and fail its waiters."""
+        if not draft.is_orphan:
+            self._report(draft, error)
+
+    def _report(self, draft: Draft, error: WoodpeckerError) -> None:
         self.room.leave(draft.size_bytes)
         for waiter in draft.waiters:
             waiter.fail(error)
@@ -311,7 +319,13 @@ class ProducerSession:
             self.fail(draft, NotWritten(text))
 
     def give_up_late(self, now_ms: float, met: Refusal | None) -> None:
-        """Fail the drafts past their deadline. If one may have been written, end the session."""
+        """Fail the drafts past their deadline.
+
+        One that may have been written becomes an orphan, or else ends the session.
+        """
+        if self.is_anonymous:
+            for draft in self.window.orphan_late(now_ms):
+                self._report(draft, unknown(met, self.what))
         late, is_unknown = self.window.late(now_ms)
         for draft in late:
             self.fail(draft, unwritten(draft.refusal or met, self.what, self._env.timeout_ms))

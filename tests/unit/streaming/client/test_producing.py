@@ -458,7 +458,7 @@ async def test_what_was_sent_and_not_answered_by_its_deadline_is_unknown() -> No
         service.fault, service.break_at = fault, service.points
         with pytest.raises(OutcomeUnknown):
             await producer.send(b"x")
-        with pytest.raises(Closed):
+        with pytest.raises(NotWritten):
             await producer.send(b"y")
         await producer.close()
 
