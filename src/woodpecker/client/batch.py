@@ -142,3 +142,11 @@ class Batch:
 
     def __repr__(self) -> str:
         return f"Batch(first_seq={self.first_seq}, {len(self)} entries)"
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # A block holds memoryviews, which cannot be pickled.
+        return _unpickle, (bytes(self._block.buffer), self._block.where, self._begin, self._end)
+
+
+def _unpickle(stored: bytes, where: str, begin: int, end: int) -> Batch:
+    return Batch(Block.parse(stored, where=where), begin, end)

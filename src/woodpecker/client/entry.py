@@ -62,6 +62,10 @@ class Entry(_Fields):
         time_us = NO_TIME if timestamp_us is None else timestamp_us
         return super().__new__(cls, bytes(payload), as_headers(headers), time_us, NO_ENTRY)
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default, pickle would pass all four fields to the constructor, which takes no seq.
+        return self._make, (tuple(self),)
+
 
 def as_headers(headers: HeaderInput | None) -> Headers:
     """Headers as an ordered tuple of (bytes, bytes).

@@ -22,6 +22,7 @@ from types import ModuleType
 from typing import Literal, Protocol, TypeVar
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.greenlets import check_grpc_can_run
 from woodpecker.runtime.reloading import reload_library
 
 Library = Literal["obstore", "grpc"]
@@ -66,8 +67,11 @@ def keep_after_fork(native: T) -> T:
 def use_threads_of(library: Library) -> None:
     """Prepare to use a library that runs its own threads.
 
-    Raises: InvalidRequest: the parent process has used it, and a new copy cannot be loaded.
+    Raises: InvalidRequest: the parent process has used it, and a new copy cannot be loaded; or
+        it cannot run under gevent.
     """
+    if library == "grpc":
+        check_grpc_can_run()
     with _loading:
         if library in _used and library not in _inherited:
             return

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.forks import refuse_after_fork
+from woodpecker.runtime.greenlets import check_loop_can_start
 
 LEAVE_S = 30.0  # an overall limit; each client also limits the time that it takes to close
 
@@ -22,6 +23,7 @@ class Portal:
     """Lets other threads run work on an event loop that has its own thread."""
 
     def __init__(self) -> None:
+        check_loop_can_start()
         self._loop = asyncio.new_event_loop()
         # The readers that are still open, by id. They are closed before the loop ends.
         self.readers: dict[int, Callable[[], Coroutine[Any, Any, None]]] = {}

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import repeat
-from typing import Protocol
+from typing import Protocol, Self
 
 from woodpecker.core.moved import mover
 from woodpecker.errors import WoodpeckerError
@@ -45,6 +45,9 @@ class Arrival:
 class SharedMessage(Message):
     """A ``Message`` that a shared subscription has delivered.
 
+    It can be pickled, for example to pass it to a process pool. Acknowledge the original, because
+    an unpickled copy does not belong to the subscription.
+
     Attributes:
         delivery_count: 1 in the first delivery, and one more after each ``nack``, timeout or lost
             worker, up to ``max_deliveries``. A delivery just before a change of leader may not be
@@ -64,12 +67,33 @@ class SharedMessage(Message):
         If you read the message through a handle to a single partition, this is always 0. For
         example, a message that you read through a handle to ``orders:3`` reports 0, not 3.
         """
-        return self._arrival.worker.partition
+        try:
+            return self._arrival.worker.partition
+        except AttributeError:
+            # It was unpickled.
+            return self._partition
 
     @property
     def offset(self) -> int:
         """The message's offset in its partition, which is the same in every delivery."""
         return self._offset
+
+    def __getstate__(self) -> tuple[None, dict[str, object]]:
+        fields = self._fields()
+        # This refers to the connection, which stays in this process.
+        fields.pop("_arrival", None)
+        return None, fields | {"_partition": self.partition}
+
+    def __copy__(self) -> Self:
+        # Unlike a pickled copy, this one can be acknowledged.
+        copied = object.__new__(type(self))
+        for name, value in self._fields().items():
+            setattr(copied, name, value)
+        return copied
+
+    def _fields(self) -> dict[str, object]:
+        names = (*Message.__slots__, *SharedMessage.__slots__)
+        return {name: getattr(self, name) for name in names if hasattr(self, name)}
 
 
 class Receiver(Protocol):
