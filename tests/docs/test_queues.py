@@ -41,10 +41,14 @@ def test_the_reasons_of_dead_letters():
     ):
         channel = client.create_channel("payments")
         with channel.producer() as producer:
-            producer.send(b"job")
+            # Only Kafka's clients can repeat a header, so this goes around the constructor.
+            message = wp.Message(b"job")
+            message._properties = ((b"trace", b"1"), (b"trace", b"\xff"))
+            producer.send(message)
         with channel.subscribe("w", shared=True, dead_letters="payments.failed") as jobs:
             jobs.reject(jobs.take(1), reason="no such account")
-        assert next(iter(client.open_channel("payments.failed").consume("earliest")))
+        letter = next(client.open_channel("payments.failed").consume("earliest"))
+        assert letter.pairs[:2] == message.pairs
         assert names["count_reasons"](client) == {"no such account": 1}
 
 
@@ -62,10 +66,12 @@ async def test_batches(tmp_path, capsys):
     assert capsys.readouterr().out.split() == ["500", "100"]
 
 
-def test_without_asyncio(capsys):
+def test_without_asyncio(shell):
     (program,) = pages.blocks(PAGE, "python", section="Without asyncio")
-    exec(program, {"wp": wp})
-    assert capsys.readouterr().out == "b'holiday.mp4' 480p\nb'holiday.mp4' 1080p\n"
+    (handler,) = pages.blocks(PAGE, "python", section="Stopping a worker")
+    assert handler in program
+    output = shell.run(f"import woodpecker as wp\n{program}", (sys.executable,))
+    assert output == "b'holiday.mp4' 480p\nb'holiday.mp4' 1080p\n"
 
 
 def _administer(shell):

@@ -178,7 +178,9 @@ def work(client, partitions):
         while not channel.describe_queue("resize").dead:
             assert jobs.take(timeout_s=0) == []
         yield channel.redrive("resize")
-        yield jobs.ack(jobs.take()), jobs.close()
+        held = jobs.take()
+        yield jobs.is_stopped, jobs.stop(), jobs.is_stopped, jobs.run(print), list(jobs)
+        yield jobs.ack(held), jobs.close()
     channel.alter_queue("resize", max_deliveries=3)
     yield channel.describe_queue("resize")
 

@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import os
 import sys
 import threading
@@ -25,7 +26,8 @@ from woodpecker import blocking
 from woodpecker.app import streaming
 from woodpecker.blocking.arrow import mirror_stream
 from woodpecker.blocking.facade import Handle, Inbox, Over, Shown, Walk, mirror, next_of
-from woodpecker.errors import Closed
+from woodpecker.blocking.runner import NEEDS_ASYNCIO, run_in_threads
+from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.runtime.portal import Portal
 from woodpecker.streaming import standalone as standalone_module
 from woodpecker.streaming.client import channel as channel_module
@@ -42,6 +44,7 @@ from woodpecker.streaming.client.messages import (
 )
 from woodpecker.streaming.client.places import StartInput, StopInput
 from woodpecker.streaming.client.policy import Compaction
+from woodpecker.streaming.client.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, check_job
 from woodpecker.streaming.client.worker import SharedMessage
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
@@ -141,7 +144,43 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
         return self.open()
 
     def __next__(self) -> SharedMessage:
-        return self._portal.call(next_of(self._inner))
+        try:
+            return self._portal.call(next_of(self._inner))
+        except Over:
+            raise StopIteration from None
+
+    def run(
+        self,
+        function: Callable[[SharedMessage], object],
+        *,
+        concurrency: int = 1,
+        retry_delay_s: float = RETRY_DELAY_S,
+        max_retry_delay_s: float = MAX_RETRY_DELAY_S,
+    ) -> None:
+        """Call ``function`` with each message. See ``woodpecker.streaming.SharedSubscription.run``.
+
+        With ``concurrency=1``, jobs run in the calling thread. Otherwise they run in a pool of
+        threads, and a ``KeyboardInterrupt`` stops the subscription and waits for them.
+        """
+        check_job(function, concurrency)
+        if inspect.iscoroutinefunction(function):
+            raise InvalidRequest(NEEDS_ASYNCIO)
+        inner, portal = self._inner, self._portal
+        runner = portal.call(inner._start_runner(retry_delay_s, max_retry_delay_s))  # noqa: SLF001  not for users
+        try:
+            run_in_threads(portal, runner, function, concurrency, self.stop)
+        finally:
+            portal.call(inner._end_runner(runner))  # noqa: SLF001  likewise
+        self.flush()
+
+    def stop(self) -> None:
+        """Take no more messages, and let the running jobs finish. It is safe in a signal handler."""
+        self._inner.stop()
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether ``stop`` has been called."""
+        return self._inner.is_stopped
 
     take = mirror(shared.SharedSubscription.take)
     ack = mirror(shared.SharedSubscription.ack)

@@ -120,11 +120,15 @@ class AsyncioClient(Client):
     @_asyncio_step
     async def read_in_queue(self, client, name, queue, count):
         found = []
+
+        async def job(message):
+            found.append(_pair(message))
+            if len(found) == count:
+                jobs.stop()
+
         async with (await client.open_channel(name)).subscribe(queue, **BY_KEY) as jobs:
-            while len(found) < count:
-                messages = await jobs.take(count - len(found))
-                await jobs.ack(messages)
-                found += map(_pair, messages)
+            if count:
+                await jobs.run(job, concurrency=4)
         return found
 
     @_asyncio_step
@@ -193,11 +197,20 @@ class BlockingClient(Client):
     @_blocking_step
     def read_in_queue(self, client, name, queue, count):
         found = []
+
+        def job(message):
+            found.append(_pair(message))
+            if len(found) == count:
+                jobs.stop()
+
         with client.open_channel(name).subscribe(queue, **BY_KEY) as jobs:
-            while len(found) < count:
-                messages = jobs.take(count - len(found))
+            # One half is taken in batches, and the other half is left to ``run``.
+            while len(found) < count // 2:
+                messages = jobs.take(count // 2 - len(found))
                 jobs.ack(messages)
                 found += map(_pair, messages)
+            if count:
+                jobs.run(job)
         return found
 
     @_blocking_step

@@ -40,6 +40,8 @@ class Prefetcher:
     Attributes:
         ready: the waiting messages, oldest first. The subscription may take one without calling
             ``take`` while there are more than ``low_water`` and the time is before ``yield_at_ms``.
+        is_stopped: whether the program wants no more messages. Any thread may set it, and must
+            then have the event loop call ``withdraw``.
     """
 
     def __init__(self, runtime: Runtime, prefetch: int | None) -> None:
@@ -49,6 +51,7 @@ class Prefetcher:
         self.ack_wait_ms = 0
         self.workers: list[Worker] = []
         self.error: WoodpeckerError | None = None
+        self.is_stopped = False
         self._runtime = runtime
         self._prefetch = prefetch
         self._window = 0  # how many messages to fetch ahead now
@@ -69,7 +72,7 @@ class Prefetcher:
 
     def arrived(self, messages: list[SharedMessage], frame: Jobs) -> None:
         """Take messages that are locked for this program."""
-        if self.error is not None or not messages:
+        if self._is_over or not messages:
             _release(messages)
             return
         suspects = self._suspects
@@ -110,20 +113,31 @@ class Prefetcher:
         """Deliver nothing more, and let the other partitions' workers hand their messages back."""
         if self.error is None:
             self.error = error
-            self._hand_back_suspects()
-            self._hand_back(len(self.ready))
-            self.grant()
-            self._filled.wake()
-            self._to_review.wake()
+            self.withdraw()
 
     # --- for the program ---
+
+    def withdraw(self) -> None:
+        """After a stop or an error, hand back what is prefetched and wake the waiting tasks."""
+        self._hand_back_suspects()
+        self._hand_back(len(self.ready))
+        self.grant()
+        self._filled.wake()
+        self._to_review.wake()
+
+    @property
+    def _is_over(self) -> bool:
+        return self.is_stopped or self.error is not None
 
     def note_activity(self, now_ms: float) -> None:
         """Note that the program is not hung."""
         self._active_ms = now_ms
 
     async def take(self, count: int, timeout_s: float | None = None) -> list[SharedMessage]:
-        """Return up to ``count`` messages, or none after the timeout. Cancelling it loses nothing."""
+        """Return up to ``count`` messages, or none after the timeout or a stop.
+
+        Cancelling it loses nothing.
+        """
         self._batch = count
         if self._prefetch is not None:
             self._window = self._prefetch
@@ -134,6 +148,10 @@ class Prefetcher:
             self._review(self._runtime.monotonic_ms())
         if not self.ready and (suspect := await self._wait(count, timeout_s)) is not None:
             return [suspect]
+        if self.is_stopped:
+            # A program that keeps asking must not starve the jobs that are still running.
+            await self._runtime.sleep_ms(0)
+            return []
         ready = self.ready
         if count >= len(ready):
             taken = list(ready)
@@ -187,6 +205,8 @@ class Prefetcher:
         while not self.ready:
             if self.error is not None:
                 raise self.error
+            if self.is_stopped:
+                break
             now_ms = self._runtime.monotonic_ms()
             if self._suspects.is_due(now_ms):
                 if (suspect := await self._start_suspect(limit)) is not None:
@@ -253,7 +273,7 @@ class Prefetcher:
         workers = self.workers
         target = min(max(self._ahead, self._wanted), BUFFER_MAX_BYTES // self._message_bytes + 1)
         room = target - len(self.ready)
-        if room <= 0 or self.error is not None or not workers or self._is_held_up:
+        if room <= 0 or self._is_over or not workers or self._is_held_up:
             for worker in workers:
                 if worker.credit:
                     worker.set_credit(0)

@@ -21,9 +21,18 @@ from woodpecker.errors import (
     WoodpeckerError,
 )
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.threads import post
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.prefetch import Prefetcher, by_worker
+from woodpecker.streaming.client.runner import (
+    MAX_RETRY_DELAY_S,
+    RETRY_DELAY_S,
+    Runner,
+    Taken,
+    check_job,
+    run_in_tasks,
+)
 from woodpecker.streaming.client.shared_opening import (
     PREFETCH_MAX,
     as_ms,
@@ -42,8 +51,6 @@ UPKEEP_MS = 5_000.0
 UPKEEPS_PER_SEARCH = 6
 LEAVE_S = 5.0  # how long ``close`` waits for a leader when no acknowledgement depends on it
 
-Taken = SharedMessage | Iterable[SharedMessage]
-
 _log = logging.getLogger("woodpecker.streaming")
 
 
@@ -52,7 +59,8 @@ class SharedSubscription:
 
     Use the result of ``Channel.subscribe(name, shared=True)`` in ``async with``. Each message goes
     to one worker at a time. The message is delivered again unless, within ``ack_wait_s``, that
-    worker acknowledges it, rejects it or asks for more time with ``extend``.
+    worker acknowledges it, rejects it or asks for more time with ``extend``. ``run`` makes these
+    calls for you.
 
     ``ack``, ``nack``, ``extend`` and ``reject`` take one message or several. These calls return at
     once, and the client sends them to the leader within milliseconds. ``flush`` and ``close`` wait
@@ -94,6 +102,8 @@ class SharedSubscription:
         self._tasks = TaskSet(env.runtime)
         self._changing = asyncio.Lock()  # held while it opens or closes
         self._is_open = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._runners: list[Runner] = []
 
     def __repr__(self) -> str:
         state = "open" if self._is_open else "not open"
@@ -117,6 +127,7 @@ class SharedSubscription:
             if self._buffer.error is not None:
                 raise self._buffer.error
             if not self._is_open:
+                self._loop = asyncio.get_running_loop()
                 state, partitions = await open_everywhere(self._env, self._layout, self._request)
                 self._buffer.ack_wait_ms = state.ack_wait_ms
                 await self._join(partitions)
@@ -207,6 +218,75 @@ class SharedSubscription:
             with suppress(WoodpeckerError):
                 await self._close_after(error)
 
+    # --- running jobs ---
+
+    async def run(
+        self,
+        function: Callable[[SharedMessage], object],
+        *,
+        concurrency: int = 1,
+        retry_delay_s: float = RETRY_DELAY_S,
+        max_retry_delay_s: float = MAX_RETRY_DELAY_S,
+    ) -> None:
+        """Call ``function`` with each message, until ``stop`` is called.
+
+        A message is acknowledged when the function returns, and is extended for as long as the
+        function runs. An exception is logged, and the message is delivered again after a delay.
+        After ``max_deliveries``, the last exception becomes the reason of the dead letter. If the
+        function calls ``nack`` or ``reject`` itself, that decision stands.
+
+        The call returns when all running jobs have ended and their results are durable. Cancelling
+        it cancels the running coroutines, whose messages are delivered again.
+
+        Args:
+            function: An ``async`` function, or a plain one, which then runs in a thread.
+            concurrency: How many jobs may run at a time, up to 10,000.
+            retry_delay_s: The delay after the first delivery. It doubles with each further one,
+                and is shortened at random by up to a quarter.
+            max_retry_delay_s: The longest delay.
+        Raises:
+            InvalidRequest: An argument is invalid.
+            OutcomeUnknown: As in ``flush``.
+        """
+        check_job(function, concurrency)
+        runner = await self._start_runner(retry_delay_s, max_retry_delay_s)
+        try:
+            await run_in_tasks(runner, function, concurrency)
+        finally:
+            await self._end_runner(runner)
+        await self.flush()
+
+    async def _start_runner(self, retry_delay_s: float, max_retry_delay_s: float) -> Runner:
+        self._check()
+        buffer = self._buffer
+        runner = Runner(
+            self._env.runtime, self, lambda: buffer.ack_wait_ms, retry_delay_s, max_retry_delay_s
+        )
+        self._runners.append(runner)
+        return runner
+
+    async def _end_runner(self, runner: Runner) -> None:
+        self._runners.remove(runner)
+        await runner.close()
+
+    def stop(self) -> None:
+        """Take no more messages, and let the running jobs finish.
+
+        ``run`` returns after those jobs, iterations end, and ``take`` returns an empty list.
+        Prefetched messages go back to the queue without using up a delivery. You can still
+        acknowledge the messages that you hold. To resume, subscribe again.
+
+        The call does not wait. It is safe in a signal handler, in a job and in any thread.
+        """
+        self._buffer.is_stopped = True
+        if self._loop is not None:
+            post(self._loop, self._buffer.withdraw)
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether ``stop`` has been called."""
+        return self._buffer.is_stopped
+
     # --- taking messages ---
 
     def __aiter__(self) -> Self:
@@ -214,15 +294,23 @@ class SharedSubscription:
 
     async def __anext__(self) -> SharedMessage:
         buffer, ready = self._buffer, self._ready
-        if len(ready) > buffer.low_water and self._clock_ms() < buffer.yield_at_ms:
+        if (
+            len(ready) > buffer.low_water
+            and self._clock_ms() < buffer.yield_at_ms
+            and not buffer.is_stopped
+        ):
             return ready.popleft()
         self._check()
-        return (await buffer.take(1))[0]
+        if taken := await buffer.take(1):
+            return taken[0]
+        raise StopAsyncIteration
 
     async def take(
         self, max_messages: int = 100, *, timeout_s: float | None = None
     ) -> list[SharedMessage]:
         """Wait for at least one message, and return up to ``max_messages`` that have arrived.
+
+        After ``stop``, it returns an empty list at once.
 
         Args:
             max_messages: The largest number of messages to return.
@@ -247,7 +335,10 @@ class SharedSubscription:
             InvalidRequest: This worker did not receive one of the messages.
         """
         if type(messages) is SharedMessage:
-            arrival, buffer = messages._arrival, self._buffer
+            try:
+                arrival, buffer = messages._arrival, self._buffer
+            except AttributeError:
+                raise self._not_delivered() from None
             worker = arrival.worker
             if (
                 worker.acks is not None
@@ -260,14 +351,18 @@ class SharedSubscription:
         for worker, offsets in self._offsets_of(messages).items():
             worker.settle(Disposition.ACK, offsets)
 
-    async def nack(self, messages: Taken, *, delay_s: float = 0) -> None:
+    async def nack(self, messages: Taken, *, delay_s: float = 0, reason: str = "") -> None:
         """Hand messages back, to be delivered to any worker after ``delay_s``.
 
         The errors are those of ``ack``.
+
+        Args:
+            messages: One message or several.
+            delay_s: How long they wait.
+            reason: As in ``reject``. It is used if this was a message's last delivery.
         """
         delay_ms = as_ms("delay_s", delay_s, 0, DELAY_MAX_MS)
-        for worker, offsets in self._offsets_of(messages).items():
-            worker.settle(Disposition.NACK, offsets, delay_ms=delay_ms)
+        self._decline(Disposition.NACK, messages, reason, delay_ms)
 
     async def extend(self, messages: Taken) -> None:
         """Give this worker another ``ack_wait_s`` from now to finish the messages.
@@ -289,12 +384,19 @@ class SharedSubscription:
             messages: One message or several.
             reason: Text that each dead letter gets as a property. It is cut to 256 characters.
         """
+        self._decline(Disposition.REJECT, messages, reason)
+
+    def _decline(self, how: Disposition, messages: Taken, reason: str, delay_ms: int = 0) -> None:
         if not isinstance(reason, str):
             raise InvalidRequest(f"reason={reason!r}: give text, such as str(error)")
         # An error's text may quote bytes that could not be decoded.
         reason = reason[:REASON_MAX_CHARS].encode(errors="replace").decode()
-        for worker, offsets in self._offsets_of(messages).items():
-            worker.settle(Disposition.REJECT, offsets, reason=reason)
+        declined = list(messages) if isinstance(messages, Iterable) else [messages]
+        for worker, offsets in self._offsets_of(declined).items():
+            worker.settle(how, offsets, delay_ms=delay_ms, reason=reason)
+        for runner in self._runners:
+            for message in declined:
+                runner.running.pop(message, None)
 
     async def flush(self) -> None:
         """Wait until every earlier ``ack``, ``nack`` and ``reject`` is durable.
@@ -327,11 +429,14 @@ class SharedSubscription:
         except (AttributeError, TypeError):
             found = None
         if found is None or any(worker.receiver is not self._buffer for worker in found):
-            raise InvalidRequest(
-                f"give a message that subscription {self.name!r} has delivered since it was opened, "
-                "or a list of them"
-            )
+            raise self._not_delivered()
         return found
+
+    def _not_delivered(self) -> InvalidRequest:
+        return InvalidRequest(
+            f"give a message that subscription {self.name!r} has delivered since it was opened, "
+            "or a list of them; a pickled copy cannot stand for the original"
+        )
 
     def _late(self, what: str) -> str:
         because = self._env.routing.trouble or "the leader did not answer"

@@ -1,0 +1,47 @@
+"""Runs the jobs of the blocking ``SharedSubscription.run`` outside the client's own thread."""
+
+from __future__ import annotations
+
+import contextvars
+import inspect
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor, as_completed
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.portal import Portal
+from woodpecker.streaming.client.runner import THREAD_NAME, Job, Runner, call_job
+
+NEEDS_ASYNCIO = (
+    "the blocking run() cannot await a job: pass a plain function, or connect with "
+    "woodpecker.streaming.connect and await run()"
+)
+
+
+def run_in_threads(
+    portal: Portal, runner: Runner, function: Job, concurrency: int, stop: Callable[[], None]
+) -> None:
+    """Run jobs until the subscription has stopped or failed, and all running jobs have ended."""
+    # A single job stays in the caller's thread, to which a database connection may be bound.
+    if concurrency == 1:
+        _work(portal, runner, function)
+        return
+    with ThreadPoolExecutor(concurrency, THREAD_NAME) as threads:
+        try:
+            loops = [
+                threads.submit(contextvars.copy_context().run, _work, portal, runner, function)
+                for _ in range(concurrency)
+            ]
+            for loop in as_completed(loops):
+                loop.result()
+        finally:
+            # After an error or Ctrl-C, the other threads would otherwise never end.
+            stop()
+
+
+def _work(portal: Portal, runner: Runner, function: Job) -> None:
+    while (message := portal.call(runner.next())) is not None:
+        result, error = call_job(function, message)
+        if inspect.iscoroutine(result):
+            result.close()
+            raise InvalidRequest(NEEDS_ASYNCIO)
+        portal.call(runner.finish(message, error))
