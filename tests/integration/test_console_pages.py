@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import signal
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
+from zoneinfo import ZoneInfo
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from confluent_kafka import Producer
+from confluent_kafka import Consumer, Producer, TopicPartition
 from playwright.sync_api import Browser, Page, expect
 from tests.integration.browser_kit import chromium, done, running, watched
 from tests.integration.cluster_kit import command
@@ -15,6 +18,7 @@ from tests.integration.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import Serving, up
 
 from woodpecker.app.streaming import connect
+from woodpecker.streaming.client.messages import Message
 
 PAGES = {
     "": "Overview",
@@ -107,6 +111,80 @@ def test_messages_by_keyboard(browser: Browser, service: Serving) -> None:
         page.keyboard.press("Tab")
         page.keyboard.press("Enter")
         expect(rows.first.locator("pre")).to_contain_text('"order": 48,\n')
+
+
+def _create(service: Serving, name: str, *messages: bytes | Message) -> None:
+    async def work() -> None:
+        async with connect([service.address]) as client:
+            channel = await client.create_channel(name)
+            async with channel.producer() as producer:
+                await producer.send_many(messages)
+
+    done(work)
+
+
+def _search(page: Page, label: str, text: str) -> None:
+    page.get_by_label(label, exact=True).fill(text)
+    page.get_by_role("button", name="Search").click()
+
+
+def test_a_search_finds_escaped_text_and_refuses_a_seq_beyond_the_end(
+    browser: Browser, service: Serving
+) -> None:
+    _create(service, "names", *(json.dumps({"name": n}).encode() for n in ("Müller", "Miller")))
+    with watched(browser) as page:
+        _open(page, service, "channels/names")
+        _search(page, "Payload contains", "Müller")
+        expect(page.get_by_role("status")).to_contain_text("searched, 1 shown", timeout=20_000)
+        expect(page.locator(".messages li")).to_contain_text(r"M\u00fcller")
+        for text, seq in (("Müller", "20261227"), ("", "1798329600")):
+            page.get_by_label("Payload contains").fill(text)
+            _search(page, "From", seq)
+            expect(page.locator(".trouble")).to_contain_text(f"{seq} is beyond", timeout=20_000)
+        entries = f"http://{service.http}/api/v1/logs/stream.p0/entries?from=20261227"
+        assert page.request.get(entries).status == 410
+
+
+def test_numbers_keep_their_digits(browser: Browser, service: Serving) -> None:
+    payload = r'{"id":1234567890123456789,"p":1.10,"2":[1e400,-0,{}],"p":"\\\",:{"}'
+    _create(service, "digits", payload.encode())
+    consumer = Consumer({"bootstrap.servers": service.kafka, "group.id": "far"})
+    consumer.commit(offsets=[TopicPartition("digits", 0, 2**53 + 1)], asynchronous=False)
+    consumer.close()
+    with watched(browser) as page:
+        _open(page, service, "channels/digits")
+        page.get_by_role("radio", name="JSON").check()
+        page.locator(".messages summary").click()
+        shown = page.locator(".messages pre").inner_text()
+        assert shown.startswith('{\n  "id": 1234567890123456789,\n  "p": 1.10,\n')
+        assert "".join(shown.split()) == payload
+        page.goto(f"http://{service.http}/#/groups/far")
+        expect(page.locator("main")).to_contain_text(f"{2**53 + 1:,}", timeout=20_000)
+
+
+def test_times_are_read_in_the_zone_that_the_page_names(browser: Browser, service: Serving) -> None:
+    _create(service, "times", b"now")
+    earlier = (datetime.now(UTC) - timedelta(minutes=10)).astimezone(ZoneInfo("Europe/Berlin"))
+    with watched(browser, timezone_id="Europe/Berlin") as page:
+        _open(page, service, "channels/times")
+        expect(page.locator("footer")).to_have_text("Times are in Europe/Berlin.")
+        listed = page.locator(".messages summary > span").nth(2).inner_text()
+        for typed in (f"{earlier:%Y-%m-%d %H:%M}", listed):
+            with page.expect_response("**/messages?from=*") as response:
+                _search(page, "From", typed)
+            assert len(response.value.json()["messages"]) == 1
+        _open(page, service, "channels/orders/subscriptions")
+        page.get_by_role("row", name="mail").get_by_role("button", name="Reset").click()
+        dialog = page.get_by_role("dialog")
+        for typed, meant in (
+            ("2025-07-01", "2025-07-01T00:00+02:00"),
+            ("20250131T1200", "20250131T1200+01:00"),
+            ("2025-W13-7T12", "2025-W13-7T12+02:00"),
+            ("2025-01-31T12:00Z", "2025-01-31T12:00Z"),
+        ):
+            dialog.get_by_label("New position").fill(typed)
+            page.keyboard.press("Enter")
+            expect(dialog).to_contain_text(f"reset orders mail {meant}", timeout=20_000)
 
 
 def test_a_subscription_is_reset_once_its_name_is_typed(browser: Browser, service: Serving) -> None:

@@ -11,6 +11,7 @@ import pytest
 import woodpecker as wp
 from woodpecker.server.console import search
 from woodpecker.server.console.asked import Reading
+from woodpecker.server.console.messages import contains
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.messages import Message
 
@@ -95,6 +96,22 @@ async def test_the_newest_messages_come_from_every_partition(tmp_path, monkeypat
     assert {one.partition for one in default.messages} == {0}
     assert numbers_in(future) == []
     assert page.unread_partitions == []
+
+
+@pytest.mark.parametrize(
+    ("payload", "text", "is_found"),
+    [
+        (rb'{"name": "M\u00FCller"}', '"name": "Müller"', True),
+        (rb'"M\u00fcller"', r"M\u00fc", True),
+        (rb'"\ud83d\ude00 \ud83d"', "😀", True),
+        (b'{\n"url": "a\\/b\\u0026c"}', "a/b&c", True),
+        (rb'["C:\\", "say \"hi\""]', 'say "hi"', True),
+        (rb'"M\\u00fcller"', "Müller", False),
+        (b"\xff\\x\\", "y", False),
+    ],
+)
+def test_text_is_found_behind_json_escapes(payload, text, is_found):
+    assert contains(payload, text.encode()) is is_found
 
 
 async def test_contradictions_are_refused(tmp_path):

@@ -9,7 +9,7 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.service_logs import may_be_used
-from woodpecker.errors import NotFound
+from woodpecker.errors import NotFound, OutOfRange
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Listing, Named, ReadingLog
 from woodpecker.server.console.backend import Backend
@@ -75,6 +75,10 @@ async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
     log = await client.open_log(asked.name)
     tail, earliest = await log.tail(), await log.earliest()
     start = tail - asked.limit if asked.start is None else asked.start
+    if start > tail:
+        raise OutOfRange(
+            f"seq {start} is beyond the end of log {asked.name!r}, which is at seq {tail}"
+        )
     found: list[answers.Entry] = []
     async with log.read(max(start, earliest), end=tail) as entries:
         async for entry in entries:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from base64 import b64encode
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
@@ -26,6 +27,8 @@ LOOK_FOR_MS = 3_000.0  # for messages that fit a filter, or for the newest ones
 FIRST_WINDOW = 1_000  # seqs to look back; a log carries other channels too
 TAIL_MOST = 200  # messages in one event of the live tail
 KEPT_BYTES = 16 << 20  # of payloads, for one answer
+
+_LENIENT_JSON = json.JSONDecoder(strict=False)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,8 +55,22 @@ class Filter:
         return (
             self.key in (None, message.key)
             and self.type in (None, message.type)
-            and self.text in message.payload
+            and contains(message.payload, self.text)
         )
+
+
+def contains(payload: bytes, text: bytes) -> bool:
+    """Return whether a payload has this text, either literally or written with JSON's escapes."""
+    if text in payload:
+        return True
+    if b"\\" not in payload:
+        return False
+    # With all its quotes escaped, the payload is one JSON string, which the parser unescapes quickly.
+    body = payload.replace(rb"\\", rb"\u005c").replace(rb"\"", b'"').replace(b'"', rb"\"")
+    try:
+        return text.decode() in _LENIENT_JSON.decode(f'"{body.decode(errors="replace")}"')
+    except ValueError:
+        return False
 
 
 class Newest:
@@ -208,7 +225,7 @@ class LiveTail:
         try:
             async with channel.consume_batches("latest", where=where) as batches:
                 async for new in batches:
-                    batch = [one for one in new if self._text in one.payload] if self._text else new
+                    batch = [one for one in new if contains(one.payload, self._text)]
                     self._newest.add(batch)
                     self._count += len(batch)
                     self._size_bytes += sum(len(message.payload) for message in batch)

@@ -14,6 +14,7 @@ from math import ceil
 from msgspec.structs import replace
 
 from woodpecker.app.positions import start_of
+from woodpecker.app.times import HINT
 from woodpecker.errors import InvalidRequest, OutOfRange, Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import answers, messages
@@ -61,6 +62,8 @@ async def read_messages(backend: Backend, asked: Reading) -> answers.Messages:
                 return await _newest_of_each(backend, channel, asked)
             return await _search(backend, channel, range(channel.partitions), asked)
         number = asked.partition or 0
+        if has_seq and asked.start:
+            await _check_seq(channel.partition(number), asked.start)
         if not asked.text and not is_resumed:
             return await messages.read_partition(backend, channel.partition(number), asked)
         if asked.before:
@@ -71,6 +74,16 @@ async def read_messages(backend: Backend, asked: Reading) -> answers.Messages:
 def _is_seq(text: str) -> bool:
     place = start_of(text or "earliest", "from")
     return isinstance(place, Position) or type(place) is int
+
+
+async def _check_seq(part: Channel, start: str) -> None:
+    """Refuse a seq beyond the end, which is often a date or a Unix time. Raises: OutOfRange."""
+    end = await part.read_point()
+    if int(start.partition(".")[0]) > end.seq:
+        raise OutOfRange(
+            f"seq {start} is beyond the end of channel {part.name!r}, which is at seq {end.seq}. "
+            f"A plain number means a seq; write {HINT}"
+        )
 
 
 async def _newest_of_each(backend: Backend, channel: Channel, asked: Reading) -> answers.Messages:

@@ -1,6 +1,7 @@
 // Requests to /api/v1: single, repeated, or as a stream of events. A hidden page makes no requests.
 
 import { useEffect, useRef, useState } from "./vendor/htm-preact.js";
+import { parseExactly } from "./json.js";
 
 // The path is relative, so that a reverse proxy can put the console under any prefix.
 const ROOT = "api/v1";
@@ -61,7 +62,7 @@ export class Refused extends Error {
   }
 }
 
-export const ask = async (path, options) => (await send(path, options)).json();
+export const ask = async (path, options) => parseExactly(await (await send(path, options)).text());
 
 export const path = (...parts) => "/" + parts.map(encodeURIComponent).join("/");
 
@@ -118,7 +119,7 @@ async function* eventsOf(route, signal) {
     text = parts.pop();
     for (const part of parts) {
       const [, name, data] = part.match(/^event: (\w+)\ndata: (.*)$/) ?? [];
-      if (name) yield [name, JSON.parse(data)];
+      if (name) yield [name, parseExactly(data)];
     }
   }
 }

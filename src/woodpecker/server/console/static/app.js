@@ -9,6 +9,7 @@ import { LoginPage } from "./login.js";
 import { LogPage, LogsPage } from "./logs.js";
 import { MembersPage } from "./members.js";
 import { OverviewPage } from "./overview.js";
+import { ZONE } from "./text.js";
 import { TransactionsPage } from "./transactions.js";
 import { UsersPage } from "./users.js";
 
@@ -69,6 +70,7 @@ function App() {
         ? html`<${LoginPage} message=${stranger} onDone=${() => setStranger("")} />`
         : html`<${Page} key=${at.name} name=${at.name} part=${at.part} />`}
     </main>
+    <footer class="lead">Times are in ${ZONE}.</footer>
   `;
 }
 

@@ -3,8 +3,9 @@
 import { html, useRef, useState } from "./vendor/htm-preact.js";
 import { ask, query } from "./api.js";
 import { Command, Text } from "./parts.js";
+import { ZONE, withZone } from "./text.js";
 
-// `route` takes the change, with `values`; `field`: [name, label, default] of what must be said first, if anything.
+// `route` takes the change, with `values`; `field`: [name, label, default] of the position to ask for first, if any.
 export function Change({ label, title, route, values = {}, field }) {
   const dialog = useRef(null);
   const [value, setValue] = useState(field?.[2] ?? "");
@@ -12,7 +13,7 @@ export function Change({ label, title, route, values = {}, field }) {
   const [found, setFound] = useState(null);
   const [trouble, setTrouble] = useState("");
   const [isBusy, setBusy] = useState(false);
-  const given = field ? { ...values, [field[0]]: value } : values;
+  const given = field ? { ...values, [field[0]]: withZone(value) } : values;
   const send = async (said) => {
     setBusy(true);
     setTrouble("");
@@ -47,6 +48,7 @@ export function Change({ label, title, route, values = {}, field }) {
             />
           </label>
           ${!found && html`<button disabled=${isBusy || !value}>${isBusy ? "Counting …" : "Preview"}</button>`}
+          <span class="lead">Times are in ${ZONE}.</span>
         </div>`}
         ${found && html`<div aria-live="polite">
           <p><${Text} value=${found.effect} /></p>

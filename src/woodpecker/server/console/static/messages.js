@@ -2,9 +2,10 @@
 
 import { html, useEffect, useState } from "./vendor/htm-preact.js";
 import { ask, path, query, useEvents, usePoll } from "./api.js";
+import { indented } from "./json.js";
 import { State, Text, Trouble } from "./parts.js";
 import { Send } from "./send.js";
-import { bytes, count, fromBase64, hex, time, visible } from "./text.js";
+import { ZONE, bytes, count, fromBase64, hex, time, visible, withZone } from "./text.js";
 
 const SHOWN = 100; // rows; the live tail drops older ones
 const RATE_MS = 3000;
@@ -22,7 +23,7 @@ export function MessagesPart({ name, found }) {
   const apply = (fields, next) => {
     const { from, key, text, type, partition = "" } = Object.fromEntries(new FormData(fields));
     setMode(next);
-    setWanted({ from, key, text, type, partition, before: "" });
+    setWanted({ from: withZone(from), key, text, type, partition, before: "" });
     if (next === "stored" || mode === "stored") setRound(round + 1);
   };
   const isAll = partitions > 1 && wanted.partition === "";
@@ -172,7 +173,7 @@ function Rows({ name, messages, form, empty }) {
   if (!messages.length) return html`<p class="empty">${empty}</p>`;
   return html`<div class="messages">
     <div class="row head" aria-hidden="true">
-      <span>Partition</span><span>Offset</span><span>Time</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
+      <span>Partition</span><span>Offset</span><span>Time (${ZONE})</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
     <ol>
       ${messages.map(
@@ -191,14 +192,7 @@ const dataOf = (message) =>
 
 function payloadText(message, form) {
   if (form === "hex" || message.payload_base64 !== undefined) return hex(dataOf(message));
-  if (form === "JSON") {
-    try {
-      return visible(JSON.stringify(JSON.parse(message.payload), null, 2));
-    } catch {
-      return visible(message.payload); // it is none, or was cut
-    }
-  }
-  return visible(message.payload);
+  return visible(form === "JSON" ? indented(message.payload) : message.payload);
 }
 
 function lineOf(message, form) {

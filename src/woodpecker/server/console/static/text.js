@@ -17,12 +17,13 @@ export function short(value) {
   return value.toLocaleString("en", { maximumFractionDigits: digits });
 }
 
-export const sumOf = (values) => values.reduce((sum, each) => sum + each, 0);
+export const sumOf = (values) => values.reduce((sum, each) => sum + Number(each), 0);
 
 // Orders names as people do: p2 before p10.
 export const byNumber = new Intl.Collator("en", { numeric: true }).compare;
 
-export const count = (value) => Math.round(value).toLocaleString("en");
+// Integers beyond 2^53 arrive as strings.
+export const count = (value) => (typeof value === "string" ? BigInt(value) : Math.round(value)).toLocaleString("en");
 
 export function milliseconds(value) {
   return value < 1000 ? `${short(value)} ms` : span(value);
@@ -38,17 +39,37 @@ export function span(ms) {
 
 const pad = (value, width = 2) => String(value).padStart(width, "0");
 
-// Local time; the day only if it is another one.
+// The console shows and reads all times in the browser's zone.
+export const ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
+
+// The day is left out if it is today.
 export function time(ms, { exact = false } = {}) {
   const at = new Date(ms);
-  const clock = `${pad(at.getHours())}:${pad(at.getMinutes())}:${pad(at.getSeconds())}`;
-  const text = exact ? `${clock}.${pad(at.getMilliseconds(), 3)}` : clock;
+  const text = exact ? `${clock(at)}.${pad(at.getMilliseconds(), 3)}` : clock(at);
   return at.toDateString() === new Date().toDateString() ? text : `${day(at)} ${text}`;
 }
 
+const clock = (at) => `${pad(at.getHours())}:${pad(at.getMinutes())}:${pad(at.getSeconds())}`;
 const day = (at) => `${at.getFullYear()}-${pad(at.getMonth() + 1)}-${pad(at.getDate())}`;
 
-export const moment = (ms) => (ms ? new Date(ms).toISOString().replace(/\.\d+Z$/, "Z") : "");
+export const moment = (ms) => (ms ? `${day(new Date(ms))} ${clock(new Date(ms))}` : "");
+
+// The forms of ISO 8601 that have no zone: a calendar date or a week date, and perhaps a time.
+const ZONELESS = /^(\d{4})-?(?:(\d\d)-?(\d\d)|W(\d\d)(?:-?(\d))?)(?:[^-+\d](\d\d)(?::?(\d\d))?[\d:.,]*)?$/;
+
+// Adds the browser's offset to a typed time that has none, because the server would use its own zone.
+// A time without a day means today. Other positions, such as seqs and durations, stay as they are.
+export function withZone(typed) {
+  const text = typed.trim().replace(/^\d\d?(?=:\d\d)/, (hour) => `${day(new Date())}T${pad(hour)}`);
+  const found = text.match(ZONELESS);
+  if (!found || /^[\d.]+$/.test(text)) return text;
+  const [, year, month = 1, date, week, weekday = 1, hour, minute = 0] = found;
+  // The first week of a year is the one that contains January 4.
+  const dayNumber = date ?? 4 - (new Date(year, 0, 4).getDay() || 7) + 7 * (week - 1) + Number(weekday);
+  const east = -Math.round(new Date(year, month - 1, dayNumber, hour ?? 0, minute).getTimezoneOffset());
+  const offset = `${east < 0 ? "-" : "+"}${pad(Math.floor(Math.abs(east) / 60))}:${pad(Math.abs(east) % 60)}`;
+  return `${text}${hour ? "" : "T00:00"}${offset}`;
+}
 
 // Control characters as pictures; marks that turn the direction of text around by their number.
 const UNSEEN = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f\u061c\u200b-\u200f\u2028-\u202e\u2060-\u2069\ufeff]/g;
