@@ -37,6 +37,7 @@ if TYPE_CHECKING:
         Unavailable,
         WoodpeckerError,
     )
+    from woodpecker.schemas.registry import SchemaRegistry
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
     from woodpecker.streaming.core.values import Position, Where
 
@@ -68,6 +69,7 @@ __all__ = [
     "Overloaded",
     "Position",
     "ProducerExpired",
+    "SchemaRegistry",
     "Tick",
     "TickSignal",
     "Unavailable",
@@ -87,6 +89,7 @@ _HOMES = {
     "LogWriter": "woodpecker.client.writer",
     "Message": "woodpecker.streaming.client.messages",
     "Position": "woodpecker.streaming.core.values",
+    "SchemaRegistry": "woodpecker.schemas.registry",
     "Tick": "woodpecker.streaming.client.messages",
     "TickSignal": "woodpecker.streaming.client.messages",
     "Where": "woodpecker.streaming.core.values",

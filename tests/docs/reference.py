@@ -61,7 +61,7 @@ CHAPTERS = {
         "streaming.SharedSubscription", "streaming.SharedMessage", "streaming.QueueState",
         "streaming.Redrive",
     ),
-    "Arrow tables": ("arrow.stream.ArrowStream",),
+    "Arrow tables": ("arrow.stream.ArrowStream", "SchemaRegistry"),
     "Messages and values": (
         "Message", "Position", "Tick", "TickSignal", "Where", "streaming.Compaction",
     ),

@@ -16,6 +16,7 @@ from tests.integration.browser_kit import chromium, done, running, watched
 from tests.integration.cluster_kit import command
 from tests.integration.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import Serving, up
+from tests.unit.schemas.kit import ORDER, Registry, serving
 
 from woodpecker.app.streaming import connect
 from woodpecker.streaming.client.messages import Message
@@ -41,9 +42,24 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture(scope="module")
-def service(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Serving]:
+def registry() -> Iterator[Registry]:
+    with serving() as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def service(
+    browser: Browser, registry: Registry, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Serving]:
     found = up(tmp_path_factory.mktemp("console"))
-    found.argv += ["--console", "write", "--kafka", "127.0.0.1:0"]
+    found.argv += [
+        "--console",
+        "write",
+        "--kafka",
+        "127.0.0.1:0",
+        "--schema-registry",
+        registry.url,
+    ]
 
     async def begin() -> None:
         found.kafka = (await found.start())["kafka"]
@@ -185,6 +201,32 @@ def test_times_are_read_in_the_zone_that_the_page_names(browser: Browser, servic
             dialog.get_by_label("New position").fill(typed)
             page.keyboard.press("Enter")
             expect(dialog).to_contain_text(f"reset orders mail {meant}", timeout=20_000)
+
+
+def test_avro_from_a_kafka_producer_is_shown_searched_and_printed(
+    browser: Browser, service: Serving, registry: Registry
+) -> None:
+    producer = Producer({"bootstrap.servers": service.kafka})
+    order = registry.avro(ORDER, {"id": 2**62 + 1, "name": "Müller"})
+    producer.produce("avro", order, registry.avro("string", "first"))
+    producer.produce("avro", b"\0\0\0\0\x63?")
+    assert producer.flush(60) == 0
+    with watched(browser) as page:
+        _open(page, service, "channels/avro")
+        expect(page.get_by_role("alert")).to_contain_text("has no schema 99")
+        _search(page, "Payload contains", str(2**62 + 1))
+        expect(page.get_by_role("status")).to_contain_text("searched, 1 shown", timeout=20_000)
+        expect(page.locator(".messages summary")).to_contain_text("first")
+        page.get_by_role("radio", name="JSON").check()
+        page.locator(".messages summary").click()
+        expect(page.locator(".messages pre")).to_contain_text(f'"id": {2**62 + 1},')
+        page.get_by_role("radio", name="hex").check()
+        expect(page.locator(".messages pre")).to_contain_text(order[:5].hex(" "))
+        route = f"http://{service.http}/api/v1/channels/avro/messages"
+        assert page.request.get(route, params={"schema_registry": registry.url}).status == 400
+    flags = ("--limit", "1", "--schema-registry", registry.url)
+    printed = command(*service.argv[3:5], "consume", "avro", *flags)
+    assert json.loads(printed) == {"id": 2**62 + 1, "name": "Müller"}
 
 
 def test_a_subscription_is_reset_once_its_name_is_typed(browser: Browser, service: Serving) -> None:

@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Raw
 
 from woodpecker.arrow import DecodeFunction
+from woodpecker.schemas.decoder import HEAD_BYTES, schema_id_of
 
 NOT_JSON = (msgspec.DecodeError, ValueError, RecursionError)
 _TYPED_VALUES = (bytes, Decimal, datetime, date, time, timedelta)
@@ -97,7 +98,14 @@ _LENIENT = json.JSONDecoder(object_pairs_hook=_object_of, parse_float=Raw, parse
 
 
 def _decode_leniently(payload: bytes) -> dict[str, Any] | None:
-    """Accept NaN and a byte order mark, and leave invalid strings for their columns to report."""
+    """Accept NaN, a byte order mark and Confluent's framing. Columns report invalid strings."""
+    if (schema_id := schema_id_of(payload)) is not None:
+        payload = payload[HEAD_BYTES:].strip()
+        if not (payload.startswith(b"{") and payload.endswith(b"}")):
+            raise ValueError(
+                f"it looks like Avro or Protobuf in Confluent's framing, with schema {schema_id}. "
+                "For Avro, give schema_registry (--schema-registry); see `woodpecker docs schemas`"
+            )
     payload = payload.removeprefix(BOM_UTF8)
     if not payload.strip():
         return None

@@ -8,15 +8,18 @@ from typing import Any, get_args
 import pyarrow as pa
 
 from woodpecker.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
+from woodpecker.arrow.avro_columns import AvroColumns
 from woodpecker.arrow.builders import OTHER_FIELDS, Options, PayloadBuilder
 from woodpecker.arrow.decoding import Decoder, FunctionDecoder, JsonDecoder
 from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.json_columns import JsonParser
 from woodpecker.arrow.misfits import Cause, Misfit, Misfits, malformed
 from woodpecker.arrow.notices import Notices
+from woodpecker.arrow.registry import RegistryDecoder
 from woodpecker.arrow.rows import DECODED_ROWS, Column, Rows, Source
 from woodpecker.arrow.schemas import SchemaInput
 from woodpecker.errors import InvalidRequest
+from woodpecker.schemas.registry import SchemaRegistry
 
 INFER_ROWS = 10_000
 ERROR = "error"
@@ -37,6 +40,7 @@ class Form:
     unknown_fields: OnUnknownField
     infer_rows: InferRows | None
     decode: DecodeFunction | None
+    schema_registry: SchemaRegistry | str | None = None
 
     def __post_init__(self) -> None:
         for name, choices in (
@@ -46,10 +50,7 @@ class Form:
         ):
             if (value := getattr(self, name)) not in choices:
                 raise InvalidRequest(f"{name}={value!r}: use {' or '.join(map(repr, choices))}")
-        if self.decode is not None and not callable(self.decode):
-            raise InvalidRequest(f"decode={self.decode!r}: give a function from bytes to a dict")
-        if self.decode is not None and self.payload == "text":
-            raise InvalidRequest("give either decode or payload='text'")
+        self._check_decoding()
         for name, is_given in (
             ("a schema", self.schema is not None),
             ("unknown_fields='ignore'", self.unknown_fields == "ignore"),
@@ -66,10 +67,18 @@ class Form:
             if count != "all" and (type(count) is not int or count < 1):
                 raise InvalidRequest(f"infer_rows must be 1 or more, or 'all', not {count!r}")
 
+    def _check_decoding(self) -> None:
+        if self.decode is not None and not callable(self.decode):
+            raise InvalidRequest(f"decode={self.decode!r}: give a function from bytes to a dict")
+        if self.decode is not None and self.payload == "text":
+            raise InvalidRequest("give either decode or payload='text'")
+        if self.schema_registry is not None and (self.decode or self.payload == "text"):
+            raise InvalidRequest("a schema registry cannot be used with decode or payload='text'")
+
     @property
     def has_fields(self) -> bool:
         """Whether each field of the payloads gets a column."""
-        return self.payload == "json" or self.decode is not None
+        return self.payload == "json" or self.decode is not None or self.schema_registry is not None
 
     @property
     def may_infer_from_all(self) -> bool:
@@ -78,6 +87,8 @@ class Form:
 
     def decoder(self) -> Decoder:
         """Return the decoder for payloads that have fields. A table asks for it once."""
+        if self.schema_registry is not None:
+            return RegistryDecoder(self.schema_registry)
         return JsonDecoder() if self.decode is None else FunctionDecoder(self.decode)
 
 
@@ -90,7 +101,7 @@ class Converter:
         self._source = source
         self._form = form
         self._decoder = decoder
-        self._builder: PayloadBuilder | None = None
+        self._builder: PayloadBuilder | AvroColumns | None = None
         self._parser: JsonParser | None = None
         own: list[pa.Field[Any]]
         if fields is None:
@@ -101,7 +112,8 @@ class Converter:
                 is_given=form.schema is not None,
                 ignore_unknown=form.unknown_fields == "ignore",
             )
-            self._builder = PayloadBuilder(fields, options)
+            declared = decoder.columns if isinstance(decoder, RegistryDecoder) else None
+            self._builder = declared or PayloadBuilder(fields, options)
             if isinstance(decoder, JsonDecoder) and not fields.has_others:
                 self._parser = JsonParser(fields.schema, form.unknown_fields)
             own = _columns_of(fields, [*source.fixed.names, ERROR])
@@ -130,7 +142,7 @@ class Converter:
         return pa.RecordBatch.from_arrays([*rows.fixed.columns, *columns], schema=self.schema)
 
     async def _as_fields(
-        self, payloads: Column, builder: PayloadBuilder
+        self, payloads: Column, builder: PayloadBuilder | AvroColumns
     ) -> tuple[list[Column], Misfits]:
         if self._parser is not None and (columns := self._parser.parse(payloads)) is not None:
             return columns, []

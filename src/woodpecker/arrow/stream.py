@@ -16,6 +16,7 @@ import pyarrow as pa
 from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.notices import Notices, UnusedFields
 from woodpecker.arrow.payloads import Converter, Form, SampleTooSmallError
+from woodpecker.arrow.registry import RegistryDecoder
 from woodpecker.arrow.rows import BATCH_CELLS, BATCH_ROWS, Source
 from woodpecker.arrow.sampling import infer
 from woodpecker.arrow.schemas import schema_of
@@ -48,6 +49,10 @@ class ArrowStream:
         self._form = form
         self._given = None if form.schema is None else Fields(schema_of(form.schema))
         self._decoder = form.decoder()
+        # Finding the schema needs only the payloads, so it does not pay for decoding keys.
+        self._payload_source = source
+        if isinstance(self._decoder, RegistryDecoder):
+            self._source = self._decoder.with_keys(source)
         self._notices = Notices(source)
         self._converter: Converter | None = None
         self._opening = asyncio.Lock()
@@ -89,8 +94,14 @@ class ArrowStream:
 
     async def _choose_schema(self, form: Form, limit: int | None) -> None:
         fields = self._given
+        if (
+            fields is None
+            and form.infer_rows is None
+            and isinstance(self._decoder, RegistryDecoder)
+        ):
+            fields = await self._decoder.declared_fields(self._payload_source, limit)
         if fields is None and form.has_fields:
-            fields = await infer(self._source, form, self._decoder, limit)
+            fields = await infer(self._payload_source, form, self._decoder, limit)
         self._converter = Converter(self._source, form, fields, self._decoder, self._notices)
 
     @property

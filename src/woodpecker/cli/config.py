@@ -30,7 +30,7 @@ def explain(ctx: typer.Context) -> None:
     rows = [
         {
             "name": setting.name,
-            "value": _without_secrets(chosen.value),
+            "value": _without_secrets(setting.name, chosen.value),
             "source": chosen.source,
             "unit": setting.unit,
             "default": setting.default,
@@ -51,8 +51,12 @@ def explain(ctx: typer.Context) -> None:
     )
 
 
-def _without_secrets(value: Value) -> Value:
+def _without_secrets(name: str, value: Value) -> Value:
     """A URL may carry keys in its query, and a password before '@'."""
+    if name == "schema_registry" and isinstance(value, str):
+        from woodpecker.schemas.registry import without_login
+
+        return without_login(value)
     if not isinstance(value, str) or "://" not in value:
         return value
     parts = urlsplit(value)

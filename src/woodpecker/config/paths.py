@@ -14,6 +14,7 @@ from woodpecker.errors import InvalidRequest
 PATHS = (
     "store", "metadata", "buffer", "logstore.dir",
     "secret_file", "key_file", "tls_ca", "tls_cert", "tls_key",
+    "schema_registry_ca", "schema_registry_cert", "schema_registry_key",
 )  # fmt: skip
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+:/")
 _VARIABLE = re.compile(r"(?:^|/)(\$\{?[A-Za-z_]\w*\}?)")

@@ -77,6 +77,17 @@ _PLAIN = (
     ),
     Setting(name="tls_cert", text="a PEM file with the certificate of this node or client"),
     Setting(name="tls_key", text="a PEM file with the private key of that certificate"),
+    Setting(
+        name="schema_registry",
+        text="the schema registry with which Avro and JSON messages are decoded",
+        bounds="URL",
+    ),
+    Setting(name="schema_registry_ca", text="a PEM file with the CA of the schema registry"),
+    Setting(
+        name="schema_registry_cert",
+        text="a PEM file with a client certificate for the schema registry",
+    ),
+    Setting(name="schema_registry_key", text="a PEM file with the private key of that certificate"),
 )
 
 

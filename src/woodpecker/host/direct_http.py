@@ -1,4 +1,4 @@
-"""HTTP requests to Woodpecker's own processes."""
+"""HTTP requests to Woodpecker's own processes and to a schema registry."""
 
 from __future__ import annotations
 

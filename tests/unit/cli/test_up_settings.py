@@ -23,6 +23,7 @@ GIVEN = {
     "zone": "eu",
     "secret_file": str(Path(__file__).parents[3] / ".gitignore"),  # any short file
     "tls_ca": __file__,
+    "schema_registry": "http://127.0.0.1:8081",
     "streaming.listen": "127.0.0.1:7301",
     "streaming.http": "127.0.0.1:7302",
     "streaming.console": "write",
@@ -46,6 +47,9 @@ ELSEWHERE = {
     "read_only": "refused",
     "tls_cert": "with tls_key",
     "tls_key": "with tls_cert",
+    "schema_registry_ca": "with schema_registry",
+    "schema_registry_cert": "with schema_registry",
+    "schema_registry_key": "with schema_registry",
     "key_file": "of clients that are users",
     "streaming.kafka_client_certificates": "with tls_ca",
     "streaming.max_cost_per_month": "of a bucket",

@@ -11,6 +11,7 @@ import pytest
 import woodpecker as wp
 from woodpecker.server.console import search
 from woodpecker.server.console.asked import Reading
+from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.messages import contains
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.messages import Message
@@ -32,7 +33,9 @@ async def reading(directory):
                 orders = [Message(b"order %d" % n, key=f"k{n}") for n in range(first, first + 60)]
                 await asyncio.gather(*map(producer.send, orders))
         runtime = client.environment.runtime
-        backend = SimpleNamespace(runtime=runtime, service=lambda: nullcontext(client))
+        backend = SimpleNamespace(
+            runtime=runtime, decoding=Decoding(None, runtime), service=lambda: nullcontext(client)
+        )
 
         async def read(**given):
             return await search.read_messages(backend, Reading(name="orders", **given))

@@ -16,6 +16,7 @@ from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
+    from woodpecker.schemas.registry import SchemaRegistry
     from woodpecker.streaming.client.client import StreamingClient
 
 STARTS = "earliest, latest, a seq, seq.index, a time, an age such as 1h, or tick:T"
@@ -59,6 +60,21 @@ Template = Annotated[
         "payload.",
     ),
 ]
+Decode = Annotated[
+    bool,
+    typer.Option(
+        "--decode",
+        help="Decode Avro and JSON in Confluent's framing, with the setting schema_registry.",
+    ),
+]
+Registry = Annotated[
+    str | None, typer.Option(metavar="URL", help="Decode messages with this schema registry.")
+]
+SubscriptionName = Annotated[
+    str, typer.Argument(metavar="SUBSCRIPTION", help="The name of the subscription.")
+]
+Follow = Annotated[bool, typer.Option("--follow", "-f", help="Keep waiting for new messages.")]
+Limit = Annotated[int | None, typer.Option(min=0, metavar="N", help="Print at most N messages.")]
 
 
 class Ack(StrEnum):
@@ -141,22 +157,32 @@ def add_to(app: typer.Typer) -> None:
     app.command("subscribe")(subscribe)
 
 
+def _registry(session: Session, url: str | None, *, decode: bool) -> SchemaRegistry | None:
+    """The setting alone decodes nothing, because scripts that copy messages need their bytes."""
+    if url is None and not decode:
+        return None
+    from woodpecker.schemas.registry import configured
+
+    registry = configured(session.with_flags({"schema_registry": url}).config.text)
+    if registry is None:
+        raise InvalidRequest("--decode needs --schema-registry URL, or WOODPECKER_SCHEMA_REGISTRY")
+    return registry
+
+
 def consume(
     ctx: typer.Context,
     name: ChannelName,
     start: Start = "earliest",
     end: Stop = None,
-    follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Keep waiting for new messages.")
-    ] = False,
+    follow: Follow = False,
     type_: Type = None,
     key: Key = None,
     properties: Property = None,
     shape: FormOrTable = Output.LINES,
     template: Template = None,
-    limit: Annotated[
-        int | None, typer.Option(min=0, metavar="N", help="Print at most N messages.")
-    ] = None,
+    limit: Limit = None,
+    decode: Decode = False,
+    schema_registry: Registry = None,
     payload: table_flags.Payload = None,
     schema: table_flags.Schema = None,
     errors: table_flags.Errors = None,
@@ -192,6 +218,7 @@ def consume(
         shape=flags.checked(follow=follow, template=template),
         limit=limit,
         template=template,
+        registry=_registry(session, schema_registry, decode=decode),
     )
 
     async def work(client: StreamingClient) -> None:
@@ -203,9 +230,7 @@ def consume(
 def subscribe(
     ctx: typer.Context,
     name: ChannelName,
-    cursor: Annotated[
-        str, typer.Argument(metavar="SUBSCRIPTION", help="The name of the subscription.")
-    ],
+    cursor: SubscriptionName,
     start: FirstStart = None,
     ack: AckMode = Ack.AUTO,
     limit: Most = None,
@@ -214,6 +239,8 @@ def subscribe(
     properties: Property = None,
     shape: Form = Shape.LINES,
     template: Template = None,
+    decode: Decode = False,
+    schema_registry: Registry = None,
     shared: Shared = False,
     ack_wait_s: AckWait = None,
     max_deliveries: MaxDeliveries = None,
@@ -241,6 +268,7 @@ def subscribe(
         shape=shape,
         limit=limit,
         template=template,
+        registry=_registry(session, schema_registry, decode=decode),
     )
 
     options = SharedOptions(
@@ -254,13 +282,12 @@ def subscribe(
         raise InvalidRequest(f"--{given[0].replace('_', '-')} needs --shared")
 
     async def work(client: StreamingClient) -> None:
-        acknowledge = ack is Ack.AUTO
         await copy_subscribed(
             client,
             request,
             cursor,
             sys.stdout.buffer,
-            acknowledge=acknowledge,
+            acknowledge=ack is Ack.AUTO,
             shared=options if shared else None,
         )
 

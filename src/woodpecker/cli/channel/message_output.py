@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from copy import copy
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any, BinaryIO
@@ -20,6 +21,8 @@ from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_rang
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.schemas.decoder import Decoder, Undecodable
+from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.streaming.client.channel import Channel, consume_until
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
@@ -45,6 +48,7 @@ class ConsumeOptions:
     shape: Shape | TableFlags
     limit: int | None
     template: str | None = None
+    registry: SchemaRegistry | None = None
 
     @property
     def begin(self) -> str | Place:
@@ -76,6 +80,42 @@ class ConsumeOptions:
             key=None if self.key is None else _as_typed(self.key),
             properties=tuple((_as_typed(name), _as_typed(value)) for name, _, value in pairs),
         )
+
+
+class _Printer:
+    """Writes messages in the requested format, decoded if the request has a schema registry."""
+
+    def __init__(self, request: ConsumeOptions, channel: Channel, out: BinaryIO) -> None:
+        self._format = request.writer(channel)
+        self._decoder = None if request.registry is None else Decoder(request.registry)
+        self._channel = channel
+        self._out = out
+
+    async def write(self, batch: list[Message]) -> None:
+        if (decoder := self._decoder) is None:
+            self._out.writelines(map(self._format, batch))
+            return
+        await decoder.load([one.payload for one in batch], [one.key for one in batch])
+        self._out.writelines(self._format(self._decoded(one, decoder)) for one in batch)
+
+    def _decoded(self, message: Message, decoder: Decoder) -> Message:
+        decoded = copy(message)
+        try:
+            decoded.payload = decoder.payload(message.payload)
+        except Undecodable as error:
+            partition = self._channel.partition_number or message.partition
+            place = (
+                "the tail"
+                if message.is_ephemeral
+                else f"position {message.position.seq}.{message.position.index}"
+            )
+            raise InvalidRequest(
+                f"the payload at {place} of channel {self._channel.name!r} (partition {partition}) "
+                f"cannot be decoded: {error}"
+            ) from None
+        if (key := decoder.key(message.key)) is not None:
+            decoded.key = key.encode()
+        return decoded
 
 
 def _as_typed(text: str) -> bytes:
@@ -180,22 +220,26 @@ async def copy_out(client: StreamingClient, request: ConsumeOptions, out: Binary
         warn_of_reversed_range(request.start, request.end)
     stop, below_tick = await _reachable(client, channel, request, end)
     if isinstance(request.shape, TableFlags):
+        if request.registry is not None and request.shape.payload not in (None, "json"):
+            raise InvalidRequest("decoding makes a column for each field: leave out --payload")
         where, arguments = request.where or ANYTHING, arguments_of(request.shape)
-        stream = channel.to_arrow(start, end=end, where=where, **arguments)
+        stream = channel.to_arrow(
+            start, end=end, where=where, schema_registry=request.registry, **arguments
+        )
         # The table finds its own ends. This warns of open transactions.
         await asyncio.gather(
             *(_end_in(channel.partition(n), stop) for n in range(channel.partitions))
         )
         await write_table(stream, request.shape.output, left, out)
         return
-    write = request.writer(channel)
+    printer = _Printer(request, channel, out)
     if left == 0:
         return
     async with _reading(client.environment.runtime, channel, request, stop) as batches:
         async for found in batches:
             batch = found if below_tick is None else [one for one in found if one.tick < below_tick]
             batch = batch if left is None else batch[:left]
-            out.writelines(map(write, batch))
+            await printer.write(batch)
             if request.follow:
                 out.flush()
             if left is not None:
@@ -216,7 +260,7 @@ async def copy_subscribed(
 ) -> None:
     """Write messages to ``out`` under a cursor; each is acknowledged when it is written."""
     channel = await client.open_channel(request.name)
-    start, write = request.begin, request.writer(channel)
+    start, printer = request.begin, _Printer(request, channel, out)
     if request.start and any(one.name == cursor for one in await channel.subscriptions()):
         warn(
             f"--from has no effect: subscription {cursor} exists and continues from its position; "
@@ -230,7 +274,7 @@ async def copy_subscribed(
     count = 0
     async with _explaining_a_wait(client.environment.runtime, channel), subscription as messages:
         async for message in messages:
-            out.write(write(message))
+            await printer.write([message])
             out.flush()
             if acknowledge:
                 await messages.ack(message)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 COMMON = (
     "secret_file", "tls_ca", "tls_cert", "tls_key",
     "streaming.listen", "streaming.advertise", "streaming.http", "streaming.console",
-    "streaming.console_hosts",
+    "streaming.console_hosts", "schema_registry",
     "streaming.client_certificates",
     "streaming.session_ttl_ms", "streaming.beat_ms",
 )  # fmt: skip

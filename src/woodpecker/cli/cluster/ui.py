@@ -32,6 +32,13 @@ def ui(
             help="The address to serve the console at. It must be a loopback address.",
         ),
     ] = HTTP,
+    schema_registry: Annotated[
+        str | None,
+        typer.Option(
+            metavar="URL",
+            help="Decode Avro and JSON with this schema registry. [env: WOODPECKER_SCHEMA_REGISTRY]",
+        ),
+    ] = None,
 ) -> None:
     """Serve the web console for a store until Ctrl-C.
 
@@ -48,7 +55,7 @@ def ui(
             f"--http {http} can be reached from other machines, and there is no login: use "
             "127.0.0.1, and connect from other machines through `ssh -L`"
         )
-    run(_serve(session, address))
+    run(_serve(session.with_flags({"schema_registry": schema_registry}), address))
 
 
 async def _serve(session: Session, address: tuple[str, int]) -> None:
@@ -56,6 +63,7 @@ async def _serve(session: Session, address: tuple[str, int]) -> None:
 
     from woodpecker.cli.common.serving import stop_signals
     from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.schemas.registry import configured
     from woodpecker.server.console.backend import View
     from woodpecker.server.console.login import OWNER, OwnerOnly
     from woodpecker.server.console.site import Console
@@ -71,6 +79,7 @@ async def _serve(session: Session, address: tuple[str, int]) -> None:
             gate=OwnerOnly,
             options=_options(session),
             access=session.access,
+            schema_registry=configured(session.config.text),
         )
         console = Console(view, SystemRuntime())
         server = HttpServer(address, {}, console)

@@ -92,7 +92,7 @@ RULES = (
         lambda line: "--dir" not in line,
     ),
     Rule(
-        _SERVERS, ("--console", "--console-hosts"), "the console is served at --http, which is not set",
+        _SERVERS, ("--console", "--console-hosts", "--schema-registry"), "the console is served at --http, which is not set",
         lambda line: not line.setting("streaming.http"),
     ),
     Rule(

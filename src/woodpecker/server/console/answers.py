@@ -209,6 +209,9 @@ class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
 
     Bytes that are not valid UTF-8 are in the field that ends in ``_base64``. A truncated payload is
     shorter than ``size_bytes``. A missing ``partition`` means 0.
+
+    If the server has a schema registry, a framed payload also has its ``schema_id``, and either a
+    ``decode_error`` or its JSON text in ``decoded_payload``, whose full size is ``decoded_bytes``.
     """
 
     place: str
@@ -223,6 +226,11 @@ class Message(msgspec.Struct, kw_only=True, omit_defaults=True):
     properties_base64: list[tuple[str, str]] | None = None
     payload: str | None = None
     payload_base64: str | None = None
+    schema_id: int | None = None
+    decoded_key: str | None = None
+    decoded_payload: str | None = None
+    decoded_bytes: int | None = None
+    decode_error: str | None = None
 
 
 class Messages(Answer):
@@ -231,7 +239,8 @@ class Messages(Answer):
     Pass ``older`` as ``before`` to get the previous page of a partition. It is empty if there is none.
     A search reports how many messages it ``searched``, and lists in ``open_transactions`` the partitions
     whose newest messages it could not see. The newest messages of all partitions have no ``next``, and
-    ``unread_partitions`` lists the partitions that could not be read in time.
+    ``unread_partitions`` lists the partitions that could not be read in time. ``decode_error`` is set if
+    the filter may have missed a message because it could not be decoded.
     """
 
     messages: list[Message]
@@ -241,6 +250,7 @@ class Messages(Answer):
     searched: int | None = None
     open_transactions: list[int] = []
     unread_partitions: list[int] = []
+    decode_error: str = ""
 
 
 class Tail(Answer):

@@ -13,6 +13,8 @@ from prometheus_client import CollectorRegistry
 from woodpecker.client.client import Client
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.schemas.registry import SchemaRegistry
+from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.history import Recorder
 from woodpecker.server.console.login import AccessPolicy, Authenticator
 from woodpecker.streaming.client.calls import ask_coordinator
@@ -44,6 +46,7 @@ class View:
         may_change: whether the console may make changes.
         hosts: the host names under which the console may be opened, besides localhost.
         is_remote: whether other machines can reach it, in which case it insists on a login.
+        schema_registry: the registry with which messages are decoded. No request can name another.
     """
 
     store: Callable[[], Awaitable[Client]]
@@ -56,6 +59,7 @@ class View:
     may_change: bool = False
     hosts: frozenset[str] = frozenset()
     is_remote: bool = False
+    schema_registry: SchemaRegistry | None = None
 
 
 class Backend:
@@ -65,6 +69,7 @@ class Backend:
     one event loop.
 
     Attributes:
+        decoding: decodes messages with the schema registry.
         examining: a lock that is held while the store is being tested.
         history: the recent samples for the graphs.
         reception: authenticates visitors and checks their permissions.
@@ -73,6 +78,7 @@ class Backend:
     def __init__(self, view: View, runtime: Runtime) -> None:
         self.view = view
         self.runtime = runtime
+        self.decoding = Decoding(view.schema_registry, runtime)
         self.examining = asyncio.Lock()
         self.history = Recorder()
         self.reception = Authenticator(view.gate, runtime, is_remote=view.is_remote)

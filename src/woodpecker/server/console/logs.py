@@ -77,7 +77,8 @@ async def read_entries(backend: Backend, asked: ReadingLog) -> answers.Entries:
     start = tail - asked.limit if asked.start is None else asked.start
     if start > tail:
         raise OutOfRange(
-            f"seq {start} is beyond the end of log {asked.name!r}, which is at seq {tail}"
+            f"seq {start} is beyond the end of log {asked.name!r}, which is at seq {tail}",
+            tail=tail,
         )
     found: list[answers.Entry] = []
     async with log.read(max(start, earliest), end=tail) as entries:

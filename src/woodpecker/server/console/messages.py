@@ -6,9 +6,8 @@ import asyncio
 import json
 from base64 import b64encode
 from collections import deque
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,9 +15,11 @@ from msgspec.structs import replace
 from woodpecker.app.positions import start_of
 from woodpecker.errors import InvalidRequest, OutOfRange, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.schemas.decoder import Undecodable, schema_id_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.decoding import Decoding
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.core.values import Position, Where
@@ -31,32 +32,54 @@ KEPT_BYTES = 16 << 20  # of payloads, for one answer
 _LENIENT_JSON = json.JSONDecoder(strict=False)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
 class Filter:
-    """Selects messages by their key, their type and text in their payload."""
+    """Selects messages by their key, their type and text in their payload, raw or decoded.
 
-    key: bytes | None
-    type: str | None
-    text: bytes
+    Attributes:
+        where: the part of the filter that the leader can apply. It cannot decode keys.
+        decode_error: why a message may have been missed, or "".
+    """
 
-    @classmethod
-    def of(cls, asked: Reading | Tailing) -> Filter:
-        """Return the filter of a request. An empty key or type selects everything."""
-        key = asked.key.encode() if asked.key else None
-        return cls(key=key, type=asked.type or None, text=asked.text.encode())
+    def __init__(self, asked: Reading | Tailing, decoding: Decoding) -> None:
+        self._key = asked.key or ""
+        self._key_bytes = self._key.encode()
+        self._type = asked.type or None
+        self._text = asked.text.encode()
+        self._decoding = decoding
+        is_for_leader = asked.key is not None and not (asked.key and decoding.is_on)
+        self.where = Where(type=asked.type, key=self._key_bytes if is_for_leader else None)
+        self.decode_error = ""
 
-    @property
-    def is_set(self) -> bool:
-        """Whether it can leave a message out."""
-        return bool(self.key or self.type or self.text)
+    async def select(self, batch: Sequence[Message]) -> Sequence[Message]:
+        """Apply the rest of the filter to messages that passed ``where``."""
+        if not self._text and not self._key:
+            return batch
+        await self._decoding.load(batch)
+        return list(filter(self.matches, batch))
 
     def matches(self, message: Message) -> bool:
-        """Return whether the message passes."""
-        return (
-            self.key in (None, message.key)
-            and self.type in (None, message.type)
-            and contains(message.payload, self.text)
-        )
+        """Return whether the message passes. Its schemas must have been loaded."""
+        try:
+            return (
+                self._type in (None, message.type)
+                and self._has_key(message)
+                and self._has_text(message)
+            )
+        except Undecodable as error:
+            self.decode_error = str(error)
+            return False
+
+    def _has_key(self, message: Message) -> bool:
+        if not self._key or message.key == self._key_bytes:
+            return True
+        self._decoding.check_key(message)
+        return self._decoding.key(message) == self._key
+
+    def _has_text(self, message: Message) -> bool:
+        if contains(message.payload, self._text):
+            return True
+        decoded = self._decoding.payload(message)
+        return decoded is not None and contains(decoded, self._text)
 
 
 def contains(payload: bytes, text: bytes) -> bool:
@@ -130,7 +153,8 @@ async def _forward(
     start = start_of(asked.start, "from")
     next_place, is_end = asked.start, False
     end = await channel.read_point(stable=True)
-    consumption = channel.consume(start, end=end, where=_where(asked), ticks=True)
+    wanted = Filter(asked, backend.decoding)
+    consumption = channel.consume(start, end=end, where=wanted.where, ticks=True)
     async with consumption as items:
         while len(found) < asked.limit and size_bytes < KEPT_BYTES:
             left_ms = until_ms - backend.runtime.monotonic_ms()
@@ -147,11 +171,13 @@ async def _forward(
             if isinstance(item, TickSignal):
                 next_place = f"tick:{item.tick + 1}"
             else:
-                found.append(item)
-                size_bytes += len(item.payload)
+                if await wanted.select([item]):
+                    found.append(item)
+                    size_bytes += len(item.payload)
                 next_place = place_text(item.position.after())
     return answers.Messages(
-        messages=[shown(message, asked.payload_bytes, asked.partition or 0) for message in found],
+        messages=await _all_shown(found, backend.decoding, asked),
+        decode_error=wanted.decode_error,
         next=next_place,
         older=place_text(found[0].position) if found and start != "earliest" else "",
         is_end=is_end,
@@ -165,12 +191,13 @@ async def _newest(
     end = await channel.read_point(stable=True)
     if asked.before:
         end = min(end, _position(asked.before))
+    wanted = Filter(asked, backend.decoding)
     while True:
         start = max(0, end.seq - window)
         try:
-            newest = await _between(channel, start, end, asked)
+            newest = await _between(channel, start, end, wanted, asked.limit)
         except OutOfRange:  # retention has removed that position
-            newest, start = await _between(channel, "earliest", end, asked), 0
+            newest, start = await _between(channel, "earliest", end, wanted, asked.limit), 0
         if newest.is_full or start == 0 or backend.runtime.monotonic_ms() > until_ms:
             break
         window *= 10
@@ -178,18 +205,21 @@ async def _newest(
     is_all = start == 0 and not newest.is_full
     oldest = place_text(found[0].position) if found else str(start)
     return answers.Messages(
-        messages=[shown(message, asked.payload_bytes, asked.partition or 0) for message in found],
+        messages=await _all_shown(found, backend.decoding, asked),
+        decode_error=wanted.decode_error,
         next=place_text(end),
         older="" if is_all else oldest,
         is_end=not asked.before,
     )
 
 
-async def _between(channel: Channel, start: str | int, end: Position, asked: Reading) -> Newest:
-    newest = Newest(asked.limit)
-    async with channel.consume_batches(start, end=end, where=_where(asked)) as batches:
+async def _between(
+    channel: Channel, start: str | int, end: Position, wanted: Filter, limit: int
+) -> Newest:
+    newest = Newest(limit)
+    async with channel.consume_batches(start, end=end, where=wanted.where) as batches:
         async for batch in batches:
-            newest.add(batch)
+            newest.add(await wanted.select(batch))
     return newest
 
 
@@ -202,30 +232,28 @@ def _position(text: str) -> Position:
     raise InvalidRequest(f"before {text!r}: use a seq or seq.index")
 
 
-def _where(asked: Reading | Tailing) -> Where:
-    return Where(type=asked.type, key=None if asked.key is None else asked.key.encode())
-
-
 # ------------------------------------------------------------------------------------- live
 
 
 class LiveTail:
     """Collects a channel's new messages. ``error`` is set when it cannot continue."""
 
-    def __init__(self, asked: Tailing) -> None:
+    def __init__(self, asked: Tailing, decoding: Decoding) -> None:
         self.error: WoodpeckerError | None = None
         self._newest = Newest(TAIL_MOST)
         self._count = self._size_bytes = 0
         self._payload_bytes = asked.payload_bytes
-        self._text = asked.text.encode()
+        self._wanted = Filter(asked, decoding)
+        self._decoding = decoding
         self._partition = asked.partition
 
-    async def follow(self, channel: Channel, where: Where) -> None:
+    async def follow(self, channel: Channel) -> None:
         """Collect messages until the task is cancelled or fails."""
         try:
-            async with channel.consume_batches("latest", where=where) as batches:
+            async with channel.consume_batches("latest", where=self._wanted.where) as batches:
                 async for new in batches:
-                    batch = [one for one in new if contains(one.payload, self._text)]
+                    batch = await self._wanted.select(new)
+                    await self._decoding.load(batch[-TAIL_MOST:])
                     self._newest.add(batch)
                     self._count += len(batch)
                     self._size_bytes += sum(len(message.payload) for message in batch)
@@ -239,7 +267,12 @@ class LiveTail:
         messages = self._newest.messages
         found = answers.Tail(
             messages=[
-                shown(message, self._payload_bytes, self._partition or message.partition)
+                shown(
+                    message,
+                    self._decoding,
+                    self._payload_bytes,
+                    self._partition or message.partition,
+                )
                 for message in messages
             ],
             count=self._count,
@@ -257,8 +290,8 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
         channel = await client.open_channel(asked.name)
         if asked.partition is not None:
             channel = channel.partition(asked.partition)
-        live = LiveTail(asked)
-        following = backend.runtime.spawn(live.follow(channel, _where(asked)), "follow a channel")
+        live = LiveTail(asked, backend.decoding)
+        following = backend.runtime.spawn(live.follow(channel), "follow a channel")
         try:
             yield live
         finally:
@@ -268,7 +301,16 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
 # ------------------------------------------------------------------------------------- as JSON
 
 
-def shown(message: Message, payload_bytes: int, partition: int = 0) -> answers.Message:
+async def _all_shown(
+    messages: Collection[Message], decoding: Decoding, asked: Reading
+) -> list[answers.Message]:
+    await decoding.load(messages)
+    return [shown(one, decoding, asked.payload_bytes, asked.partition or 0) for one in messages]
+
+
+def shown(
+    message: Message, decoding: Decoding, payload_bytes: int, partition: int = 0
+) -> answers.Message:
     """Convert a message for JSON, and truncate its payload."""
     found: dict[str, Any] = text_of("payload", message.payload, payload_bytes)
     if message.key is not None:
@@ -285,8 +327,24 @@ def shown(message: Message, payload_bytes: int, partition: int = 0) -> answers.M
         partition=partition,
         offset=message.offset,
         type=message.type or "",
+        decoded_key=decoding.key(message),
         **found,
+        **_decoded_fields(message, decoding, payload_bytes),
     )
+
+
+def _decoded_fields(message: Message, decoding: Decoding, payload_bytes: int) -> dict[str, Any]:
+    try:
+        decoded = decoding.payload(message)
+    except Undecodable as error:
+        return {"schema_id": schema_id_of(message.payload), "decode_error": str(error)}
+    if decoded is None:
+        return {}
+    return {
+        "schema_id": schema_id_of(message.payload),
+        "decoded_payload": decoded[:payload_bytes].decode(errors="ignore"),
+        "decoded_bytes": len(decoded),
+    }
 
 
 def text_of(name: str, value: bytes, most: int) -> dict[str, str]:

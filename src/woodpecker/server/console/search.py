@@ -20,6 +20,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import answers, messages
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.messages import KEPT_BYTES, Filter, place_text, shown
 from woodpecker.server.console.partitions import AT_ONCE, gather_some, read_point_of
 from woodpecker.streaming.client.channel import Channel
@@ -51,7 +52,7 @@ async def read_messages(backend: Backend, asked: Reading) -> answers.Messages:
         raise InvalidRequest("give either 'partition' or 'all_partitions', not both")
     async with backend.service() as client:
         channel = await client.open_channel(asked.name)
-        is_filtered = Filter.of(asked).is_set
+        is_filtered = bool(asked.key or asked.type or asked.text)
         is_resumed = _RESUME.fullmatch(asked.start) is not None
         has_seq = bool(asked.before) or (not is_resumed and _is_seq(asked.start))
         wants_all = asked.all_partitions or is_resumed or (is_filtered and not has_seq)
@@ -82,7 +83,8 @@ async def _check_seq(part: Channel, start: str) -> None:
     if int(start.partition(".")[0]) > end.seq:
         raise OutOfRange(
             f"seq {start} is beyond the end of channel {part.name!r}, which is at seq {end.seq}. "
-            f"A plain number means a seq; write {HINT}"
+            f"A plain number means a seq; write {HINT}",
+            tail=end.seq,
         )
 
 
@@ -117,7 +119,7 @@ async def _newest_of_each(backend: Backend, channel: Channel, asked: Reading) ->
 async def _search(
     backend: Backend, channel: Channel, numbers: range, asked: Reading
 ) -> answers.Messages:
-    search = _Search.of(backend.runtime, numbers, asked)
+    search = _Search.of(backend, numbers, asked)
     began = search.resume_at
     try:
         async with asyncio.timeout(WAIT_S):
@@ -136,6 +138,7 @@ async def _search(
         is_end=is_end,
         searched=search.count,
         open_transactions=search.open_transactions,
+        decode_error=search.wanted.decode_error,
     )
 
 
@@ -153,6 +156,8 @@ class _Search:
     """
 
     runtime: Runtime
+    decoding: Decoding
+    wanted: Filter
     asked: Reading
     until_ms: float
     origin: str
@@ -165,7 +170,7 @@ class _Search:
     kept_bytes: int = 0
 
     @classmethod
-    def of(cls, runtime: Runtime, numbers: range, asked: Reading) -> _Search:
+    def of(cls, backend: Backend, numbers: range, asked: Reading) -> _Search:
         """Begin a search, or resume the one that ``from`` names. Raises: InvalidRequest."""
         number, place, origin = numbers.start, "", asked.start or "earliest"
         if resumed := _RESUME.fullmatch(origin):
@@ -177,9 +182,11 @@ class _Search:
         elif isinstance(moment := start_of(origin, "from"), datetime):
             # A relative time such as 1h must not move while the search goes on.
             origin = f"tick:{parse_start(moment).value}"
-        until_ms = runtime.monotonic_ms() + SEARCH_MS
+        until_ms = backend.runtime.monotonic_ms() + SEARCH_MS
         return cls(
-            runtime=runtime,
+            runtime=backend.runtime,
+            decoding=backend.decoding,
+            wanted=Filter(asked, backend.decoding),
             asked=asked,
             until_ms=until_ms,
             origin=origin,
@@ -212,6 +219,7 @@ class _Search:
             for part, start, look in zip(parts, starts, looks, strict=True):
                 point, batches = await look
                 if batches is not None:
+                    await self.decoding.load([one for batch in batches for one in batch])
                     is_done = all(self._take(batch) for batch in batches)
                 else:
                     is_done = await self._read_large(part, start, point)
@@ -231,6 +239,7 @@ class _Search:
         """Return whether the end of the partition was reached."""
         async with aclosing(_batches(self.runtime, part, start, point)) as batches:
             async for batch in batches:
+                await self.decoding.load(batch)
                 if not self._take(batch):
                     return False
                 # Batches that have already arrived would keep producers off the event loop.
@@ -239,7 +248,7 @@ class _Search:
 
     def _take(self, batch: Sequence[Message]) -> bool:
         """Search a batch, and return whether the budget allows another."""
-        wanted, last = Filter.of(self.asked), None
+        wanted, last = self.wanted, None
         for message in batch:
             if message.is_ephemeral:
                 continue
@@ -247,7 +256,9 @@ class _Search:
             self.count += 1
             self.read_bytes += message.size_bytes
             if wanted.matches(message):
-                self.found.append(shown(message, self.asked.payload_bytes, self.number))
+                self.found.append(
+                    shown(message, self.decoding, self.asked.payload_bytes, self.number)
+                )
                 self.kept_bytes += min(len(message.payload), self.asked.payload_bytes)
                 if self.is_full:
                     break

@@ -22,6 +22,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server import process
 from woodpecker.server.console.backend import View
 from woodpecker.server.console.login import UsersOnly
@@ -221,6 +222,11 @@ class StreamingRole:
         """The host names under which the console may be opened, besides localhost."""
         return self._settings.console_hosts
 
+    @property
+    def schema_registry(self) -> SchemaRegistry | None:
+        """The registry with which the console decodes messages."""
+        return self._settings.schema_registry
+
     def gate(self) -> UsersOnly:
         """Return the console's access policy. Raises: Unavailable: the process is starting."""
         if self.member is None:
@@ -349,6 +355,7 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
         access=base.access,
         may_change=role.may_change,
         hosts=role.console_hosts,
+        schema_registry=role.schema_registry,
         is_remote=not is_loopback(base.http[0]),
     )
     console = Console(view, process.runtime, closed=_why_closed(view, base.http[0]))

@@ -15,6 +15,7 @@ from woodpecker.host.machine import usable_cores
 from woodpecker.host.memory import available_bytes
 from woodpecker.kafka.server import Listener, parse_listener
 from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
+from woodpecker.schemas.registry import SchemaRegistry, configured
 from woodpecker.server.console.origin_check import parse_hosts
 from woodpecker.server.process import is_on
 from woodpecker.streaming.member import Roles
@@ -103,6 +104,7 @@ class ProcessSettings:
     access: Access
     console_writes: bool = False
     console_hosts: frozenset[str] = frozenset()
+    schema_registry: SchemaRegistry | None = None
     chosen: Mapping[str, int] = field(default_factory=dict)
     when_lost: str = "another process is using its name; give each node a unique name"
     kafka: KafkaSettings | None = None
@@ -167,6 +169,7 @@ def make_settings(
         workers=_workers(values) if node else 1,
         console_writes=values.get("console") == "write",
         console_hosts=parse_hosts(values.get("console_hosts") or ""),
+        schema_registry=configured(values.get),
         kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
     )
 

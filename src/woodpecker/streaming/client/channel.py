@@ -48,6 +48,7 @@ from woodpecker.streaming.requests import GetReadPoint
 if TYPE_CHECKING:
     from woodpecker.arrow.schemas import SchemaInput
     from woodpecker.arrow.stream import ArrowStream
+    from woodpecker.schemas.registry import SchemaRegistry
 
 
 class Channel(ChannelAdmin):
@@ -233,12 +234,17 @@ class Channel(ChannelAdmin):
         unknown_fields: OnUnknownField = "error",
         infer_rows: InferRows | None = None,
         decode: DecodeFunction | None = None,
+        schema_registry: SchemaRegistry | str | None = None,
     ) -> ArrowStream:
         """Return the messages of all partitions as a table for any library that reads Arrow.
 
         ``start``, ``end`` and ``where`` work as in ``consume``, but a table never waits. It ends at
         the current tail, or before an open Kafka transaction. ``Log.to_arrow`` describes the other
         arguments and the errors.
+
+        With ``schema_registry``, which is a URL or a ``SchemaRegistry``, each field of Avro and JSON
+        payloads in Confluent's framing becomes a column. Reading then raises ``Unavailable`` if the
+        registry is unreachable.
         """
         require_pyarrow()
         from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
@@ -251,6 +257,7 @@ class Channel(ChannelAdmin):
             unknown_fields=unknown_fields,
             infer_rows=infer_rows,
             decode=decode,
+            schema_registry=schema_registry,
         )
         asked = self._asked(start, end, where, ticks=False)
         self._layout.check_places(asked.start, asked.stop)

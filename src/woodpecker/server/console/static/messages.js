@@ -79,6 +79,7 @@ function useSearch(route, wanted) {
         messages: [...state.messages, ...page.messages],
         searched: state.searched + page.searched,
         held: [...state.held, ...page.open_transactions],
+        undecoded: page.decode_error || state.undecoded,
         isEnd: page.is_end,
         isOn: !page.is_end && page.messages.length < limit,
       }),
@@ -108,6 +109,7 @@ function Search({ name, wanted, form, isAll, partitions }) {
     </p>
     <${Trouble} state=${state} />
     <${Rows}
+      undecoded=${state.undecoded}
       name=${name}
       messages=${[...state.messages].sort((one, other) => one.tick - other.tick)}
       form=${form}
@@ -155,7 +157,7 @@ function Stored({ name, wanted, form, isAll, partitions, onPage }) {
   return html`
     ${isAll && html`<p class="lead">These are the newest messages of ${covered}. To see more, search or choose a partition.</p>`}
     ${isShort && html`<p role="status">There may be more messages. Continue with “${isNewest ? "Older" : "Newer"}”.</p>`}
-    <${Rows} name=${name} messages=${messages} form=${form} empty="No messages." />
+    <${Rows} name=${name} messages=${messages} undecoded=${found.decode_error} form=${form} empty="No messages." />
     <div class="pages">
       ${found.older &&
       html`<button type="button" onClick=${() => onPage({ ...wanted, from: "", before: found.older })}>
@@ -169,9 +171,11 @@ function Stored({ name, wanted, form, isAll, partitions, onPage }) {
   `;
 }
 
-function Rows({ name, messages, form, empty }) {
-  if (!messages.length) return html`<p class="empty">${empty}</p>`;
-  return html`<div class="messages">
+function Rows({ name, messages, form, empty, undecoded }) {
+  const reason = undecoded || messages.find((message) => message.decode_error)?.decode_error;
+  const warning = reason && html`<p class="trouble" role="alert">At least one message could not be decoded: <${Text} value=${reason} /></p>`;
+  if (!messages.length) return html`${warning}<p class="empty">${empty}</p>`;
+  return html`${warning}<div class="messages">
     <div class="row head" aria-hidden="true">
       <span>Partition</span><span>Offset</span><span>Time (${ZONE})</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
@@ -190,27 +194,33 @@ const dataOf = (message) =>
     ? new TextEncoder().encode(message.payload)
     : fromBase64(message.payload_base64);
 
+// This is undefined if the payload is to be shown as bytes.
+const textOf = (message, form) => (form === "hex" ? undefined : (message.decoded_payload ?? message.payload));
+
 function payloadText(message, form) {
-  if (form === "hex" || message.payload_base64 !== undefined) return hex(dataOf(message));
-  return visible(form === "JSON" ? indented(message.payload) : message.payload);
+  const text = textOf(message, form);
+  if (text === undefined) return hex(dataOf(message));
+  return visible(form === "JSON" ? indented(text) : text);
 }
 
 function lineOf(message, form) {
-  if (form === "hex" || message.payload_base64 !== undefined) {
+  const text = textOf(message, form);
+  if (text === undefined) {
     const data = dataOf(message).slice(0, 48);
     return [...data].map((value) => value.toString(16).padStart(2, "0")).join(" ");
   }
-  return visible(message.payload.slice(0, LINE).replace(/\s+/g, " "));
+  return visible(text.slice(0, LINE).replace(/\s+/g, " "));
 }
 
 function Row({ name, message, form }) {
   const [isOpen, setOpen] = useState(false);
+  const key = message.decoded_key ?? message.key_base64 ?? message.key;
   return html`<details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
     <summary class="row">
       <span>${message.partition ?? 0}</span>
       <span>${message.offset ?? "–"}</span>
       <span>${time(message.tick / 1000, { exact: true })}</span>
-      <span>${message.key_base64 ?? (message.key && html`<${Text} value=${message.key} />`)}</span>
+      <span>${key && html`<${Text} value=${key} />`}</span>
       <span>${message.type && html`<${Text} value=${message.type} />`}</span>
       <span>${bytes(message.size_bytes)}</span>
       <span class="payload"><bdi>${lineOf(message, form)}</bdi></span>
@@ -222,8 +232,9 @@ function Row({ name, message, form }) {
 function Whole({ name, message, form }) {
   const [whole, setWhole] = useState(message);
   const [trouble, setTrouble] = useState("");
-  const properties = [["seq", message.place || "none"], ...(whole.properties ?? whole.properties_base64 ?? [])];
-  const isCut = dataOf(whole).length < whole.size_bytes;
+  const schema = whole.schema_id ? [["schema", whole.decode_error ?? String(whole.schema_id)]] : [];
+  const properties = [["seq", message.place || "none"], ...schema, ...(whole.properties ?? whole.properties_base64 ?? [])];
+  const isCut = dataOf(whole).length < whole.size_bytes || new TextEncoder().encode(whole.decoded_payload).length < whole.decoded_bytes;
   const read = async () => {
     try {
       const { place: from, partition = 0 } = message;

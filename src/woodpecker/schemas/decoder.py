@@ -1,0 +1,122 @@
+"""Decodes payloads and keys in Confluent's framing: a zero byte, a schema's id, and the value."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+
+import msgspec
+
+from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.schemas.avro import AvroSchema, to_json, to_text
+from woodpecker.schemas.registry import RegistryClient, SchemaRegistry
+
+HEAD_BYTES = 5
+# Keys that are big-endian numbers look framed, and each of them could name another schema.
+MOST_FAILURES_FOR_KEYS = 16
+
+
+class Undecodable(InvalidRequest):
+    """One message cannot be decoded, although the registry works."""
+
+
+class JsonSchema:
+    """Stands for any JSON Schema. Values describe themselves, and are not validated against it."""
+
+    def read(self, body: bytes) -> object:
+        """Return the JSON as it was written. Raises: ValueError: it is malformed."""
+        try:
+            return msgspec.json.decode(body.decode(), type=msgspec.Raw)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise ValueError(str(error)) from None
+
+
+def schema_id_of(data: bytes | None) -> int | None:
+    """Return the id in a payload or key, or None if it is not framed. Ids begin at 1."""
+    if data is None or len(data) < HEAD_BYTES or data[0]:
+        return None
+    schema_id = int.from_bytes(data[1:HEAD_BYTES], signed=True)
+    return schema_id if schema_id > 0 else None
+
+
+class Decoder:
+    """Fetches each schema once. Await ``load`` for a batch of messages, and then decode them.
+
+    Attributes:
+        schemas: the usable schemas that have been fetched, by id.
+    """
+
+    def __init__(self, registry: SchemaRegistry | str) -> None:
+        given = registry if isinstance(registry, SchemaRegistry) else SchemaRegistry(registry)
+        self.schemas: dict[int, AvroSchema | JsonSchema] = {}
+        self._client = RegistryClient(given)
+        self._failures: dict[int, str] = {}
+        self._fetching = asyncio.Lock()
+
+    async def load(
+        self, payloads: Iterable[bytes | None], keys: Iterable[bytes | None] = ()
+    ) -> None:
+        """Fetch the missing schemas. Raises: Unavailable, InvalidRequest: the registry fails."""
+        for schema_id in dict.fromkeys(map(schema_id_of, payloads)):
+            await self._load(schema_id)
+        for schema_id in dict.fromkeys(map(schema_id_of, keys)):
+            if len(self._failures) < MOST_FAILURES_FOR_KEYS:
+                await self._load(schema_id)
+
+    def forget_failures(self) -> None:
+        """Ask again for the schemas that were missing, when they are next needed."""
+        self._failures.clear()
+
+    def value(self, data: bytes) -> object:
+        """Decode a framed payload or key. Raises: Undecodable."""
+        schema_id = schema_id_of(data)
+        if schema_id is None:
+            raise Undecodable("it does not begin with a zero byte and the id of a schema")
+        if schema_id not in self.schemas:
+            raise Undecodable(
+                self._failures.get(schema_id, f"schema {schema_id} is not loaded yet")
+            )
+        try:
+            return self.schemas[schema_id].read(data[HEAD_BYTES:])
+        except ValueError as error:
+            raise Undecodable(f"it cannot be read with schema {schema_id}: {error}") from None
+
+    def payload(self, data: bytes) -> bytes:
+        """Return a framed payload as JSON, and any other as it is. Raises: Undecodable."""
+        return data if schema_id_of(data) is None else to_json(self.value(data))
+
+    def key(self, data: bytes | None) -> str | None:
+        """Return a key as text, or None unless it is exactly one value of a registered schema."""
+        if data is None or schema_id_of(data) is None:
+            return None
+        try:
+            return to_text(self.value(data))
+        except Undecodable:
+            return None
+
+    async def _load(self, schema_id: int | None) -> None:
+        if schema_id is None or schema_id in self.schemas:
+            return
+        async with self._fetching:
+            if schema_id not in self.schemas and schema_id not in self._failures:
+                await asyncio.to_thread(self._fetch, schema_id)
+
+    def _fetch(self, schema_id: int) -> None:
+        """Store the result from the thread, so that it is kept even if the caller stops waiting."""
+        try:
+            found = self._client.schema(schema_id)
+            if found.schema_type in (None, "AVRO"):
+                self.schemas[schema_id] = AvroSchema(
+                    found.schema, self._client.referenced_by(found)
+                )
+            elif found.schema_type == "JSON":
+                self.schemas[schema_id] = JsonSchema()
+            else:
+                self._failures[schema_id] = (
+                    f"schema {schema_id} is {found.schema_type}, and only Avro and JSON are "
+                    "decoded: see `woodpecker docs schemas`"
+                )
+        except NotFound as error:
+            self._failures[schema_id] = str(error)
+        except (ValueError, RecursionError) as error:
+            self._failures[schema_id] = f"schema {schema_id} cannot be used: {error}"

@@ -1,0 +1,190 @@
+"""The address of a schema registry, and the requests that read schemas from it."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from base64 import b64encode
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass
+from http import HTTPStatus
+from http.client import HTTPException
+from urllib.error import HTTPError, URLError
+from urllib.parse import quote, unquote_to_bytes, urlsplit
+from urllib.request import Request
+
+import msgspec
+
+from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
+from woodpecker.host.direct_http import open_directly
+from woodpecker.host.home import expanded
+
+TIMEOUT_S = 10.0
+RESPONSE_BYTES = 16 << 20
+ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class SchemaRegistry:
+    """Says how to reach a schema registry. If you need no TLS files, its URL alone is enough.
+
+    Attributes:
+        url: ``https://HOST:PORT``, or ``https://USER:PASSWORD@HOST:PORT`` with a login. It may
+            have a path, and may use ``http``.
+        tls_ca: A PEM file with the CA to trust instead of the system's.
+        tls_cert: A PEM file with a client certificate.
+        tls_key: A PEM file with the private key of that certificate.
+    """
+
+    url: str
+    _: KW_ONLY
+    tls_ca: str | None = None
+    tls_cert: str | None = None
+    tls_key: str | None = None
+
+    def __post_init__(self) -> None:
+        # A malformed URL is not quoted, because any part of it might be a password.
+        if not isinstance(self.url, str) or not _is_valid(self.url):
+            raise InvalidRequest(
+                "the schema registry's URL must look like https://HOST:PORT or "
+                "https://USER:PASSWORD@HOST:PORT, with any ? or % in the login percent-encoded"
+            )
+        if (self.tls_ca or self.tls_cert) and not self.url.startswith("https:"):
+            raise InvalidRequest("the schema registry has TLS files, so its URL needs https://")
+        if self.tls_key and not self.tls_cert:
+            raise InvalidRequest("the private key for the schema registry needs its certificate")
+
+    def __repr__(self) -> str:
+        return f"SchemaRegistry({without_login(self.url)!r})"
+
+
+def without_login(url: str) -> str:
+    """Return the part of a URL that may be shown, whatever characters its password has."""
+    return re.sub(r"(?s)^(https?://)?.*@", r"\1", url).partition("?")[0]
+
+
+def _is_valid(url: str) -> bool:
+    address = without_login(url)
+    if "?" in url or url.count("://") != 1 or not address.isascii() or set(address) & set(" #,"):
+        return False
+    try:
+        parts = urlsplit(address)
+        return url.startswith(("http://", "https://")) and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False
+
+
+def configured(setting: Callable[[str], str | None]) -> SchemaRegistry | None:
+    """Return the registry that the settings name, if any. Raises: InvalidRequest."""
+    files = {name: setting(f"schema_registry_{name}") for name in ("ca", "cert", "key")}
+    if url := setting("schema_registry"):
+        return SchemaRegistry(url, tls_ca=files["ca"], tls_cert=files["cert"], tls_key=files["key"])
+    for name, file in files.items():
+        if file:
+            raise InvalidRequest(f"the setting schema_registry_{name} needs schema_registry")
+    return None
+
+
+class Reference(msgspec.Struct, frozen=True):
+    """Names another schema, whose types a schema uses."""
+
+    subject: str
+    version: int
+
+
+class Registered(msgspec.Struct, rename="camel"):
+    """A schema as the registry returns it. Without a type, it is Avro."""
+
+    schema: str
+    schema_type: str | None = None
+    references: list[Reference] | None = None
+
+
+class RegistryClient:
+    """Reads schemas with blocking requests. It follows no redirects, which could leak the login.
+
+    Its methods raise NotFound for an unknown schema, Unavailable if the registry is unreachable,
+    and InvalidRequest if the URL, the login or a certificate is wrong.
+    """
+
+    def __init__(self, registry: SchemaRegistry) -> None:
+        self._address = without_login(registry.url).rstrip("/")
+        self._tls = _tls_context(registry) if registry.url.startswith("https:") else None
+        self._headers = {"Accept": ACCEPT}
+        # Generated passwords often contain a slash, at which urlsplit would end the host.
+        if login := registry.url.partition("://")[2].rpartition("@")[0]:
+            self._headers["Authorization"] = f"Basic {b64encode(unquote_to_bytes(login)).decode()}"
+
+    def __str__(self) -> str:
+        return f"the schema registry at {self._address}"
+
+    def schema(self, schema_id: int) -> Registered:
+        """Return the schema with this id."""
+        return self._get(f"/schemas/ids/{schema_id}", f"schema {schema_id}")
+
+    def referenced_by(self, schema: Registered) -> list[str]:
+        """Return the schemas that this one needs, each after those that it needs itself."""
+        seen: set[Reference] = set()
+        texts: list[str] = []
+
+        def visit(user: Registered) -> None:
+            for reference in user.references or ():
+                if reference not in seen:
+                    seen.add(reference)
+                    subject, version = reference.subject, reference.version
+                    path = f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true"
+                    found = self._get(path, f"version {version} of subject {subject!r}")
+                    visit(found)
+                    texts.append(found.schema)
+
+        visit(schema)
+        return texts
+
+    def _get(self, path: str, what: str) -> Registered:
+        request = Request(self._address + path, headers=self._headers)  # noqa: S310  only HTTP(S)
+        try:
+            try:
+                with open_directly(request, timeout_s=TIMEOUT_S, tls=self._tls) as response:
+                    return msgspec.json.decode(response.read(RESPONSE_BYTES), type=Registered)
+            except HTTPError as error:
+                with error:
+                    raise self._refusal(error.code, error.read(RESPONSE_BYTES), what) from None
+        except (OSError, HTTPException) as error:
+            reason = error.reason if isinstance(error, URLError) else error
+            if isinstance(reason, ssl.SSLCertVerificationError):
+                raise InvalidRequest(
+                    f"the certificate of {self} is not trusted ({reason.verify_message}): give its "
+                    "CA in the setting schema_registry_ca, or as tls_ca of SchemaRegistry"
+                ) from None
+            raise Unavailable(
+                f"{self} is unreachable ({reason}): check its URL, and that it is running"
+            ) from None
+        except (msgspec.DecodeError, UnicodeError):
+            raise InvalidRequest(f"{self} did not respond with a schema: check its URL") from None
+
+    def _refusal(self, status: int, body: bytes, what: str) -> WoodpeckerError:
+        # The registry's own codes, 40401 to 40403, tell a missing schema from a wrong path.
+        if status == HTTPStatus.NOT_FOUND and b"4040" in body and b"error_code" in body:
+            return NotFound(f"{self} has no {what}: check that the producer uses this registry")
+        text = f"{self} answered the request for {what} with status {status}"
+        if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+            return InvalidRequest(f"{text}: put a valid login into its URL, as USER:PASSWORD@HOST")
+        if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS:
+            return Unavailable(f"{text}: try again later")
+        return InvalidRequest(f"{text}: check its URL")
+
+
+def _tls_context(registry: SchemaRegistry) -> ssl.SSLContext:
+    files = registry.tls_ca, registry.tls_cert, registry.tls_key
+    ca, certificate, key = (expanded(file) if file else None for file in files)
+    try:
+        context = ssl.create_default_context(cafile=ca)
+        if certificate is not None:
+            # Without a password, OpenSSL would prompt for that of an encrypted key.
+            context.load_cert_chain(certificate, key, password="")
+    except OSError as error:
+        names = ", ".join(str(file) for file in files if file)
+        raise InvalidRequest(
+            f"the schema registry's TLS files ({names}) must be readable, unencrypted PEM: {error}"
+        ) from None
+    return context

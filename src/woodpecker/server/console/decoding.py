@@ -1,0 +1,71 @@
+"""Decodes messages for the console, which keeps working while the schema registry does not."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+
+from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.schemas.decoder import Decoder, Undecodable, schema_id_of
+from woodpecker.schemas.registry import SchemaRegistry
+from woodpecker.streaming.client.messages import Message
+
+WAIT_S = 2.5
+RETRY_MS = 10_000.0
+# Decoding runs in the event loop that also serves producers.
+LARGEST_BYTES = 1 << 20
+
+
+class Decoding:
+    """Uses the registry that the server's settings name. Without one, it decodes nothing."""
+
+    def __init__(self, registry: SchemaRegistry | None, runtime: Runtime) -> None:
+        self.is_on = registry is not None
+        self._decoder = None if registry is None else Decoder(registry)
+        self._runtime = runtime
+        self._outage = ""
+        self._retry_at_ms = 0.0
+
+    async def load(self, messages: Collection[Message]) -> None:
+        """Fetch the schemas of these messages, unless the registry has just failed."""
+        if self._decoder is None:
+            return
+        if self._runtime.monotonic_ms() >= self._retry_at_ms:
+            self._decoder.forget_failures()
+            self._set_outage("")
+        if self._outage:
+            return
+        payloads, keys = [one.payload for one in messages], [one.key for one in messages]
+        try:
+            async with asyncio.timeout(WAIT_S):
+                await self._decoder.load(payloads, keys)
+        except TimeoutError:
+            self._set_outage("the schema registry did not respond in time: try again")
+        except WoodpeckerError as error:
+            self._set_outage(str(error))
+
+    def payload(self, message: Message) -> bytes | None:
+        """Return a framed payload as JSON, and None for any other. Raises: Undecodable."""
+        if self._decoder is None or (schema_id := schema_id_of(message.payload)) is None:
+            return None
+        if self._outage and schema_id not in self._decoder.schemas:
+            raise Undecodable(self._outage)
+        if len(message.payload) > LARGEST_BYTES:
+            raise Undecodable("it is larger than 1 MiB: use `woodpecker consume --decode`")
+        return self._decoder.payload(message.payload)
+
+    def key(self, message: Message) -> str | None:
+        """Return a framed key as text, and None for any other."""
+        if self._decoder is None or len(message.key or b"") > LARGEST_BYTES:
+            return None
+        return self._decoder.key(message.key)
+
+    def check_key(self, message: Message) -> None:
+        """Raise Undecodable if the key may need a schema that cannot be fetched now."""
+        if self._outage and schema_id_of(message.key) and self.key(message) is None:
+            raise Undecodable(self._outage)
+
+    def _set_outage(self, reason: str) -> None:
+        self._outage = reason
+        self._retry_at_ms = self._runtime.monotonic_ms() + RETRY_MS
