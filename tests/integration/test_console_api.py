@@ -65,7 +65,7 @@ async def test_every_route_answers_as_documented(service):
         "/overview", "/members", "/groups", "/channels", "/channels/orders", "/channels/orders/messages",
         "/channels/hostile/messages", "/channels/orders/subscriptions", "/logs",
         "/logs/stream.p0", "/logs/stream.p0/entries", "/transactions", "/history",
-        "/channels/orders/partitions",
+        "/channels/orders/partitions", "/users",
     ]  # fmt: skip
     for path in paths:
         _check(path, await api(service, path))
