@@ -18,6 +18,9 @@ class Feature:
     def configure(self, day):
         """Called once the first service runs."""
 
+    def disturb(self, day):
+        """Called when every consumer has read part of the topic, before a process is killed."""
+
     def before_adding_a_partition(self, day):
         """Called when ``day.topic`` has its new number of partitions, and the service does not yet."""
 

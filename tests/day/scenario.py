@@ -76,6 +76,8 @@ def produce_and_consume(day):
 
 def read_on_through_a_disturbance(day):
     day.noon, day.before_noon = datetime.now(UTC), len(day.sent[TOPIC])
+    for feature in day.features:
+        feature.disturb(day)
     day.service.disturb(day)
     # Answers may be late while leaders change, but never wrong.
     for position in reversed(day.positions):

@@ -13,6 +13,7 @@ from tests.day.covering import covering_set, with_every_value
 from tests.day.expiry import Expiring
 from tests.day.feature import Feature
 from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
+from tests.day.splits import Rebalanced
 from tests.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
 from tests.day.topics import Compacted, OwnLog
 from tests.day.transactions import WithTransactions
@@ -40,6 +41,7 @@ CHOICES = {
         "one_dead": ThreeWithOneDead,
     },
     "store": {"directory": Directory, "bucket": Bucket, "etcd": BucketWithEtcd, "quorum": Quorum},
+    "logs": {"unsplit": Feature, "split": Rebalanced},
 }
 
 # Pairs that cannot exist.
@@ -47,6 +49,9 @@ IMPOSSIBLE = [
     # Mode quorum needs the disks of three members.
     {"service": "standalone", "store": "quorum"},
     {"service": "workers", "store": "quorum"},
+    # Rebalancing needs a second process, and never splits a dedicated log.
+    {"service": "standalone", "logs": "split"},
+    {"topic": "own_log", "logs": "split"},
 ]
 
 # The steps that a client cannot do, and the client that does them in its place.
