@@ -13,6 +13,9 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.upkeep.reports import load_report, save_report
 from woodpecker.streaming.node.upkeep.retention import note_trim
 
+# Unchanged reports are read ever more rarely, but often enough to free space within 15 minutes.
+MOST_INTERVALS = 8
+
 
 class OwnNeeds:
     """Publishes the needs of one leader's log whenever they have shrunk and that is safe [C214]."""
@@ -122,7 +125,8 @@ class FamilyNeeds:
         if has_changed or self.trim_limit is not None:
             self.expect_change()
         else:
-            self._interval_ms = min(2 * self._interval_ms, leader.settings.sweep_interval_ms)
+            longest_ms = MOST_INTERVALS * leader.settings.free_interval_ms
+            self._interval_ms = min(2 * self._interval_ms, longest_ms)
         return layout
 
     async def update_shared_bytes(self) -> LayoutRecord:
