@@ -18,6 +18,7 @@ MAX_EXACT_INTEGER = 1 << 53
 # Programs print a float64 with up to this many significant digits.
 FLOAT_DIGITS = 17
 
+_OUTLINE = bytes.maketrans(b"123456789.E", b"0000000000e")
 _UNUSUAL_NUMBERS = (
     *(rf"[1-9]\d{{{more}}}\.\d{{{FLOAT_DIGITS - more}}}" for more in range(FLOAT_DIGITS)),
     rf"0\.0*[1-9]\d{{{FLOAT_DIGITS}}}",
@@ -32,6 +33,14 @@ def may_be_rounded(text: bytes | pa.Buffer) -> bool:
     column: Any = from_buffers(pa.large_binary(), 1, array("q", [0, len(text)]), text)
     found: Any = pc.match_substring_regex(column, _UNUSUAL_NUMBER)
     return bool(found.true_count)
+
+
+def are_short(numbers: bytes) -> bool:
+    """Return whether float64 certainly holds every fraction of a JSON array of numbers."""
+    # Arrow compiles its pattern for each call, which takes longer than this check.
+    outline = numbers.translate(_OUTLINE)
+    is_plain = b"e" not in outline and b"0" * (FLOAT_DIGITS + 2) not in outline
+    return is_plain or not may_be_rounded(numbers)
 
 
 def is_rounded(number: float | Decimal | Raw) -> bool:

@@ -7,19 +7,19 @@ for times. This one falls back to text for a field whose values have no common t
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain, repeat
-from types import NoneType
-from typing import Any
+from types import GenericAlias, NoneType
+from typing import Annotated, Any
 
 import msgspec
 import pyarrow as pa
 
-from woodpecker.arrow.decoding import Repeated
-from woodpecker.arrow.floats import MAX_EXACT_INTEGER, is_rounded, may_be_rounded
+from woodpecker.arrow.decoding import NOT_JSON, Repeated
+from woodpecker.arrow.floats import MAX_EXACT_INTEGER, are_short, is_rounded, may_be_rounded
 
 MAX_FIELDS = 2_000
 # Arrow's C interface refuses types that are nested more than 64 levels deep.
@@ -90,11 +90,31 @@ class Inference:
         self._by_majority = by_majority
         self._root = _Shape(0)
         self._has_others = False
+        self._check_known: Callable[[bytes], object] | None = None
+
+    def unfamiliar(self, texts: list[Any]) -> list[Any]:
+        """Leave out the JSON payloads that cannot change the schema, without building dicts."""
+        if self._by_majority or not self._root.fields:
+            return texts
+        has_floats = any(float in one.counts and not one.is_text for one in self._root.walk())
+        if has_floats and may_be_rounded(b"".join(texts)):
+            return texts
+        if self._check_known is None:
+            self._check_known = msgspec.json.Decoder(_known_object(self._root)).decode
+        check, found = self._check_known, []
+        for text in texts:
+            try:
+                check(text)
+            except NOT_JSON:
+                found.append(text)
+        return found
 
     def add(self, payloads: list[dict[str, Any] | None]) -> None:
         """Take these decoded payloads into account."""
-        self._add_objects(self._root, list(filter(None, payloads)))
-        self._limit_fields()
+        if objects := list(filter(None, payloads)):
+            self._add_objects(self._root, objects)
+            self._limit_fields()
+            self._check_known = None
 
     def fields(self) -> Fields:
         """Return the fields in the order in which they first appeared."""
@@ -106,11 +126,13 @@ class Inference:
         return self._has_others or any(shape.is_text for shape in self._root.walk())
 
     def _add(self, shape: _Shape, values: list[Any]) -> None:
-        kinds = dict.fromkeys(map(type, values))
+        kinds: dict[Any, None] = dict.fromkeys(map(type, values))
         for kind in kinds:
             if kind is NoneType or kind is Repeated or shape.is_text:
                 continue
-            alike = values if len(kinds) == 1 else [one for one in values if type(one) is kind]
+            alike: list[Any] = (
+                values if len(kinds) == 1 else [one for one in values if type(one) is kind]
+            )
             shape.counts[_SAME_AS.get(kind, kind)] += len(alike)
             if kind is dict:
                 self._add_objects(shape, alike)
@@ -169,7 +191,7 @@ def _measure(shape: _Shape, kind: type, values: list[Any]) -> None:
         shape.lowest = min(shape.lowest, *values)
         shape.highest = max(shape.highest, *values)
     elif kind is msgspec.Raw:
-        if may_be_rounded(msgspec.json.encode(values)) and any(map(is_rounded, values)):
+        if not are_short(msgspec.json.encode(values)) and any(map(is_rounded, values)):
             shape.make_text()
     elif kind is datetime:
         shape.has_zone = shape.has_zone or any(value.tzinfo for value in values)
@@ -179,6 +201,32 @@ def _measure(shape: _Shape, kind: type, values: list[Any]) -> None:
             shape.whole_digits = max(shape.whole_digits, max(map(Decimal.adjusted, values)) + 1)
         else:
             shape.make_text()
+
+
+def _known_object(shape: _Shape) -> type[msgspec.Struct]:
+    # msgspec cannot match a name that needs escaping, so its payloads always count as unfamiliar.
+    plain = [name for name in shape.fields if b"\\" not in msgspec.json.encode(name)]
+    names = {f"field_{at}": name for at, name in enumerate(plain)}
+    fields = [(alias, _known_values(shape.fields[name]), None) for alias, name in names.items()]
+    return msgspec.defstruct("Known", fields, rename=names, forbid_unknown_fields=True, gc=False)
+
+
+def _known_values(shape: _Shape) -> Any:  # noqa: ANN401  a type annotation
+    """Return a type for msgspec that accepts only JSON values that leave ``shape`` as it is."""
+    if shape.is_text:
+        return msgspec.Raw
+    if not shape.counts:
+        return None
+    kind: Any = next(iter(shape.votes()))
+    if kind is dict:
+        kind = _known_object(shape)
+    elif shape.item is not None:
+        kind = GenericAlias(list, (_known_values(shape.item),))
+    elif kind in (int, float):
+        limit = (1 << 63) - 1 if shape.highest > MAX_EXACT_INTEGER else MAX_EXACT_INTEGER
+        integers: Any = Annotated[int, msgspec.Meta(ge=-limit if shape.lowest else 0, le=limit)]
+        kind = integers | float if kind is float else integers
+    return kind | None
 
 
 def _type_of(shape: _Shape | None) -> pa.DataType:

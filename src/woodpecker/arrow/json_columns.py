@@ -32,7 +32,10 @@ _check = msgspec.json.Decoder(_AnyObject).decode
 class JsonParser:
     """Parses the batches in which every payload matches the schema exactly."""
 
-    def __init__(self, schema: pa.Schema, unknown_fields: OnUnknownField) -> None:
+    def __init__(
+        self, schema: pa.Schema, unknown_fields: OnUnknownField, *, is_given: bool = False
+    ) -> None:
+        self._is_given = is_given
         self._options = arrow_json.ParseOptions(
             explicit_schema=schema, unexpected_field_behavior=unknown_fields
         )
@@ -47,10 +50,9 @@ class JsonParser:
             columns = self._parse(payloads)
         except (pa.ArrowException, *NOT_JSON):
             columns = None
-        if columns is None:
-            # A failed attempt can cost as much as a successful one.
-            self._batches_to_skip = min(2 * self._failures, MAX_SKIPPED_BATCHES)
+        # A failed attempt can cost as much as a successful one, so failures make attempts rarer.
         self._failures = self._failures + 1 if columns is None else 0
+        self._batches_to_skip = min(2 * self._failures, MAX_SKIPPED_BATCHES)
         return columns
 
     def _parse(self, payloads: Column) -> list[Column] | None:
@@ -76,7 +78,8 @@ class JsonParser:
         table.validate(full=True)
         columns = [_whole(column) for column in table.columns]
         leaves = [leaf for column in columns for leaf in _leaves(column)]
-        if any(pa.types.is_floating(leaf.type) for leaf in leaves) and may_be_rounded(data):
+        has_floats = any(pa.types.is_floating(leaf.type) for leaf in leaves)
+        if has_floats and not self._is_given and may_be_rounded(data):
             return None
         return columns if all(map(_is_in_range, leaves)) else None
 

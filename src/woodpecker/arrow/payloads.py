@@ -115,7 +115,9 @@ class Converter:
             declared = decoder.columns if isinstance(decoder, RegistryDecoder) else None
             self._builder = declared or PayloadBuilder(fields, options)
             if isinstance(decoder, JsonDecoder) and not fields.has_others:
-                self._parser = JsonParser(fields.schema, form.unknown_fields)
+                self._parser = JsonParser(
+                    fields.schema, form.unknown_fields, is_given=options.is_given
+                )
             own = _columns_of(fields, [*source.fixed.names, ERROR])
             notices.check_names(own)
         if form.errors == "null":

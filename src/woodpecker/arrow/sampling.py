@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from contextlib import aclosing
 
-from woodpecker.arrow.decoding import Decoder
+from woodpecker.arrow.decoding import Decoder, JsonDecoder
 from woodpecker.arrow.inference import Fields, Inference
 from woodpecker.arrow.payloads import INFER_ROWS, Form
 from woodpecker.arrow.rows import BATCH_ROWS, DECODED_ROWS, Source
@@ -53,10 +53,14 @@ class _Sample:
                 new = payloads[skip:][:left]
                 skip, left = max(0, skip - len(payloads)), left - len(new)
                 for first in range(0, len(new), DECODED_ROWS):
-                    decoded = await self._decoder.decode(new.slice(first, DECODED_ROWS).to_pylist())
-                    self.inference.add(decoded.values)
+                    await self._add(new.slice(first, DECODED_ROWS).to_pylist())
                 if not left:
                     self._taken[partition] += count
                     return count
         del self._taken[partition]
         return count - left
+
+    async def _add(self, payloads: list[bytes | None]) -> None:
+        if isinstance(self._decoder, JsonDecoder):
+            payloads = self.inference.unfamiliar(payloads)
+        self.inference.add((await self._decoder.decode(payloads)).values)

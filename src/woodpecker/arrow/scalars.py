@@ -14,7 +14,7 @@ import pyarrow as pa
 from msgspec import Raw
 
 from woodpecker.arrow import times
-from woodpecker.arrow.floats import is_rounded, may_be_rounded
+from woodpecker.arrow.floats import are_short, is_rounded
 from woodpecker.arrow.misfits import Misfits, wrong_value
 from woodpecker.arrow.notices import Notices
 from woodpecker.arrow.rows import Column
@@ -60,11 +60,17 @@ class ScalarBuilder:
 
     def _convert_all(self, values: list[Any]) -> list[Any]:
         plain, convert = {NoneType, *self._plain}, self._convert
-        others = set(map(type, values)) - plain
+        kinds = set(map(type, values))
+        others = kinds - plain
         if not others:
             return values
-        if others == {Raw} and float in plain and not may_be_rounded(_encode(values)):
+        if others == {Raw} and float in plain and are_short(_encode(values)):
             convert = float
+        elif others == {int} and self._kind in _STRINGS:
+            self._warn_about_text()
+            convert = repr
+        if kinds == others:
+            return list(map(convert, values))
         return [value if type(value) in plain else convert(value) for value in values]
 
     def _conversion(self) -> tuple[tuple[type, ...], Callable[[Any], object]]:
@@ -93,12 +99,15 @@ class ScalarBuilder:
         if isinstance(value, str):
             return value.encode()
         text = json_text(value)
+        self._warn_about_text()
+        # JSON has dates and bytes as strings, whose quotes are not part of the value.
+        return text.strip(b'"')
+
+    def _warn_about_text(self) -> None:
         if not self._is_given:
             self._notices.warn(
                 self._path, "is kept as text, although not all its values are strings"
             )
-        # JSON has dates and bytes as strings, whose quotes are not part of the value.
-        return text.strip(b'"')
 
     def _integer(self, value: object) -> int:
         number = value if type(value) is int else _exact(value)
@@ -113,9 +122,10 @@ class ScalarBuilder:
         if is_rounded(value):
             if not self._is_given or math.isinf(number):
                 raise ValueError
-            self._notices.warn(
-                self._path, "has numbers that a float rounds. A decimal or string keeps all digits"
-            )
+            if type(value) is int:
+                self._notices.warn(
+                    self._path, "has integers that a float rounds. A decimal keeps all digits"
+                )
         return number
 
     def _float32(self, value: object) -> float:
@@ -147,7 +157,7 @@ class ScalarBuilder:
 def json_text(value: object) -> bytes:
     """Return a decoded value as JSON, in which numbers have their original digits."""
     text = _encode(value)
-    return _encode(_with_constants(value)) if b"null" in text else text
+    return _encode(_with_constants(value)) if text.find(b"null") >= 0 else text
 
 
 def _with_constants(value: object) -> object:

@@ -74,6 +74,7 @@ async def test_every_value_is_recovered(seed, monkeypatch):
     random = Random(seed)
     monkeypatch.setattr(sampling, "INFER_ROWS", SAMPLE)
     monkeypatch.setattr(stream, "BATCH_ROWS", SAMPLE)
+    monkeypatch.setattr(sampling, "DECODED_ROWS", random.choice([1, 7]))
     monkeypatch.setattr(payloads, "DECODED_ROWS", 7)
     monkeypatch.setattr(inference, "MAX_FIELDS", random.choice([5, 12, 2000, 2000]))
     monkeypatch.setattr(inference, "MAX_DEPTH", random.choice([2, 32, 32]))

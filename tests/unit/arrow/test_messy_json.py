@@ -51,6 +51,7 @@ def read(stream_of):
 @pytest.fixture
 def small_sample(monkeypatch):
     monkeypatch.setattr(sampling, "INFER_ROWS", 2)
+    monkeypatch.setattr(sampling, "DECODED_ROWS", 1)
 
 
 def field(*values):
@@ -154,6 +155,8 @@ def test_a_given_type_that_loses_digits_causes_a_warning(read, caplog):
         (0.5, "0.10000000000000000555", 0.1),
         (0.5, 2**53 + 1, str(2**53 + 1)),
         (0.5, "1.000000000000000001", "1.000000000000000001"),
+        (0.5, 10**30 + 1, str(10**30 + 1)),
+        (2**64 - 1, -1, Decimal(-1)),
         (0.5, "1e-400", "1e-400"),
     ],
 )
