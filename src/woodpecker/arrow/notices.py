@@ -12,19 +12,23 @@ from woodpecker.arrow.rows import Column
 
 logger = logging.getLogger(__name__)
 
+MAX_NAMED_FIELDS = 10
+
 
 class Notices:
     """Logs each warning once for a table, however often the table is read."""
 
     def __init__(self, source: object) -> None:
         self._source = source
-        self._logged: set[tuple[str, str]] = set()
+        self._logged: dict[str, set[str]] = {}
 
     def warn(self, path: str, text: str) -> None:
         """Log a sentence whose subject is the field at ``path``."""
-        if (path, text) not in self._logged:
-            self._logged.add((path, text))
-            logger.warning("%s: the field %r %s", self._source, path, text)
+        paths = self._logged.setdefault(text, set())
+        if path not in paths and len(paths) < MAX_NAMED_FIELDS:
+            paths.add(path)
+            more = ". Further such fields are not listed" if len(paths) == MAX_NAMED_FIELDS else ""
+            logger.warning("%s: the field %r %s%s", self._source, path, text, more)
 
     def check_names(self, fields: Iterable[pa.Field[Any]], prefix: str = "") -> None:
         """Warn about names that SQL confuses. Renaming them would break programs that do not."""

@@ -66,6 +66,12 @@ def test_a_field_of_several_types_is_kept_as_text(read, caplog):
     assert caplog.text.count("'v' is kept as text") == 1
 
 
+def test_a_warning_is_repeated_for_only_a_few_fields(read, caplog):
+    read(*(json.dumps(dict.fromkeys(range(50), value)) for value in (1, "a")))
+    assert caplog.text.count("is kept as text") == 10
+    assert caplog.text.count("Further such fields") == 1
+
+
 def test_an_odd_value_costs_only_its_own_cell(read):
     usual = '{"id": 1, "o": {"n": [1], "s": "a"}}'
     odd = '{"id": 2, "o": {"n": [2, "n/a"], "s": "\\ud83d"}, "new": 1}'
