@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from woodpecker.client.client import Client
+from woodpecker.client.continuation import is_unused_continuation
 from woodpecker.client.export import ExportReport, exported_objects
 from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
@@ -161,7 +162,13 @@ async def _logs_to_copy(client: Client, records: StreamRecords) -> list[str]:
     names = await client.list_logs()
     layout = await load_layout(records)
     reserved = {log_of(f"p{number}") for number in range(FIRST_CHILD, layout.next_child)}
-    unused = reserved - {log_of(split.cession.child) for split in layout.splits}
+    undecided = reserved - {log_of(split.cession.child) for split in layout.splits}
+    unused = set()
+    for name in sorted(undecided.intersection(names)):
+        manifest = (await client.environment.catalog.load(name)).manifest
+        # The attempt may have failed because a user's log has this name.
+        if manifest is None or is_unused_continuation(manifest):
+            unused.add(name)
     return [name for name in names if name not in unused]
 
 
