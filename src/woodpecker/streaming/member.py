@@ -19,6 +19,7 @@ from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.features import INDEXED_SEGMENTS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import find_level
@@ -94,7 +95,8 @@ class Member:
     ) -> None:
         env = client.environment
         dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
-        records = StreamRecords(env.catalog.store, env.runtime)
+        records = self._records = StreamRecords(env.catalog.store, env.runtime)
+        self._roles = roles
         self._probe = ReachabilityProbe(records, dialer, address, leads=self._leads)
         name = f"stream/{roles.node or COORDINATOR}"
         self._proofs = ProofDesk(env.catalog.store, env.runtime, name)
@@ -175,6 +177,8 @@ class Member:
         if self.node is not None and self._sole is not None:
             await self._sole.claim(self.node.register)
         elif self.node is not None:
+            if self._roles.host and member_of(self._roles.node) != sole_service.NAME:
+                await sole_service.forget_if_stopped(self._records)
             await self.node.register()
         if self.coordinator is not None:
             self.coordinator.start()

@@ -49,8 +49,8 @@ class Address:
         )
 
     @asynccontextmanager
-    async def serving(self, store):
-        roles, dialer = Roles(coordinator=True, node="n1"), self._network.dialer("here")
+    async def serving(self, store, host=""):
+        roles, dialer = Roles(coordinator=True, node="n1", host=host), self._network.dialer("here")
         member = Member(store, dialer, roles, address="here", settings=standalone.SETTINGS)
         server = self._network.serve("here", member.services)
         await member.start()

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack
+from dataclasses import replace
 
 import pytest
 from tests.unit.backup.kit import Address, read, send
@@ -9,8 +10,10 @@ from tests.unit.kafka.service_kit import a_store
 
 import woodpecker as wp
 from woodpecker.streaming import Standalone, standalone
+from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -65,3 +68,28 @@ async def test_after_a_crash_one_of_two_newcomers_serves_within_a_session(settin
         async with outcomes[Standalone].connect() as client:
             assert await read(await client.open_channel("t")) == [1]
         assert runtime.monotonic_ms() - began_ms < settings.session_ttl_ms + 1_500
+
+
+@on_virtual_time
+async def test_a_server_that_restarts_as_a_member_is_not_reported_as_missing():
+    async with a_store() as store:
+        runtime, address = store.environment.runtime, Address(store)
+        records = StreamRecords(store.environment.catalog.store, runtime)
+        async with Standalone(store) as first, first.connect() as client:
+            await send(await client.create_channel("t"), [1])
+        stopped = (await records.load(NODES.key(standalone.NAME))).record
+        worker = replace(stopped, node=f"{standalone.NAME}.worker-2")
+        await records.put(NODES.key(worker.node), worker, expect=None)
+        began_ms = runtime.monotonic_ms()
+        async with address.serving(store, host="machine"), address.connect() as client:
+            assert await read(await client.open_channel("t")) == [1]
+            assert runtime.monotonic_ms() - began_ms < standalone.SETTINGS.session_ttl_ms
+            state = await ask_coordinator(client.environment, DescribeCluster(), "describe")
+            assert [one.node for one in state.nodes] == ["n1"]
+
+
+@on_virtual_time
+async def test_a_new_member_keeps_the_record_of_a_running_server():
+    async with a_store() as store, Standalone(store), Address(store).serving(store, host="machine"):
+        records = StreamRecords(store.environment.catalog.store, store.environment.runtime)
+        assert (await records.load(NODES.key(standalone.NAME))).record.is_up

@@ -21,6 +21,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, NODES, Key
 from woodpecker.streaming.core import election
 from woodpecker.streaming.core.records import NodeRecord
+from woodpecker.streaming.metadata.node_session import forget_node, forget_workers
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
@@ -165,6 +166,21 @@ class SoleService:
             f"a server is already running on {url}: connect to it at {address}, or stop it first. "
             "To run several members on one store, start each with --advertise"
         )
+
+
+async def forget_if_stopped(records: StreamRecords) -> None:
+    """Remove a stopped standalone service, which a cluster would report as a missing member.
+
+    Raises: Unavailable, OutcomeUnknown.
+    """
+    seen = await records.load(NODES.key(NAME))
+    record = seen.record
+    if record is None or seen.version is None or record.is_up or record.is_forgotten:
+        return
+    # A conflict means that it has started again, or that another member was faster.
+    with suppress(Conflict):
+        await forget_node(records, record, seen.version)
+        await forget_workers(records, NAME, above=1)
 
 
 def _digest(text: str) -> str:
