@@ -193,7 +193,11 @@ class TcpLink:
 def _refusal(peer: str, why: str, error: Exception | None) -> WoodpeckerError:
     """Build the error for a failed handshake."""
     if isinstance(error, Corrupt | InvalidRequest):
-        return InvalidRequest(f"{peer} is not a LogStore node: {why}")
+        return InvalidRequest(
+            f"{peer} is not a LogStore node: {why}; check the port. wp:// is only for LogStore "
+            "nodes, so name a streaming service with WOODPECKER_STREAMING_ADDRESS=HOST:PORT or "
+            "wp.streaming.connect() instead"
+        )
     if isinstance(error, ssl.SSLError):
         return InvalidRequest(f"{peer}: TLS failed: {error}")
     return Unavailable(f"{peer}: {why}, in the hello")

@@ -122,7 +122,7 @@ async def test_a_server_that_is_no_node(said):
         await raw.frame()
 
     async with raw_node(other) as address, client() as transport:
-        with pytest.raises(InvalidRequest, match=f"{address} is not a LogStore node"):
+        with pytest.raises(InvalidRequest, match=f"{address} is not a LogStore node.*_ADDRESS"):
             await transport.connect(address, timeout_ms=LONG_MS)
 
 
