@@ -32,6 +32,9 @@ ConfigFile = Annotated[
         help="A Kafka client's properties file, with the TLS and SASL settings for the source.",
     ),
 ]
+Force = Annotated[
+    bool, typer.Option("--force", help="Do not ask the source. Whatever was not copied is lost.")
+]
 SourceOption = Annotated[
     str | None,
     typer.Option(
@@ -160,10 +163,7 @@ def promote(
     exclude: Excluded = None,
     source: SourceOption = None,
     client_config: ConfigFile = None,
-    force: Annotated[
-        bool,
-        typer.Option("--force", help="Do not ask the source. Whatever was not copied is lost."),
-    ] = False,
+    force: Force = False,
 ) -> None:
     """Check that nothing is missing, and make mirrored topics writable.
 
@@ -205,29 +205,12 @@ def promote(
             )
         if force:
             return earlier + await promotion.force(admin.mirrors, topics)
-        promoted = await promote_checked(admin, found) if found else []
+        promoted = []
+        if found:
+            promoted = await _promote_checked(admin, found, selection, source, client_config)
         if earlier:
             await check_again(admin, [one.topic for one in earlier], min(found, default=""))
         return earlier + promoted
-
-    async def promote_checked(
-        admin: AdminClient, found: dict[str, list[Channel]]
-    ) -> list[Promoted]:
-        if len(found) > 1 and not source:
-            raise InvalidRequest(
-                f"these topics come from {' and '.join(found)}: promote them separately, or give --source if that is one cluster"
-            )
-        async with open_link(
-            admin.mirrors, *find_source(source, client_config, min(found))
-        ) as link:
-            try:
-                await link.source.topics()
-            except Unavailable as error:
-                raise Unavailable(
-                    f"{error}; if the source is gone for good, use --force"
-                ) from error
-            topics = [one for own in found.values() for one in own]
-            return await promotion.promote(link, topics, selection)
 
     promoted = sorted(with_admin(session, work), key=lambda one: one.topic)
     lines = [
@@ -235,6 +218,29 @@ def promote(
         for one in promoted
     ]
     session.report({"topics": promoted, "forced": force}, "\n".join(lines))
+
+
+async def _promote_checked(
+    admin: AdminClient,
+    found: dict[str, list[Channel]],
+    selection: Selection,
+    source: str | None,
+    client_config: Path | None,
+) -> list[Promoted]:
+    from woodpecker.cli.channel.mirror_source import find_source, open_link
+    from woodpecker.mirror import promotion
+
+    if len(found) > 1 and not source:
+        raise InvalidRequest(
+            f"these topics come from {' and '.join(found)}: promote them separately, or give --source if that is one cluster"
+        )
+    async with open_link(admin.mirrors, *find_source(source, client_config, min(found))) as link:
+        try:
+            await link.source.topics()
+        except Unavailable as error:
+            raise Unavailable(f"{error}; if the source is gone for good, use --force") from error
+        topics = [one for own in found.values() for one in own]
+        return await promotion.promote(link, topics, selection)
 
 
 def _selection(patterns: list[str] | None, excluded: list[str] | None = None) -> Selection:
