@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import subprocess
 import sys
 
 import pytest_asyncio
 from tests.integration.access_kit import Secured
 from tests.integration.released_kit import released_env
+from tests.unit.kafka.acl_kit import acls
 from tests.unit.streaming.mirror_kit import SOURCE, Copier, batch
 
+import woodpecker as wp
+from woodpecker.app.streaming import access_of
 from woodpecker.codec.kafka_records import TRANSACTIONAL
 from woodpecker.kafka.wire import groups_api
+from woodpecker.streaming.core import users
 
 NAME, FAR = "pay.mirror", 5_000_000_000
 OFFSETS = [FAR + 1, FAR + 2, FAR + 11, FAR + 13, FAR + 20, FAR + 21]
@@ -59,6 +64,31 @@ async def test_the_command_and_the_console_show_the_source(service):
     assert f"read-only copy of the topic at {SOURCE.servers}" in str(shown)
     _, body = await service.http("read", f"/channels/{NAME}")
     assert body["channel"]["mirror_of"] == SOURCE.servers
+
+
+async def test_the_command_and_the_console_say_when_settings_are_withheld(service):
+    async with service.client() as client:
+        await client.alter_channel(NAME, retention_age_s=7_654_321)
+    async with wp.connect(service.store) as store:
+        access, denial = access_of(store), acls("auditor", f"deny describe-configs topic {NAME}")
+        await access.change(lambda rules: users.with_acls(rules, denial))
+        await access.wait_until_known()
+    for path in ("/channels", f"/channels/{NAME}"):
+        assert "7654321" in str(await service.http("read", path))
+        _, body = await service.http("auditor", path)
+        assert "7654321" not in str(body)
+    assert (body["settings"], body["channel"]["settings_withheld"]) == ([], True)
+    login = {
+        "WOODPECKER_STREAMING_ADDRESS": service.process.address,
+        "WOODPECKER_KEY": service.keys["auditor"],
+    }
+    command = [sys.executable, "-m", "woodpecker", "channel", "describe", NAME]
+    shown = await asyncio.to_thread(
+        subprocess.check_output, command, env=os.environ | login, text=True
+    )
+    assert "withheld, because" in shown
+    assert "no limit" not in shown
+    assert SOURCE.servers in shown
 
 
 async def test_the_console_cannot_send_to_a_mirror(service):

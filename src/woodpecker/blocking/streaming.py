@@ -394,6 +394,11 @@ class Channel(Shown):
         return self._inner.own_log
 
     @property
+    def settings_withheld(self) -> bool:
+        """Whether settings and attributes appear as unset, for lack of ``describe-configs``."""
+        return self._inner.settings_withheld
+
+    @property
     def retention_age_s(self) -> int | None:
         """How long messages are kept, or None if there is no limit."""
         return self._inner.retention_age_s

@@ -286,6 +286,7 @@ class Channel:
     topic: str = ""
     epoch: int = 0
     own_log: bool = False
+    settings_withheld: bool = False  # the caller may not see them, so they appear as unset
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

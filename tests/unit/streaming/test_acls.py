@@ -143,3 +143,34 @@ def test_a_denied_host_is_denied_in_any_spelling_and_when_the_address_is_unknown
     assert not permissions(f"deny all topic t {declared}", "read", host=seen).allow(
         Action.READ, "t"
     )
+
+
+@on_virtual_time
+async def test_settings_are_withheld_without_describe_configs():
+    text = "allow create topic new; allow alter topic new; allow write topic new"
+    async with with_acls(text) as (ann, _, add):
+        settings = {"retention_age_s": 60, "retention_bytes": 1 << 30, "attributes": {"a": "b"}}
+        for channel in (
+            await ann.create_channel("new", compact=True, **settings),
+            await ann.create_channel("new", exist_ok=True),
+            await ann.alter_channel("new", partitions=2),
+            (await ann.open_channel("new")).partition(1),
+            *(await ask_coordinator(ann.environment, ListChannels(), "list")).channels,
+        ):
+            assert not (channel.retention_age_s or channel.retention_bytes or channel.attributes)
+            assert channel.settings_withheld
+        await add("allow describe-configs topic new")
+        channel = await ann.open_channel("new")
+        assert (channel.retention_age_s, channel.settings_withheld) == (60, False)
+        assert not channel.partition(1).settings_withheld
+
+
+@on_virtual_time
+async def test_dead_letters_do_not_go_back_to_a_channel_that_may_be_compacted():
+    text = "allow read topic *; allow write topic *; allow all group *"
+    async with with_acls(text) as (ann, _, _):
+        channel = await ann.open_channel("db")
+        async with channel.subscribe("jobs", shared=True):
+            pass
+        with pytest.raises(InvalidRequest, match="describe-configs"):
+            await channel.redrive("jobs", dead_letters="db:5432")

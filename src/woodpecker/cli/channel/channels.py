@@ -13,7 +13,14 @@ from woodpecker.cli.channel.sizes import print_sizes, read_points
 from woodpecker.cli.common.attributes import attributes_of, warn_of_existing
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.completion import channel_names
-from woodpecker.cli.common.output import bytes_text, counted, print_facts, print_json, print_table
+from woodpecker.cli.common.output import (
+    bytes_text,
+    counted,
+    print_facts,
+    print_json,
+    print_table,
+    warn,
+)
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import ASK_TIMEOUT_S, with_admin, with_streaming
 from woodpecker.cli.common.times import whole_seconds
@@ -32,6 +39,8 @@ ChannelName = Annotated[
 ]
 PAGE = 1000
 ALTERED = ("name", "partitions", "retention_age_s", "retention_bytes", "compaction", "attributes")
+SETTINGS = ("retention_age_s", "retention_bytes", "compaction", "attributes", "own_log")
+WITHHELD = "withheld, because you lack the ACL describe-configs on this topic"
 MOST_READ = 20  # bytes of log for each byte of the channel, before a log of its own is advised
 
 NewNames = Annotated[
@@ -129,6 +138,9 @@ def create(
         for channel in channels if exist_ok else ():
             differs = _differences(channel, wanted)
             differs["compact"] = not policy.is_met(compaction, channel.compaction)
+            if channel.settings_withheld:
+                differs = {"partitions": differs["partitions"]}
+                warn(f"the settings of {channel.name} are {WITHHELD}")
             warn_of_existing(f"channel {channel.name}", differs)
         _print_created(session, channels, is_one=is_one)
 
@@ -263,6 +275,9 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
     stored, archived = (bytes_text(found.pop(key)) for key in ("stored_bytes", "archived_bytes"))
     found["size"] = f"{stored}, of which {archived} in the archive"
     found["reading"] = _reading(found.pop("read_bytes"), found.pop("own_bytes"))
+    if found.pop("settings_withheld"):
+        found = {key: value for key, value in found.items() if key not in SETTINGS}
+        found["settings"] = WITHHELD
     print_facts(found)
 
 
@@ -333,6 +348,8 @@ def alter(
             retention_bytes=retention_bytes,
         )
         facts = {field: getattr(channel, field) for field in ALTERED}
+        if channel.settings_withheld:
+            facts["settings_withheld"] = True
         session.report(facts, f"changed channel {name}")
 
     with_streaming(session, work, timeout_s=ASK_TIMEOUT_S)

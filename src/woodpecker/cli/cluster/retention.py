@@ -84,7 +84,7 @@ async def _work(admin: AdminClient, age_s: int | None, names: list[str]) -> Defa
     for name in names:
         change = ChangeChannel(name=name, default_retention=True)
         channel = await admin.ask(change, f"change channel {name!r}", changes=True)
-        if inherited_ms(channel.attributes) is None:
+        if inherited_ms(channel.attributes) is None and not channel.settings_withheld:
             raise InvalidRequest(
                 "--apply-to needs feature level 5: run `woodpecker cluster upgrade`"
             )

@@ -156,6 +156,7 @@ class Channel(Answer):
     """A channel. ``retention_age_s`` and ``retention_bytes`` are null if there is no such limit.
 
     ``mirror_of`` has the addresses of the source while the channel is a read-only mirror.
+    With ``settings_withheld``, the user may not see the settings, which then appear as unset.
     """
 
     name: str
@@ -167,6 +168,7 @@ class Channel(Answer):
     compact: bool
     retention_bytes: int | None
     mirror_of: str | None = None
+    settings_withheld: bool = False
 
 
 class Channels(Answer):

@@ -14,6 +14,7 @@ from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
 from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
+from woodpecker.streaming.auth.requests import without_settings
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.queue_state import QueueState, total_of
 from woodpecker.streaming.core.default_retention import inherited_ms
@@ -35,7 +36,7 @@ async def list_channels(backend: Backend, asked: Listing) -> answers.Channels:
         found = await backend.ask(request, "list channels")
         seen += [info for info in found.channels if backend.reception.allows(Action.SEE, info.name)]
         after, more = found.channels[-1].name if found.channels else "", found.more
-    shown = seen[: asked.limit]
+    shown = [_visible_part(backend, info) for info in seen[: asked.limit]]
     return answers.Channels(
         channels=[_channel(info) for info in shown], more=more or len(shown) < len(seen)
     )
@@ -47,6 +48,7 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
     info = next((info for info in located.channels if info.name == asked.name), None)
     if info is None:
         raise NotFound(f"there is no channel {asked.name!r}")
+    info = _visible_part(backend, info)
     async with backend.service() as client:
         channel = (await client.open_channel(asked.name)).partition(asked.partition)
         point = await read_point_of(backend, channel)
@@ -62,9 +64,14 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         bytes_s=0.0 if status is None else status.bytes_s,
         lag_ms=0 if status is None else status.lag_ms,
         not_enforced=caveats_of(info),
-        settings=_settings(info),
+        settings=[] if info.settings_withheld else _settings(info),
         may_change=backend.view.may_change,
     )
+
+
+def _visible_part(backend: Backend, info: ChannelInfo) -> ChannelInfo:
+    may_see = backend.reception.allows(Action.SEE_SETTINGS, info.name, info.topic)
+    return info if may_see else without_settings(info)
 
 
 def _settings(info: ChannelInfo) -> list[answers.Setting]:
@@ -157,4 +164,5 @@ def _channel(info: ChannelInfo) -> answers.Channel:
         compact=policy.compact,
         retention_bytes=policy.retention_bytes,
         mirror_of=None if source is None else source.servers,
+        settings_withheld=info.settings_withheld,
     )

@@ -17,6 +17,7 @@ from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principa
 from woodpecker.streaming.auth.channel_quotas import Ask
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access import Grant, Right
+from woodpecker.streaming.core.mirror_source import MIRROR_PREFIX
 from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.mirror_requests import PromoteMirror
@@ -93,7 +94,33 @@ async def ask_as(
         raise
     if kind in ACTS and not (isinstance(request, Rebalance) and request.dry_run):
         authorizer.note(ACTS[kind], about, principal=principal)
-    return reply
+    if principal.who.is_member or authorizer.is_open:
+        return reply
+    return _visible_part(authorizer, principal, reply)
+
+
+def without_settings(channel: requests.Channel) -> requests.Channel:
+    """Return what a caller without ``Action.SEE_SETTINGS`` may know of a channel."""
+    # A mirror that hid its state would be taken for a promoted one.
+    return replace(
+        channel,
+        retention_age_s=None,
+        retention_bytes=None,
+        attributes=tuple(one for one in channel.attributes if one[0].startswith(MIRROR_PREFIX)),
+        own_log=False,
+        settings_withheld=True,
+    )
+
+
+def _visible_part(authorizer: Authorizer, principal: Principal, reply: object) -> object:
+    def visible(channel: requests.Channel) -> requests.Channel:
+        permissions = authorizer.permissions(principal)
+        may_see = permissions.allow(Action.SEE_SETTINGS, channel.name, channel.topic)
+        return channel if may_see else without_settings(channel)
+
+    if isinstance(reply, requests.Channels):
+        return replace(reply, channels=list(map(visible, reply.channels)))
+    return visible(reply) if isinstance(reply, requests.Channel) else reply
 
 
 async def _ask_as(

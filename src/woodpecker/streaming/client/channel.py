@@ -111,6 +111,11 @@ class Channel(ChannelAdmin):
         return self._info.own_log
 
     @property
+    def settings_withheld(self) -> bool:
+        """Whether settings and attributes appear as unset, for lack of ``describe-configs``."""
+        return self._info.settings_withheld
+
+    @property
     def compaction(self) -> Compaction | None:
         """The compaction settings, or None.
 

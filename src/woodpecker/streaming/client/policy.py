@@ -82,6 +82,8 @@ def compaction_of(info: ChannelInfo) -> Compaction | None:
 
 def check_applied(info: ChannelInfo, compact: object, retention_bytes: int | None) -> None:
     """Raise InvalidRequest if the coordinator is so old that it ignored an option."""
+    if info.settings_withheld:
+        return
     policy = topic_policy.policy_of(info.attributes)
     if (compact and not policy.compact) or (retention_bytes and policy.retention_bytes is None):
         name = "compact" if compact else "retention_bytes"

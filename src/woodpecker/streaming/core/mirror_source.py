@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from woodpecker.streaming.core.topic_attributes import Attributes
 
+MIRROR_PREFIX = "woodpecker.mirror."
 SERVERS = "woodpecker.mirror.servers"
 TOPIC_ID = "woodpecker.mirror.topic-id"
 # The record of a partition above 0 keeps this attribute after promotion.

@@ -134,7 +134,7 @@ class Attribute(_message.Message):
     def __init__(self, name: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
 
 class Channel(_message.Message):
-    __slots__ = ("name", "vcid", "pchannel", "state", "retention_age_s", "retention_bytes", "attributes", "partitions", "topic", "epoch", "own_log")
+    __slots__ = ("name", "vcid", "pchannel", "state", "retention_age_s", "retention_bytes", "attributes", "partitions", "topic", "epoch", "own_log", "settings_withheld")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
@@ -146,6 +146,7 @@ class Channel(_message.Message):
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OWN_LOG_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_WITHHELD_FIELD_NUMBER: _ClassVar[int]
     name: str
     vcid: int
     pchannel: str
@@ -157,7 +158,8 @@ class Channel(_message.Message):
     topic: str
     epoch: int
     own_log: bool
-    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ...) -> None: ...
+    settings_withheld: bool
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., state: _Optional[str] = ..., retention_age_s: _Optional[int] = ..., retention_bytes: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., partitions: _Optional[int] = ..., topic: _Optional[str] = ..., epoch: _Optional[int] = ..., own_log: bool = ..., settings_withheld: bool = ...) -> None: ...
 
 class Channels(_message.Message):
     __slots__ = ("channels", "more")

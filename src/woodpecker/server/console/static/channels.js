@@ -18,6 +18,7 @@ const TABS = [
 ];
 
 function kept(channel) {
+  if (channel.settings_withheld) return "withheld";
   if (channel.mirror_of) return channel.compact ? "follows the mirror's source, compacted" : "follows the mirror's source";
   const limits = [
     channel.retention_age_s !== null && `at least ${span(channel.retention_age_s * 1000)}`,

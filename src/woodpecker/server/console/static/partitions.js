@@ -59,6 +59,11 @@ export function PartitionsPart({ name }) {
 
 export function SettingsPart({ found }) {
   if (!found) return null;
+  if (found.channel.settings_withheld) {
+    return html`<section aria-label="Settings">
+      <p>The settings are withheld, because you lack the ACL <code>describe-configs</code> on this topic.</p>
+    </section>`;
+  }
   const attributes = Object.entries(found.channel.attributes).filter(([key]) => !key.startsWith("kafka."));
   const note = ({ name, is_default: isDefault }) =>
     name in found.not_enforced
