@@ -12,7 +12,8 @@ HISTORY: list[tuple[kinds.Body, int, int]] = [
     (kinds.CreateMirror(name="copied", retention_age_s=60), 20, -1),
     (kinds.Gap(count=5_000_000_000, leader_epoch=3), 20, 0),
     (kinds.MirroredRecords(count=4, size_bytes=90, newest_ms=7, leader_epoch=4), 20, 5_000_000_000),
-    (kinds.MirroredCommit(group="billing", offsets=_OFFSETS), 0, -1),
+    (kinds.MirroredCommit(group="billing", offsets=_OFFSETS, subscribes=True), 0, -1),
+    (kinds.MirrorComplete(complete_ms=1_700_000_000_000), 20, -1),
     (kinds.CreateMirror(name="promoted"), 21, -1),
     (kinds.Promote(), 21, -1),
 ]

@@ -248,7 +248,8 @@ class Copier:
             Position(there=one, here=own, topic_id=topic.id) for one, own in pairs[len(positions) :]
         ]
         for position in positions:
-            position.tombstones_kept_ms = None if self._allow_gaps else settings.tombstones_kept_ms
+            position.tombstones_kept_ms = settings.tombstones_kept_ms
+            position.allows_gaps = self._allow_gaps
         self._topics[topic.name] = _Followed(settings, now_ms, positions)
         self._vcids[topic.name] = here.vcid
 
@@ -346,4 +347,9 @@ class Copier:
 
 
 def _has_caught_up(position: Position) -> bool:
-    return 0 <= position.first_end <= position.copied and position.sent_start >= position.start
+    # An idle partition needs a Fetch too, which renews the time at which it was complete.
+    return (
+        position.has_fetched
+        and position.first_end <= position.copied
+        and position.sent_start >= position.start
+    )

@@ -38,7 +38,8 @@ async def copy_group(
     if seen.has_moved:
         return seen, {}
     wanted = await wanted_offsets(link, group, ends)
-    seen = await link.mirrors.commit(seen, [(ends[key][0], one) for key, one in wanted.items()])
+    offsets = [(ends[key][0], one) for key, one in wanted.items()]
+    seen = await link.mirrors.commit(seen, offsets, subscribes=group.subscribes)
     return seen, {
         key: one for key, one in wanted.items() if seen.offsets.get(ends[key][0].vcid) == one.offset
     }

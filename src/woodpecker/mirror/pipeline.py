@@ -37,6 +37,7 @@ class Position:
     """How far one partition has been copied.
 
     Attributes:
+        stored_ms: The ``complete_ms`` that was last sent, or was found here.
         sent: The end of the last range that was sent, where the next one begins.
         copied: The end that is durable here.
         sent_start: The source's start as far as it has been passed on.
@@ -49,7 +50,10 @@ class Position:
     here: Channel
     topic_id: str
     tombstones_kept_ms: int | None = None
+    allows_gaps: bool = False
     freshness: Freshness | None = None
+    stored_ms: int = 0
+    has_fetched: bool = False
     leader_epoch: int = -1
     sent: int = 0
     copied: int = 0
@@ -102,8 +106,11 @@ class Pipeline:
         """Copy a partition from where the comparison has found its end."""
         state, offsets, leader = found.state, found.offsets, found.there.leader
         position.there, position.leader_epoch = found.there, state.leader_epoch
-        if position.freshness is None or state.end > position.sent:
-            position.freshness = Freshness(state.copied_ms or self._now_ms())
+        position.stored_ms = min(state.complete_ms, self._now_ms())
+        # What this copier knows holds only if exactly what it has fetched was written [C195].
+        known = position.freshness if state.end == position.sent else None
+        if known is None or known.complete_ms < position.stored_ms:
+            position.freshness = Freshness(position.stored_ms)
         position.sent, position.copied, position.sent_start = state.end, state.end, state.start
         position.start, position.stable, position.end = offsets.start, offsets.stable, offsets.end
         if position.first_end < 0:
@@ -183,11 +190,16 @@ class Pipeline:
             return None
         aborts = [(one.first_offset, one.producer_id) for one in answer.aborted_transactions or ()]
         picked = pick_committed(b"".join(answer.records), position.next, aborts)
-        is_late = position.freshness.may_miss_tombstones(
-            position.tombstones_kept_ms, self._now_ms()
-        )
-        if is_late and picked.has_holes and position.sent > position.start:
+        kept_ms, was_empty = position.tombstones_kept_ms, position.sent <= position.start
+        if was_empty:
+            position.freshness = Freshness(asked_ms)
+        elif (
+            picked.has_holes
+            and not position.allows_gaps
+            and position.freshness.may_miss_tombstones(kept_ms, self._now_ms())
+        ):
             raise Conflict(TOMBSTONES_LOST)
+        position.has_fetched = True
         if picked.end > position.next:
             # The marker with which a Woodpecker closes a gap has no epoch.
             is_known = picked.leader_epoch >= 0
@@ -195,7 +207,13 @@ class Pipeline:
         position.stable, position.end = answer.last_stable_offset, answer.high_watermark
         position.freshness = position.freshness.after_fetch(picked.end, position.stable, asked_ms)
         position.start = max(position.start, min(answer.log_start_offset, picked.end))
-        if picked.end == position.sent and position.start <= position.sent_start:
+        is_idle = picked.end == position.sent and position.start <= position.sent_start
+        stores_time = picked.end > position.start and position.freshness.should_store(
+            position.stored_ms, kept_ms, is_idle=is_idle
+        )
+        if stores_time:
+            position.stored_ms = position.freshness.complete_ms
+        elif is_idle:
             return None
         copied = CopiedRange(
             vcid=position.here.vcid,
@@ -204,6 +222,7 @@ class Pipeline:
             batches=picked.batches,
             start=position.start,
             leader_epoch=position.leader_epoch,
+            complete_ms=position.stored_ms if stores_time else 0,
         )
         position.sent, position.sent_start = picked.end, position.start
         return copied

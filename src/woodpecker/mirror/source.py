@@ -61,6 +61,7 @@ class SourceGroup:
     coordinator: int
     state: str
     is_share_group: bool
+    subscribes: bool
 
 
 class Source:
@@ -204,6 +205,7 @@ class Source:
                     coordinator=broker,
                     state=one.group_state,
                     is_share_group=one.protocol_type == "share",
+                    subscribes=one.protocol_type == "consumer",
                 )
                 for one in answer.groups
             ]

@@ -18,6 +18,7 @@ class MirroredPartition:
         promoted_at: its end when it was promoted, or -1 if it was not.
         leader_epoch: the source's leader epoch at the last copied offset, or -1.
         copied_ms: when its end last moved through a copier, in ms since 1970, or 0.
+        complete_ms: the last ``CopiedRange.complete_ms`` that was stored, or 0.
         refusal: why the request failed for this partition. It is CONDITION if the partition ends
             elsewhere than expected, FENCED after promotion, and GONE after deletion.
     """
@@ -28,6 +29,7 @@ class MirroredPartition:
     is_mirrored: bool = False
     promoted_at: int = -1
     copied_ms: int = 0
+    complete_ms: int = 0
     leader_epoch: int = -1
     refusal: Refusal | None = None
 
@@ -56,6 +58,8 @@ class CopiedRange:
             All other offsets of the range become gaps.
         start: the source's first offset. Our start follows it, but not beyond ``end``.
         leader_epoch: the source's leader epoch at the last offset of the range.
+        complete_ms: with this range, the copy lacks no deletion that the source had made by this
+            time [C195]. With 0, the stored time stays.
     """
 
     vcid: int
@@ -64,6 +68,7 @@ class CopiedRange:
     batches: Sequence[bytes] = ()
     start: int = 0
     leader_epoch: int = -1
+    complete_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,6 +117,7 @@ class CommitMirrored(Request[MirroredGroup]):
     pchannel: str
     group: str
     offsets: Sequence[CopiedOffset] = ()
+    subscribes: bool = False  # its protocol type in the source is "consumer"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

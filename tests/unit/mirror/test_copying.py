@@ -11,7 +11,7 @@ from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.mirror.kit import ALL, Pair, a_pair, messages_of
 
 from woodpecker.errors import Conflict
-from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest
+from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, DescribeGroupsRequest
 from woodpecker.kafka.wire.records_api import FetchRequest
 from woodpecker.mirror import pipeline, promotion
 from woodpecker.mirror.core.rules import Selection
@@ -282,3 +282,21 @@ async def test_an_idle_group_is_copied_again_after_it_was_deleted_here():
             await pair.here.ask(DeleteGroupsRequest(groups_names=["g"]))
             await asyncio.sleep(32)
             assert await offsets(pair.here, "g") == {"t": 1}
+
+
+@on_virtual_time
+async def test_a_group_that_subscribes_in_the_source_is_a_consumer_group_here():
+    async def types():
+        found = await pair.here.ask(DescribeGroupsRequest(groups=["assigns", "subscribes"]))
+        return [one.protocol_type for one in found.groups]
+
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"0"))
+        for group in ("assigns", "subscribes"):
+            await commit(pair.there, group, "t", 1)
+        await pair.copy()
+        assert await types() == ["", ""]
+        await pair.source.connect().ask(join_request("subscribes", "t", instance="one"))
+        await pair.copy()
+        assert await types() == ["", "consumer"]
+        assert [one.state for one in (await pair.status())[1]] == ["caught up"] * 2

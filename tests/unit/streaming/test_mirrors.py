@@ -246,3 +246,12 @@ async def test_a_store_at_an_earlier_level_refuses_mirrors(monkeypatch):
     async with service("orders") as (client, _, _):
         with pytest.raises(InvalidRequest, match="woodpecker cluster upgrade"):
             await Copier(client, "orders").create()
+
+
+@on_virtual_time
+async def test_the_time_of_completeness_is_stored_only_with_its_range():
+    async with mirrored() as (_, copier, _):
+        assert (await copier.append(0, 1, batch(0, "x"), complete_ms=5)).complete_ms == 5
+        assert (await copier.append(1, 2, batch(1, "x"))).complete_ms == 5
+        assert (await copier.append(3, 3, complete_ms=6)).complete_ms == 5
+        assert (await copier.append(2, 2, complete_ms=7)).complete_ms == 7

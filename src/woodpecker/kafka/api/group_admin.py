@@ -32,6 +32,7 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
 )
+from woodpecker.streaming.core.groups import Group
 from woodpecker.streaming.core.permissions import Action
 
 CLASSIC = "classic"
@@ -91,12 +92,17 @@ def _listed(name: str, running: RunningGroup | None, home: GroupLog) -> ListedGr
             group_id=name, protocol_type=CONSUMER, group_state=state, group_type=CONSUMER
         )
     known, group = home.groups.get(name), LiveGroup() if running is None else running.group
-    kind = group.protocol_type
-    if not kind and known is not None and known.generation is not None:
-        kind = known.generation.protocol_type
+    kind = _protocol_type(group, known)
     return ListedGroup(
         group_id=name, protocol_type=kind, group_state=group.phase, group_type=CLASSIC
     )
+
+
+def _protocol_type(group: LiveGroup, stored: Group | None) -> str:
+    """A mirror can store a type that the running group does not know."""
+    if group.protocol_type or stored is None or stored.generation is None:
+        return group.protocol_type
+    return stored.generation.protocol_type
 
 
 async def describe_groups(
@@ -125,7 +131,7 @@ def _described(name: str, running: RunningGroup, access: GroupAccess) -> Describ
     return DescribedGroup(
         group_id=name,
         group_state=group.phase,
-        protocol_type=group.protocol_type,
+        protocol_type=_protocol_type(group, stored),
         protocol_data=group.protocol,
         members=_members(group, access.shown_members(group, stored)),
     )

@@ -51,7 +51,9 @@ def pick_committed(data: bytes, offset: int, aborts: Iterable[tuple[int, int]]) 
             aborting.discard(producer)
         if base + last < picked.end:
             continue
-        picked.has_holes |= base > picked.end or count <= last
+        # A Woodpecker fills the last offset of a gap with a marker that has no epoch.
+        closes_gap = bool(flags & CONTROL) and epoch < 0
+        picked.has_holes |= base > picked.end or count <= last or closes_gap
         picked.end, picked.leader_epoch = base + last + 1, epoch
         if flags & CONTROL or not count or (flags & TRANSACTIONAL and producer in aborting):
             continue

@@ -17,6 +17,12 @@ TOMBSTONES_LOST = (
     "the copy has lagged for longer than delete.retention.ms, so it may hold keys whose tombstones "
     f"the source has removed: {OR_ALLOW_GAPS}"
 )
+# Any topic may become a compacted one, with this default.
+DEFAULT_KEPT_MS = 86_400_000
+# The stored time is renewed this often within delete.retention.ms, but with these pauses at least.
+RENEWALS = 10
+BUSY_RENEWAL_MS = 1_000
+IDLE_RENEWAL_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +118,12 @@ def promotion_problem(found: Comparison) -> str:
 class Freshness:
     """Tracks how far a copy lags in time, by our own clock, because producers choose timestamps.
 
+    [C195] A hole stops the copy if a tombstone from after ``complete_ms`` could have expired. The
+    partition's log stores that time behind the records that make it true, so a copier that resumes
+    may assume too early a time, but never too late a one.
+
     Attributes:
-        complete_ms: Everything that the source held at this time has been fetched.
+        complete_ms: What has been fetched lacks no deletion that the source had made by then.
         goal: The source's end at ``goal_ms``. Reaching it makes that time the new ``complete_ms``.
     """
 
@@ -128,6 +138,17 @@ class Freshness:
         if fetched >= self.goal:
             return Freshness(max(self.complete_ms, self.goal_ms), stable, asked_ms)
         return self
+
+    def should_store(self, stored_ms: int, kept_ms: int | None, *, is_idle: bool) -> bool:
+        """Return whether the stored time is due for renewal.
+
+        The periods follow the clock, so that idle partitions share one write.
+        """
+        period_ms = max(
+            (DEFAULT_KEPT_MS if kept_ms is None else kept_ms) // RENEWALS,
+            IDLE_RENEWAL_MS if is_idle else BUSY_RENEWAL_MS,
+        )
+        return not stored_ms or self.complete_ms // period_ms > stored_ms // period_ms
 
     def may_miss_tombstones(self, kept_ms: int | None, now_ms: int) -> bool:
         """Return whether a hole may have held a tombstone, if the source keeps those so long."""

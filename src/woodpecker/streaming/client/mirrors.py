@@ -195,7 +195,11 @@ class Mirrors:
         return await self._commit(name, asked)
 
     async def commit(
-        self, seen: GroupCopy, offsets: Sequence[tuple[Channel, Committed]]
+        self,
+        seen: GroupCopy,
+        offsets: Sequence[tuple[Channel, Committed]],
+        *,
+        subscribes: bool = False,
     ) -> GroupCopy:
         """Commit a group's offsets from the source, none of which may be beyond our end.
 
@@ -204,6 +208,7 @@ class Mirrors:
 
         Args:
             seen: a result of ``group`` or ``commit`` from before the source was asked [C193].
+            subscribes: whether the group's protocol type in the source is "consumer".
         Returns:
             ``seen``, updated with what the group has in these partitions afterwards.
         """
@@ -217,15 +222,20 @@ class Mirrors:
             )
             for partition, one in offsets
         ]
-        found, named = await self._commit(seen.name, asked), {one.vcid for one in asked}
+        found = await self._commit(seen.name, asked, subscribes=subscribes)
+        named = {one.vcid for one in asked}
         others = {vcid: offset for vcid, offset in seen.offsets.items() if vcid not in named}
         return replace(found, offsets={**others, **found.offsets})
 
-    async def _commit(self, group: str, offsets: Sequence[CopiedOffset]) -> GroupCopy:
+    async def _commit(
+        self, group: str, offsets: Sequence[CopiedOffset], *, subscribes: bool = False
+    ) -> GroupCopy:
         what = f"copy the offsets of group {group!r}"
         while True:
             home = home_of(group, self._homes)
-            request = CommitMirrored(pchannel=f"p{home}", group=group, offsets=offsets)
+            request = CommitMirrored(
+                pchannel=f"p{home}", group=group, offsets=offsets, subscribes=subscribes
+            )
             reply = await ask_owner(self._env, request.pchannel, request, what, changes=True)
             self._homes = reply.homes
             if home == home_of(group, reply.homes):

@@ -132,6 +132,10 @@ class _Commit(_Head):
     offsets: tuple[tuple[_Number, rows.Committed], ...]
 
 
+class _MirroredCommit(_Commit):
+    subscribes: bool
+
+
 class _Rebalance(_Head):
     group: str
     generation: rows.Generation
@@ -250,8 +254,9 @@ _KINDS = (
     _kind(80 | REQUIRED, batch_meta.CreateMirror, _Create),
     _kind(81 | REQUIRED, batch_meta.MirroredRecords),
     _kind(82 | REQUIRED, batch_meta.Gap, _Gap),
-    _kind(83 | REQUIRED, batch_meta.MirroredCommit, _Commit),
+    _kind(83 | REQUIRED, batch_meta.MirroredCommit, _MirroredCommit),
     _kind(84 | REQUIRED, batch_meta.Promote),
+    _kind(85 | REQUIRED, batch_meta.MirrorComplete),
     _kind(90 | REQUIRED, split_records.Cede),
     _kind(91 | REQUIRED, split_records.SharedBytes),
 )

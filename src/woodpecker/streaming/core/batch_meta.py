@@ -214,6 +214,14 @@ class Gap(Struct, frozen=True, kw_only=True):
 class MirroredCommit(Commit, frozen=True, kw_only=True):
     """The offsets that a consumer group has committed in the source of a mirror."""
 
+    subscribes: bool = False  # its protocol type there is "consumer"
+
+
+class MirrorComplete(Struct, frozen=True, kw_only=True):
+    """Stores the time from which the source's tombstones count as not yet copied [C195]."""
+
+    complete_ms: int
+
 
 class Promote(Struct, frozen=True, kw_only=True):
     """Turns the mirror ``vcid`` into an ordinary channel."""
@@ -238,6 +246,7 @@ Body = (
     | Rebalance
     | Forget
     | Gap
+    | MirrorComplete
     | Promote
     | SetPolicy
     | ChangeArchives

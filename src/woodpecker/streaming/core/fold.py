@@ -189,7 +189,7 @@ class Fold:
                 self.is_closed = True
             case kinds.Create():
                 self._create_channel(meta, body, vcid)
-            case kinds.Gap() | kinds.Promote():
+            case kinds.Gap() | kinds.MirrorComplete() | kinds.Promote():
                 self._apply_mirror(meta, body, vcid)
             case kinds.Delete():
                 self.drop_channel(vcid, meta.tick)
@@ -210,7 +210,10 @@ class Fold:
                 self.mirrors[vcid] = LastCopy()
 
     def _apply_mirror(
-        self, meta: BatchMeta, body: kinds.MirroredRecords | kinds.Gap | kinds.Promote, vcid: int
+        self,
+        meta: BatchMeta,
+        body: kinds.MirroredRecords | kinds.Gap | kinds.MirrorComplete | kinds.Promote,
+        vcid: int,
     ) -> None:
         if vcid not in self.mirrors:
             return
@@ -218,7 +221,7 @@ class Fold:
             del self.mirrors[vcid]
             self.promotions[vcid] = self.offsets[vcid].next
         else:
-            self.mirrors[vcid] = LastCopy(meta.tick, body.leader_epoch)
+            self.mirrors.apply(vcid, body, meta.tick)
 
     def _apply_group(self, body: kinds.Commit | kinds.Rebalance | kinds.Forget, tick: int) -> None:
         self.groups.apply(body, tick)

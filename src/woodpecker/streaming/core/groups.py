@@ -44,6 +44,9 @@ class Generation:
     members: tuple[Member, ...] = ()
 
 
+WITHOUT_MEMBERS = Generation(number=0, protocol_type="consumer")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Committed:
     """A committed offset: the next one to read."""

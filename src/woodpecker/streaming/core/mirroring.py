@@ -91,19 +91,27 @@ def has_moved(fold: Fold, group: str) -> bool:
 
 
 def offsets_to_copy(
-    fold: Fold, group: str, offsets: Mapping[int, Committed], seen: Mapping[int, int], tick: int
+    fold: Fold,
+    group: str,
+    offsets: Mapping[int, Committed],
+    seen: Mapping[int, int],
+    tick: int,
+    *,
+    subscribes: bool = False,
 ) -> tuple[tuple[int, Committed], ...]:
     """Return those of a copier's offsets that must be written [C193].
 
     Args:
         seen: by vcid, the group's offset here before the copier asked the source, or -1.
+        subscribes: whether the record will say so. If that is news, unchanged offsets count too.
     """
     if has_moved(fold, group):
         return ()
     before = fold.groups.get(group)
     known = {vcid: one.offset for vcid, one in (before or Group()).offsets}
     current = {vcid: one for vcid, one in offsets.items() if known.get(vcid, -1) == seen[vcid]}
-    return changes(before, current, tick)
+    gains_type = subscribes and before is not None and before.generation is None
+    return changes(None if gains_type else before, current, tick)
 
 
 def _invalid(text: str) -> Refused:

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MirroredPartition(_message.Message):
-    __slots__ = ("vcid", "start", "end", "is_mirrored", "promoted_at", "copied_ms", "leader_epoch", "refusal")
+    __slots__ = ("vcid", "start", "end", "is_mirrored", "promoted_at", "copied_ms", "leader_epoch", "refusal", "complete_ms")
     VCID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -17,6 +17,7 @@ class MirroredPartition(_message.Message):
     COPIED_MS_FIELD_NUMBER: _ClassVar[int]
     LEADER_EPOCH_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_MS_FIELD_NUMBER: _ClassVar[int]
     vcid: int
     start: int
     end: int
@@ -25,7 +26,8 @@ class MirroredPartition(_message.Message):
     copied_ms: int
     leader_epoch: int
     refusal: _values_pb2.Refusal
-    def __init__(self, vcid: _Optional[int] = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., is_mirrored: bool = ..., promoted_at: _Optional[int] = ..., copied_ms: _Optional[int] = ..., leader_epoch: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ...) -> None: ...
+    complete_ms: int
+    def __init__(self, vcid: _Optional[int] = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., is_mirrored: bool = ..., promoted_at: _Optional[int] = ..., copied_ms: _Optional[int] = ..., leader_epoch: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ..., complete_ms: _Optional[int] = ...) -> None: ...
 
 class MirroredPartitions(_message.Message):
     __slots__ = ("partitions",)
@@ -42,20 +44,22 @@ class DescribeMirroredRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class CopiedRange(_message.Message):
-    __slots__ = ("vcid", "expected_end", "end", "batches", "start", "leader_epoch")
+    __slots__ = ("vcid", "expected_end", "end", "batches", "start", "leader_epoch", "complete_ms")
     VCID_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_END_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     BATCHES_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     LEADER_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    COMPLETE_MS_FIELD_NUMBER: _ClassVar[int]
     vcid: int
     expected_end: int
     end: int
     batches: _containers.RepeatedScalarFieldContainer[bytes]
     start: int
     leader_epoch: int
-    def __init__(self, vcid: _Optional[int] = ..., expected_end: _Optional[int] = ..., end: _Optional[int] = ..., batches: _Optional[_Iterable[bytes]] = ..., start: _Optional[int] = ..., leader_epoch: _Optional[int] = ...) -> None: ...
+    complete_ms: int
+    def __init__(self, vcid: _Optional[int] = ..., expected_end: _Optional[int] = ..., end: _Optional[int] = ..., batches: _Optional[_Iterable[bytes]] = ..., start: _Optional[int] = ..., leader_epoch: _Optional[int] = ..., complete_ms: _Optional[int] = ...) -> None: ...
 
 class AppendMirroredRequest(_message.Message):
     __slots__ = ("pchannel", "ranges")
@@ -80,14 +84,16 @@ class CopiedOffset(_message.Message):
     def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., offset: _Optional[int] = ..., metadata: _Optional[str] = ..., expected: _Optional[int] = ...) -> None: ...
 
 class CommitMirroredRequest(_message.Message):
-    __slots__ = ("pchannel", "group", "offsets")
+    __slots__ = ("pchannel", "group", "offsets", "subscribes")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    SUBSCRIBES_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     group: str
     offsets: _containers.RepeatedCompositeFieldContainer[CopiedOffset]
-    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., offsets: _Optional[_Iterable[_Union[CopiedOffset, _Mapping]]] = ...) -> None: ...
+    subscribes: bool
+    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., offsets: _Optional[_Iterable[_Union[CopiedOffset, _Mapping]]] = ..., subscribes: bool = ...) -> None: ...
 
 class MirroredGroup(_message.Message):
     __slots__ = ("homes", "has_moved", "offsets")

@@ -11,7 +11,13 @@ from woodpecker.streaming.requests import Channel, Done, Request
 _STATES = mirrors.MirroredPartitions(
     partitions=(
         mirrors.MirroredPartition(
-            vcid=7, start=3, end=1 << 40, is_mirrored=True, copied_ms=9, leader_epoch=0
+            vcid=7,
+            start=3,
+            end=1 << 40,
+            is_mirrored=True,
+            copied_ms=9,
+            complete_ms=8,
+            leader_epoch=0,
         ),
         mirrors.MirroredPartition(
             vcid=8, promoted_at=0, refusal=Refusal(kind=ErrorCode.FENCED, message="promoted")
@@ -19,7 +25,13 @@ _STATES = mirrors.MirroredPartitions(
     )
 )
 _RANGE = mirrors.CopiedRange(
-    vcid=7, expected_end=5, end=1 << 40, batches=(b"a", b"b"), start=3, leader_epoch=0
+    vcid=7,
+    expected_end=5,
+    end=1 << 40,
+    batches=(b"a", b"b"),
+    start=3,
+    leader_epoch=0,
+    complete_ms=8,
 )
 _OFFSETS = (
     mirrors.CopiedOffset(name="orders", vcid=7, offset=0, metadata="m", expected=0),
@@ -30,12 +42,12 @@ MIRROR_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (mirrors.DescribeMirrored(pchannel="p0", vcids=(7, 8)), _STATES),
     (mirrors.AppendMirrored(pchannel="p0", ranges=(_RANGE,)), _STATES),
     (
-        mirrors.CommitMirrored(pchannel="p0", group="billing", offsets=_OFFSETS),
+        mirrors.CommitMirrored(pchannel="p0", group="billing", offsets=_OFFSETS, subscribes=True),
         mirrors.MirroredGroup(homes=4, has_moved=True, offsets=_OFFSETS),
     ),
     (
         mirrors.PromoteMirror(name="orders", vcid=7, ends=(0, 5), force=True),
-        Channel(name="orders", vcid=7, pchannel="p0"),
+        Channel(name="orders", vcid=7, pchannel="p0", settings_withheld=True),
     ),
     (mirrors.PromotePartitions(pchannel="p0", vcids=(7,), ends=(5,), dry_run=True), Done()),
 )

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
 from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord, after_record
-from woodpecker.streaming.core.groups import Generation
+from woodpecker.streaming.core.groups import WITHOUT_MEMBERS
 from woodpecker.streaming.core.tables.base import CoordinatorTable
 from woodpecker.streaming.core.tables.groups import GroupTable
-
-_WITHOUT_MEMBERS = Generation(number=0, protocol_type="consumer")
 
 
 class ConsumerGroupTable(CoordinatorTable[ConsumerGroup]):
@@ -17,7 +15,7 @@ class ConsumerGroupTable(CoordinatorTable[ConsumerGroup]):
     def apply(self, record: MemberRecord, groups: GroupTable, tick: int) -> None:
         """Change a member. The group's row in ``groups`` notes the time, for its expiry."""
         self[record.group] = after_record(self.get(record.group, ConsumerGroup()), record)
-        groups.apply(Rebalance(group=record.group, generation=_WITHOUT_MEMBERS), tick)
+        groups.apply(Rebalance(group=record.group, generation=WITHOUT_MEMBERS), tick)
 
     def follow(self, record: Commit | Rebalance | Forget, groups: GroupTable) -> None:
         """Drop the row of a group that this record has deleted or made a classic one."""

@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
-from woodpecker.streaming.core.groups import Group, committed, forgotten, rebalanced
+from woodpecker.streaming.core.batch_meta import Commit, Forget, MirroredCommit, Rebalance
+from woodpecker.streaming.core.groups import (
+    WITHOUT_MEMBERS,
+    Group,
+    committed,
+    forgotten,
+    rebalanced,
+)
 from woodpecker.streaming.core.tables.base import CoordinatorTable
 
 
@@ -14,6 +20,8 @@ class GroupTable(CoordinatorTable[Group]):
         """Change the group that the record names."""
         name, before = record.group, self.get(record.group, Group())
         if isinstance(record, Commit):
+            if isinstance(record, MirroredCommit) and record.subscribes:
+                before = rebalanced(before, WITHOUT_MEMBERS, tick)
             self[name] = committed(before, record.offsets, tick)
         elif isinstance(record, Rebalance):
             self[name] = rebalanced(before, record.generation, tick, record.left)

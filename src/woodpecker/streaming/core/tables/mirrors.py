@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from woodpecker.streaming.core.batch_meta import Commit, Forget, MirroredCommit, Rebalance
+from woodpecker.streaming.core.batch_meta import (
+    Commit,
+    Forget,
+    Gap,
+    MirrorComplete,
+    MirroredCommit,
+    MirroredRecords,
+    Rebalance,
+)
 from woodpecker.streaming.core.tables.base import CoordinatorTable, VcidTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 
@@ -14,10 +22,19 @@ class LastCopy(Struct, frozen=True, array_like=True, gc=False):
 
     tick: int = 0
     leader_epoch: int = -1
+    complete_ms: int = 0  # from the last ``MirrorComplete``
 
 
 class MirrorTable(VcidTable[LastCopy]):
     """Has a row by vcid for each partition that only a copier may write to."""
+
+    def apply(self, vcid: int, record: MirroredRecords | Gap | MirrorComplete, tick: int) -> None:
+        """Take note of a copier's record."""
+        last = self[vcid]
+        if isinstance(record, MirrorComplete):
+            self[vcid] = LastCopy(last.tick, last.leader_epoch, record.complete_ms)
+        else:
+            self[vcid] = LastCopy(tick, record.leader_epoch, last.complete_ms)
 
 
 class PromotionTable(VcidTable[int]):

@@ -43,7 +43,7 @@ class GroupRequests:
         wanted = [one for one in topics if one.offset >= 0 and source_of(topics[one].attributes)]
         if wanted:
             await await_level(leader, MIRRORS, "a mirror")
-            _commit(leader, name, wanted)
+            _commit(leader, request, wanted)
         stored = dict(fold.groups.get(name, Group()).offsets)
         offsets = [
             CopiedOffset(name=one.name, vcid=one.vcid, offset=found.offset, metadata=found.metadata)
@@ -75,10 +75,15 @@ async def _topic_of(leader: PchannelLeader, asked: CopiedOffset) -> Channel | No
     )
 
 
-def _commit(leader: PchannelLeader, group: str, wanted: list[CopiedOffset]) -> None:
+def _commit(leader: PchannelLeader, request: CommitMirrored, wanted: list[CopiedOffset]) -> None:
+    group, subscribes = request.group, request.subscribes
     # The source's leader epoch is left out. A consumer would wait for a leader that has reached it.
     offsets = {one.vcid: Committed(offset=one.offset, metadata=one.metadata) for one in wanted}
     seen, sequencer = {one.vcid: one.expected for one in wanted}, leader.sequencer
-    if changed := offsets_to_copy(sequencer.fold, group, offsets, seen, sequencer.next_tick):
+    if changed := offsets_to_copy(
+        sequencer.fold, group, offsets, seen, sequencer.next_tick, subscribes=subscribes
+    ):
         parts = in_parts(changed, size_of_offset)
-        leader.write_records(MirroredCommit(group=group, offsets=part) for part in parts)
+        leader.write_records(
+            MirroredCommit(group=group, offsets=part, subscribes=subscribes) for part in parts
+        )

@@ -12,7 +12,7 @@ from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.admission import PRESSED_MS, SPARED_SHARE, ceded, gone
-from woodpecker.streaming.core.batch_meta import MirroredRecords, Promote
+from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote
 from woodpecker.streaming.core.mirroring import Copied, copy_refusal, judge_promotion, with_gaps
 from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.permissions import Action
@@ -93,6 +93,7 @@ class PartitionRequests:
             is_mirrored=vcid in fold.mirrors,
             promoted_at=fold.promotions.get(vcid, -1),
             copied_ms=last.tick // 1000,
+            complete_ms=last.complete_ms,
             leader_epoch=last.leader_epoch,
         )
 
@@ -118,17 +119,30 @@ class PartitionRequests:
                 raise Refused(refusal)
         records = await self._records_of(copied)
         await self._wait_until_admitted(vcid, copied.expected_end, 0)
+        # The time follows the records that make it true [C195]. An empty copy lacks no deletion,
+        # so its time follows the first record, in case the rest of the range is refused.
+        needed = min(1, len(records)) if copied.expected_end <= copied.start else len(records)
+        if not needed:
+            self._store_time(copied)
         for number, (offset, body, payload) in enumerate(records, 1):
             await self._wait_until_admitted(vcid, offset, len(payload))
             leader.write_record(body, vcid=vcid, payload=payload)
             leader.context.quotas.wrote(leader.name, fold, vcid, len(payload))
             self._has_written = True
+            if number == needed:
+                self._store_time(copied)
             if number % BATCHES_A_TURN == 0:
                 await leader.runtime.sleep_ms(0)
         start = min(copied.start, copied.end)
         if start > leader.starts.sequenced(vcid).offset:
             await leader.settled()
             await delete_below(leader, vcid, start)
+
+    def _store_time(self, copied: CopiedRange) -> None:
+        if copied.complete_ms > 0:
+            record = MirrorComplete(complete_ms=copied.complete_ms)
+            self._leader.write_record(record, vcid=copied.vcid)
+            self._has_written = True
 
     async def _records_of(self, copied: CopiedRange) -> list[Copied]:
         batches = []
