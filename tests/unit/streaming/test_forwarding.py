@@ -13,10 +13,11 @@ from dataclasses import replace
 import pytest
 from tests.tiers import seeds
 from tests.unit.kafka.acl_kit import acls
+from tests.unit.streaming.node.test_freeing import NOTHING
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_colon_names import read, send
 
-from woodpecker.errors import Fenced, InvalidRequest
+from woodpecker.errors import Fenced, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.auth.authorizer import INSIDE, Principal
 from woodpecker.streaming.client.calls import ask_owner
@@ -177,6 +178,50 @@ def test_a_position_with_the_later_term_of_the_parent_can_be_read():
             position = await producer.send(b"x")
         assert position.term > cluster.leaders[CHILD].term
         assert (await anext(channel.consume(position))).payload == b"x"
+
+    run_cluster(scenario)
+
+
+async def lose_open_segment(cluster, pchannel):
+    async def gone(self, ref, *, token):
+        raise Unavailable("the disk is gone")
+
+    async def nothing(self, ref, *, token):
+        return NOTHING
+
+    async with cluster.store() as store:
+        log = await store.open_log(f"stream.{pchannel}")
+        manifest = await store.environment.catalog.read(log.name)
+        segments = type(store.environment.store_of(manifest, manifest.open_segment))
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(segments, "recover", gone)
+            patch.setattr(segments, "salvage", nothing)
+            await log.recover(accept_loss=True)
+
+
+def test_a_lost_position_with_the_later_term_of_the_parent_is_refused():
+    async def scenario(cluster):
+        _, channel, _ = await old_handles(cluster)
+        await cluster.split("p0", n2=[channel.vcid])
+        for node in ("n1", "n2"):
+            await move(cluster, CHILD, node)
+        for node in ("n1", "n0") * 2:
+            await move(cluster, "p0", node)
+        async with channel.producer() as producer:
+            *_, lost = [await producer.send(b"lost") for _ in range(5)]
+        assert lost.term > cluster.leaders[CHILD].term
+
+        cluster.kill("n2")
+        await lose_open_segment(cluster, CHILD)
+        await cluster.grow()
+        for _ in range(10):
+            await send(channel, b"new")
+        with pytest.raises(OutOfRange, match="lost its newest entries") as refused:
+            await anext(channel.consume(lost.after()))
+        rest = channel.consume(refused.value.earliest, end="tail")
+        assert [message.payload async for message in rest] == [b"new"] * 10
+        # The simulator reports the loss that this test has caused.
+        assert cluster.town.failures.pop().rule == "I1"
 
     run_cluster(scenario)
 

@@ -270,6 +270,7 @@ class Assigner:
     def _view(self, name: str) -> View:
         record = self._stored[name].record
         sight = self._membership.sight
+        ancestors = map(self._stored.get, self._pchannels.holders.ancestors(name))
         return View(
             now_ms=self._runtime.monotonic_ms(),
             epoch=self._epoch,
@@ -280,6 +281,7 @@ class Assigner:
             leave=record.owner is not None and self._leaving.get(name) == record.owner.node,
             move_to=self._wished(record),
             is_reported=self._reports.get(name) == record.term,
+            ancestors_term=max((one.record.term for one in ancestors if one), default=0),
         )
 
     def _choose(self, record: PchannelRecord, avoid: Collection[str]) -> NodeLife | None:

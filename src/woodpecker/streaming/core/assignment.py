@@ -85,6 +85,7 @@ class View:
         leave: whether the pchannel should leave its node, which is draining.
         move_to: the node to which a move was requested.
         is_reported: whether a client could not use the leader at the record's term.
+        ancestors_term: the highest term of the logs that this one was split from.
     """
 
     now_ms: float
@@ -96,6 +97,7 @@ class View:
     leave: bool = False
     move_to: NodeLife | None = None
     is_reported: bool = False
+    ancestors_term: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -196,7 +198,9 @@ def _if_lost(record: PchannelRecord, owner: OwnerObservation, view: View) -> Act
 
 def assigned_to(record: PchannelRecord, target: NodeLife, view: View) -> PchannelRecord:
     """The record with its next term; whoever may still hold it is remembered."""
-    term = record.term + 1
+    # Forwarded producers give their positions an ancestor's term. If the log has just lost their
+    # messages, its fork must lie above those terms too [C212].
+    term = max(record.term, view.ancestors_term) + 1
     return replace(
         record,
         term=term,

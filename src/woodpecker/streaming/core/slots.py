@@ -80,11 +80,15 @@ class Holders:
             one for child in self.children(pchannel) for one in (child, *self.descendants(child))
         )
 
+    def ancestors(self, pchannel: str) -> tuple[str, ...]:
+        """Return a log's parent, followed by that log's ancestors."""
+        parent = self._parents.get(pchannel)
+        return () if parent is None else (parent, *self.ancestors(parent))
+
     def family(self, pchannel: str) -> tuple[str, ...]:
         """Return a log's oldest ancestor, or else the log itself, followed by its descendants."""
-        while pchannel in self._parents:
-            pchannel = self._parents[pchannel]
-        return (pchannel, *self.descendants(pchannel))
+        root = (pchannel, *self.ancestors(pchannel))[-1]
+        return (root, *self.descendants(root))
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Holders) and self.cessions == other.cessions
