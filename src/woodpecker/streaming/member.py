@@ -11,6 +11,7 @@ from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.dead_letters import DeadLetterOutlet
@@ -136,11 +137,16 @@ class Member:
                 outlet=DeadLetterOutlet(dialer, address, env.runtime, settings),
                 routing=Routing(env.runtime, dialer, [address], name),
             )
-        self._sole: sole_service.SoleService | None = None
-        if self.node is not None and roles.is_standalone:
-            self._sole = sole_service.SoleService(
-                records, env.runtime, settings, incarnation=self.node.incarnation, address=address
-            )
+        self._sole = self._new_sole_service(env.runtime, settings, address)
+
+    def _new_sole_service(
+        self, runtime: Runtime, settings: StreamSettings, address: str
+    ) -> sole_service.SoleService | None:
+        if self.node is None or not self._roles.is_standalone:
+            return None
+        return sole_service.SoleService(
+            self._records, runtime, settings, incarnation=self.node.incarnation, address=address
+        )
 
     @property
     def services(self) -> Services:
