@@ -157,7 +157,8 @@ async def test_settings_are_withheld_without_describe_configs():
             (await ann.open_channel("new")).partition(1),
             *(await ask_coordinator(ann.environment, ListChannels(), "list")).channels,
         ):
-            assert not (channel.retention_age_s or channel.retention_bytes or channel.attributes)
+            assert not (channel.retention_age_s or channel.retention_bytes)
+            assert all(name.endswith("cleanup.policy") for name in dict(channel.attributes))
             assert channel.settings_withheld
         await add("allow describe-configs topic new")
         channel = await ann.open_channel("new")
@@ -166,11 +167,15 @@ async def test_settings_are_withheld_without_describe_configs():
 
 
 @on_virtual_time
-async def test_dead_letters_do_not_go_back_to_a_channel_that_may_be_compacted():
+async def test_dead_letters_do_not_go_back_to_a_compacted_channel_with_withheld_settings():
     text = "allow read topic *; allow write topic *; allow all group *"
-    async with with_acls(text) as (ann, _, _):
+    async with with_acls(text) as (ann, admin, add):
         channel = await ann.open_channel("db")
         async with channel.subscribe("jobs", shared=True):
             pass
-        with pytest.raises(InvalidRequest, match="describe-configs"):
+        await channel.redrive("jobs", dead_letters="db:5432")
+        await admin.alter_channel("db", compact=True)
+        with pytest.raises(InvalidRequest, match="is compacted"):
             await channel.redrive("jobs", dead_letters="db:5432")
+        await add("deny write topic db")
+        assert (await ann.open_channel("db")).compaction is None

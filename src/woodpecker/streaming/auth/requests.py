@@ -20,6 +20,8 @@ from woodpecker.streaming.core.access import Grant, Right
 from woodpecker.streaming.core.mirror_source import MIRROR_PREFIX
 from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
+from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
@@ -99,14 +101,20 @@ async def ask_as(
     return _visible_part(authorizer, principal, reply)
 
 
-def without_settings(channel: requests.Channel) -> requests.Channel:
+def without_settings(channel: requests.Channel, *, may_write: bool = False) -> requests.Channel:
     """Return what a caller without ``Action.SEE_SETTINGS`` may know of a channel."""
     # A mirror that hid its state would be taken for a promoted one.
+    shown = [one for one in channel.attributes if one[0].startswith(MIRROR_PREFIX)]
+    # Clients must not write dead letters to a compacted channel, or back to one. A writer can find
+    # this out anyway, because such a channel refuses messages without a key.
+    if may_write and policy_of(channel.attributes).compact:
+        names = (PREFIX + POLICY, ACTIVE_PREFIX + POLICY)
+        shown += [one for one in channel.attributes if one[0] in names]
     return replace(
         channel,
         retention_age_s=None,
         retention_bytes=None,
-        attributes=tuple(one for one in channel.attributes if one[0].startswith(MIRROR_PREFIX)),
+        attributes=tuple(shown),
         own_log=False,
         settings_withheld=True,
     )
@@ -115,8 +123,10 @@ def without_settings(channel: requests.Channel) -> requests.Channel:
 def _visible_part(authorizer: Authorizer, principal: Principal, reply: object) -> object:
     def visible(channel: requests.Channel) -> requests.Channel:
         permissions = authorizer.permissions(principal)
-        may_see = permissions.allow(Action.SEE_SETTINGS, channel.name, channel.topic)
-        return channel if may_see else without_settings(channel)
+        if permissions.allow(Action.SEE_SETTINGS, channel.name, channel.topic):
+            return channel
+        may_write = permissions.allow(Action.WRITE, channel.name, channel.topic)
+        return without_settings(channel, may_write=may_write)
 
     if isinstance(reply, requests.Channels):
         return replace(reply, channels=list(map(visible, reply.channels)))

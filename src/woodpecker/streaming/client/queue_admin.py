@@ -96,11 +96,6 @@ class QueueAdmin:
         sources = await locate(self._env, first.name)
         if sources[0].vcid != first.vcid:
             raise NotFound(gone(first.vcid).message)
-        if sources[0].settings_withheld:
-            raise InvalidRequest(
-                f"dead letters must not go back to a compacted channel, and you may not see the "
-                f"settings of {first.name!r}: ask for the ACL describe-configs on it"
-            )
         if compaction_of(sources[0]) is not None:
             raise InvalidRequest(
                 f"channel {first.name!r} is compacted, so an old message that is sent again would "
