@@ -204,14 +204,16 @@ class InFlightWindow:
     def leave_hole(self, *, may_renew: bool) -> bool:
         """Abandon a stuck session. The batches after the hole can never be written in it.
 
-        Returns: True if a new session should send them, which needs ``may_renew`` and no cut batch
-            before the hole. False if the producer must end.
+        Returns: True if a new session should send them, which needs ``may_renew`` and no cut or
+            unanswered batch before the hole. False if the producer must end.
         """
         at = self._hole_at
         assert at is not None
         for draft in self.flying:
             draft.was_cut = draft.was_cut and draft.sequence < at
-        self.is_forgotten = may_renew and not self.has_cut
+        # If such a batch were cut later, this session would resume and close the hole after all.
+        is_unanswered = any(draft.is_out and draft.sequence < at for draft in self.flying)
+        self.is_forgotten = may_renew and not (self.has_cut or is_unanswered)
         return self.is_forgotten
 
     def begin(self, next_sequence: int) -> None:
