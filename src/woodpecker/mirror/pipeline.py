@@ -14,7 +14,12 @@ from dataclasses import dataclass
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.kafka.wire.records_api import FetchPartitionResponse
 from woodpecker.mirror.core.batches import pick_committed
-from woodpecker.mirror.core.rules import TOMBSTONES_LOST, Freshness, identity_problem
+from woodpecker.mirror.core.rules import (
+    TOMBSTONES_LOST,
+    Freshness,
+    identity_problem,
+    resumed_freshness,
+)
 from woodpecker.mirror.link import Compared, Link
 from woodpecker.mirror.source import SourcePartition, error_of
 from woodpecker.streaming.client.failures import as_error
@@ -107,10 +112,9 @@ class Pipeline:
         state, offsets, leader = found.state, found.offsets, found.there.leader
         position.there, position.leader_epoch = found.there, state.leader_epoch
         position.stored_ms = min(state.complete_ms, self._now_ms())
-        # What this copier knows holds only if exactly what it has fetched was written [C195].
-        known = position.freshness if state.end == position.sent else None
-        if known is None or known.complete_ms < position.stored_ms:
-            position.freshness = Freshness(position.stored_ms)
+        position.freshness = resumed_freshness(
+            position.freshness, position.sent, state.end, position.stored_ms
+        )
         position.sent, position.copied, position.sent_start = state.end, state.end, state.start
         position.start, position.stable, position.end = offsets.start, offsets.stable, offsets.end
         if position.first_end < 0:

@@ -153,3 +153,13 @@ class Freshness:
     def may_miss_tombstones(self, kept_ms: int | None, now_ms: int) -> bool:
         """Return whether a hole may have held a tombstone, if the source keeps those so long."""
         return kept_ms is not None and now_ms - self.complete_ms > kept_ms
+
+
+def resumed_freshness(known: Freshness | None, sent: int, copied: int, stored_ms: int) -> Freshness:
+    """Return what a copier may assume if it has sent up to ``sent`` and resumes at ``copied``.
+
+    What it knows holds only if exactly what it has fetched was written [C195].
+    """
+    if known is None or copied != sent or known.complete_ms < stored_ms:
+        return Freshness(stored_ms)
+    return known

@@ -24,6 +24,7 @@ from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn_participant import marker_for
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
+from woodpecker.testing.internal.stream_model import mirror_tombstones
 
 VCID, GROUP, NOW = 1, "g", 1_000
 # The source has committed messages at these offsets. Each carries its offset as its time.
@@ -223,9 +224,11 @@ MIRRORS = cases.Part(
     worlds=(
         cases.World(name="a mirrored partition", make=PartitionModel),
         cases.World(name="a mirrored group", make=GroupModel),
+        mirror_tombstones.WORLD,
     ),
     mutants=(
         *(cases.Mutant(name=n, make=partial(PartitionModel, r)) for n, r in _OF_PARTITIONS.items()),
         *(cases.Mutant(name=n, make=partial(GroupModel, r)) for n, r in _OF_GROUPS.items()),
+        *mirror_tombstones.MUTANTS,
     ),
 )

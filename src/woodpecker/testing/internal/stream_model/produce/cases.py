@@ -8,7 +8,7 @@ from functools import partial
 from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.testing.internal.model import cases
-from woodpecker.testing.internal.stream_model.produce import mutants
+from woodpecker.testing.internal.stream_model.produce import mutants, orphans
 from woodpecker.testing.internal.stream_model.produce.model import ProduceModel
 from woodpecker.testing.internal.stream_model.produce.rules import RULES
 from woodpecker.testing.internal.stream_model.produce.state import Script, Setup, State, Step
@@ -55,6 +55,7 @@ DELETES = Setup(scripts=(TWO,), acts=("delete", "create", "late create"))
 ANEW = Setup(
     scripts=(OTHER,), acts=("delete", "create"), terms=1, nodes=1, cuts=1, knows_channels=False
 )
+RETIRES = replace(ANEW, scripts=(ONE,), acts=("delete", "late create"))
 MOVES = Setup(scripts=(OTHER,), acts=("delete", "create"), cuts=0, window=1)
 NEXT = Script(steps=(Step(),), starts_after=0)
 LAST = Script(steps=(Step(),), name="n", starts_after=1)
@@ -89,6 +90,15 @@ PRODUCE = cases.Part(
         _world("transaction", COMMITS_SLOWLY),
         _world("read point", READS),
         _world("all of it", replace(CRASHES, fails=1, cuts=2), is_large=True),
+        cases.World(
+            name="a deleted vcid drops out of a full table",
+            make=partial(
+                ProduceModel,
+                RETIRES,
+                replace(RULES, new_fold=Fold(vchannels=mutants.ManyDeleted()).copy),
+            ),
+        ),
+        *orphans.WORLDS,
     ),
     mutants=(
         _mutant("the log is opened without a claim", PLAIN, claim_allows=mutants.every_claim),
@@ -139,5 +149,11 @@ PRODUCE = cases.Part(
         ),
         _mutant("readers judge expiry", COMMITS_SLOWLY, readers_expire=True),
         _mutant("a read point without proof", READS, proves_ownership=False),
+        _mutant(
+            "a vcid below a full table is accepted",
+            RETIRES,
+            new_fold=Fold(vchannels=mutants.RefusesOnlyListed()).copy,
+        ),
+        *orphans.MUTANTS,
     ),
 )

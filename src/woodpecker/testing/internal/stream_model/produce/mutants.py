@@ -6,8 +6,9 @@ from msgspec import structs
 
 from woodpecker.streaming.core.admission import Asked, Refuse, gone
 from woodpecker.streaming.core.batch_meta import BatchMeta, TableLimits
+from woodpecker.streaming.core.features import BOUNDED_DELETIONS
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.tables.channels import ChannelTable
+from woodpecker.streaming.core.tables.channels import MOST_DELETED, ChannelTable
 from woodpecker.streaming.core.tables.producers import ProducerTable, order_of
 from woodpecker.streaming.core.tables.transactions import TransactionTable
 from woodpecker.streaming.core.values import Position
@@ -93,3 +94,18 @@ class ForgetsDeleted(ChannelTable):
 
     def delete(self, vcid: int, level: int) -> None:
         self.pop(vcid, None)
+
+
+class ManyDeleted(ChannelTable):
+    """The real rules, in a table so full of higher vcids that a deleted one drops out [C11]."""
+
+    def delete(self, vcid: int, level: int) -> None:
+        self.deleted.update(range(vcid + 1, vcid + 1 + MOST_DELETED))
+        super().delete(vcid, BOUNDED_DELETIONS)
+
+
+class RefusesOnlyListed(ManyDeleted):
+    """A vcid that has dropped out of the table can get a channel again."""
+
+    def is_retired(self, vcid: int) -> bool:
+        return vcid in self.deleted

@@ -114,7 +114,7 @@ class Writing:
     def acts(self, state: State, number: int) -> Iterator[tuple[Any, State]]:
         """What coordinators and timers have the owner write."""
         fold = self.fold_of(state.nodes[number])
-        if "delete" in state.acts:
+        if "delete" in state.acts and 1 in fold.vchannels:
             verdict = orders.judge_delete(fold, 1)
             if isinstance(verdict, orders.Write):
                 after = self.control(state, number, verdict.body, 1)
