@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from woodpecker.arrow.misfits import Misfits, malformed
 from woodpecker.arrow.rows import Column
-from woodpecker.schemas.avro import RECORDS, AvroSchema, AvroType, to_text
+from woodpecker.schemas.avro import DECLARED_PRECISION, RECORDS, AvroSchema, AvroType, to_text
 
 # Each type comes with the schema that defines the names in it.
 Choices: TypeAlias = Sequence[tuple[AvroSchema, AvroType]]
@@ -91,7 +91,10 @@ class AvroColumns:
             try:
                 self._columns([row])
             except (pa.ArrowInvalid, OverflowError) as error:
-                rows[number], reasons[number] = None, f"a value breaks its own schema: {error}"
+                rows[number] = None
+                reasons[number] = (
+                    f"a value breaks its own schema ({error}), but infer_rows='all' can read it"
+                )
         return self._columns(rows), malformed(reasons)
 
     def _columns(self, rows: list[object]) -> list[Column]:
@@ -161,6 +164,6 @@ def _is_decimal(scalar: dict[str, Any]) -> bool:
 
 def _merge_decimals(decimals: Sequence[dict[str, Any]]) -> _Plan:
     scale = max(one.get("scale", 0) for one in decimals)
-    digits = scale + max(one["precision"] - one.get("scale", 0) for one in decimals)
+    digits = scale + max(one[DECLARED_PRECISION] - one.get("scale", 0) for one in decimals)
     # polars and DuckDB cannot read Arrow's 256-bit decimals.
     return _Plan(pa.decimal128(digits, scale)) if digits <= DECIMAL128_DIGITS else _TEXT

@@ -43,6 +43,8 @@ class Form:
     schema_registry: SchemaRegistry | str | None = None
 
     def __post_init__(self) -> None:
+        if str(self.payload) == "avro":
+            raise InvalidRequest("for Avro, give schema_registry=URL instead of payload='avro'")
         for name, choices in (
             ("payload", get_args(PayloadForm)),
             ("errors", get_args(OnError)),

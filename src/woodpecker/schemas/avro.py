@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterator, Sequence
+from decimal import MAX_PREC
 from graphlib import CycleError, TopologicalSorter
 from importlib import import_module
 from io import BytesIO
@@ -18,6 +19,7 @@ from woodpecker.errors import InvalidRequest
 AvroType: TypeAlias = str | list[Any] | dict[str, Any]
 
 RECORDS = ("record", "error")
+DECLARED_PRECISION = "woodpecker.precision"
 _encode = msgspec.json.Encoder(decimal_format="number").encode
 
 
@@ -51,6 +53,7 @@ class AvroSchema:
             raise ValueError(f"{type(error).__name__}: {error}") from error
         self.root: AvroType = self._parsed["fields"][0]["type"]
         self._refuse_endless_arrays()
+        self._keep_all_digits()
         # A deeply nested value would overflow the compiled reader's stack and end the process.
         reader = import_module("fastavro._read_py") if self._is_recursive() else fastavro
         self._read = reader.schemaless_reader
@@ -93,6 +96,14 @@ class AvroSchema:
         except CycleError:
             return True
         return False
+
+    def _keep_all_digits(self) -> None:
+        """Keep fastavro from rounding the decimals that exceed their declared precision."""
+        for kind in self._named.values():
+            for used in self._used_by(kind):
+                if used.get("logicalType") == "decimal":
+                    used.setdefault(DECLARED_PRECISION, used["precision"])
+                    used["precision"] = MAX_PREC
 
     def _refuse_endless_arrays(self) -> None:
         """If items take no bytes, a tiny damaged message can claim enough of them to fill memory."""

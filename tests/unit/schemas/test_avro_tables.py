@@ -91,6 +91,28 @@ async def test_a_value_beyond_its_declared_type_is_reported(registry):
     assert "breaks its own schema" in table["error"][1].as_py()
 
 
+@pytest.mark.parametrize("rest", ["null", ["null", "Sum"]], ids=["flat", "recursive"])
+@pytest.mark.parametrize("amount", [Decimal("123.45"), Decimal(f"-{2**128 + 1}E-2")])
+async def test_a_decimal_beyond_its_precision_is_never_rounded(registry, amount, rest):
+    def schema(precision):
+        plain = logical("bytes", "decimal", precision=precision, scale=2)
+        fixed = plain | {"type": "fixed", "name": "Money", "size": 20}
+        return record("Sum", a=["null", plain], b=fixed, c="Money", rest=rest)
+
+    value = {"a": amount, "b": amount, "c": amount, "rest": None}
+    message = registry.head(schema(4)) + registry.avro(schema(45), value)[5:]
+    (row,) = (await table_of(registry, message, infer_rows="all")).to_pylist()
+    assert [Decimal(row[name]) for name in "abc"] == [amount] * 3
+    with pytest.raises(wp.InvalidRequest, match=r"breaks its own schema.*infer_rows"):
+        await table_of(registry, message)
+
+
+async def test_asking_for_avro_payloads_points_to_the_registry():
+    async with channel_with(UNKNOWN) as (_, channel):
+        with pytest.raises(wp.InvalidRequest, match="schema_registry"):
+            channel.to_arrow(payload="avro")
+
+
 async def test_without_a_registry_framed_json_is_read_and_avro_is_named(registry):
     messages = registry.json({"id": 2}), registry.avro(ORDER, {"id": 1, "name": "a"})
     async with channel_with(*messages) as (_, channel):
