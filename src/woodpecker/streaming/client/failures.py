@@ -54,6 +54,13 @@ def as_error(refusal: Refusal, what: str) -> WoodpeckerError:
     return _PLAIN.get(refusal.kind, Unavailable)(text)
 
 
+def _cause(refusal: Refusal) -> str:
+    """Leave out the outcome of the last attempt to connect, which may contradict the batch's."""
+    text = refusal.message.removesuffix("; it is not known whether it took effect")
+    text = text.removesuffix("; the outcome of unanswered requests is unknown")
+    return text.removesuffix("; nothing was done")
+
+
 def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> WoodpeckerError:
     """Of a batch whose deadline has passed, and every sending of which was refused."""
     late = f"{what}: not written within {timeout_ms / 1000:g} s"
@@ -61,12 +68,12 @@ def unwritten(refusal: Refusal | None, what: str, timeout_ms: int) -> Woodpecker
         return NotWritten(f"{late}: the channel had no leader; send it again")
     if refusal.kind is ErrorCode.LATER:
         return Overloaded(f"{late}: {refusal.message}")
-    return NotWritten(f"{late}: {refusal.message}; send it again")
+    return NotWritten(f"{late}: {_cause(refusal)}; send it again")
 
 
 def unknown(refusal: Refusal | None, what: str) -> WoodpeckerError:
     """Of a batch that may be written; ``refusal``: what its last sending met."""
-    because = "the stream to its leader has ended" if refusal is None else refusal.message
+    because = "the stream to its leader has ended" if refusal is None else _cause(refusal)
     if refusal is not None and refusal.kind is ErrorCode.EXPIRED:
         return ProducerExpired(f"{what}: {because}; it is not known whether it was written")
     if refusal is not None and refusal.kind is ErrorCode.STALE_PRODUCER:
