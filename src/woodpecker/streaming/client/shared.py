@@ -31,6 +31,7 @@ from woodpecker.streaming.client.runner import (
     Runner,
     Taken,
     check_job,
+    recording_decisions,
     run_in_tasks,
 )
 from woodpecker.streaming.client.shared_opening import (
@@ -236,7 +237,8 @@ class SharedSubscription:
         function calls ``nack`` or ``reject`` itself, that decision stands.
 
         The call returns when all running jobs have ended and their results are durable. Cancelling
-        it cancels the running coroutines, whose messages are delivered again.
+        it cancels the running coroutines, whose messages are delivered again. It still waits for
+        the jobs in threads, unless you cancel it a second time.
 
         Args:
             function: An ``async`` function, or a plain one, which then runs in a thread.
@@ -249,9 +251,12 @@ class SharedSubscription:
             OutcomeUnknown: As in ``flush``.
         """
         check_job(function, concurrency)
+        # The class keeps its coroutine functions, on which mocks and other tools rely.
+        for name in ("nack", "reject"):
+            vars(self).setdefault(name, recording_decisions(getattr(self, name)))
         runner = await self._start_runner(retry_delay_s, max_retry_delay_s)
         try:
-            await run_in_tasks(runner, function, concurrency)
+            await run_in_tasks(runner, function, concurrency, self.stop)
         finally:
             await self._end_runner(runner)
         await self.flush()
@@ -396,7 +401,7 @@ class SharedSubscription:
             worker.settle(how, offsets, delay_ms=delay_ms, reason=reason)
         for runner in self._runners:
             for message in declined:
-                runner.running.pop(message, None)
+                runner.forget(message)
 
     async def flush(self) -> None:
         """Wait until every earlier ``ack``, ``nack`` and ``reject`` is durable.

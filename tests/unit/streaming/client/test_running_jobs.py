@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import sys
 import threading
 from collections import defaultdict
+from contextlib import asynccontextmanager
 from itertools import pairwise
 
 import pytest
@@ -161,6 +163,19 @@ async def test_a_cancelled_run_acknowledges_nothing_and_a_deletion_ends_a_run(co
             await running
 
 
+@asynccontextmanager
+async def in_real_time(count):
+    """Provide a channel and a worker for jobs in threads, for which virtual time does not wait."""
+    async with (
+        wp.connect("memory://") as store,
+        wp.streaming.Standalone(store) as standalone,
+        standalone.connect() as client,
+    ):
+        await fill(channel := await client.create_channel("jobs"), count)
+        async with worker(channel) as jobs:
+            yield channel, jobs
+
+
 async def test_asyncio_runs_plain_functions_in_threads_and_awaits_what_they_return():
     all_running, done = threading.Barrier(12, timeout=20), []
 
@@ -172,15 +187,93 @@ async def test_asyncio_runs_plain_functions_in_threads_and_awaits_what_they_retu
         all_running.wait()
         return finish(message)
 
-    async with (
-        wp.connect("memory://") as store,
-        wp.streaming.Standalone(store) as standalone,
-        standalone.connect() as client,
-    ):
-        await fill(channel := await client.create_channel("jobs"), 12)
-        async with worker(channel) as jobs:
-            await jobs.run(job, concurrency=12)
+    async with in_real_time(12) as (_, jobs):
+        await jobs.run(job, concurrency=12)
     assert sorted(done) == list(range(12))
+
+
+async def test_a_job_in_a_thread_can_nack_and_reject_although_it_cannot_await():
+    loop = asyncio.get_running_loop()
+
+    def job(message):
+        match message.delivery_count:
+            case 1:
+                jobs.nack(message)
+            case 2:
+                asyncio.run_coroutine_threadsafe(jobs.nack(message), loop)
+            case 3:
+                jobs.nack(message, delay_s="invalid")
+            case 4:
+                raise asyncio.CancelledError
+            case _:
+                jobs.reject(message)
+                jobs.stop()
+
+    async with in_real_time(1) as (channel, jobs):
+        await jobs.run(job, concurrency=2, retry_delay_s=0)
+        queue = await channel.describe_queue("w")
+    assert queue.rejected + queue.dead == 1
+
+
+@pytest.mark.parametrize("wrap", [id, asyncio.create_task], ids=["forgotten", "in a task"])
+@on_virtual_time
+async def test_a_nack_stands_without_await_and_for_a_copy(wrap):
+    async def job(message):
+        jobs.stop()
+        wrap(jobs.nack(copy.copy(message)))
+
+    async with a_channel(1) as (_, channel), worker(channel) as jobs:
+        await jobs.run(job)
+        assert await drain(channel) == {0: 2}
+
+
+@pytest.mark.parametrize("concurrency", [1, 2])
+async def test_a_cancelled_run_waits_for_its_threads_and_acknowledges_their_jobs(concurrency):
+    all_running, may_end = threading.Barrier(concurrency + 1, timeout=20), threading.Event()
+
+    def job(_):
+        all_running.wait()
+        may_end.wait(20)
+
+    async with in_real_time(5) as (channel, jobs):
+        running = asyncio.create_task(jobs.run(job, concurrency=concurrency))
+        await asyncio.to_thread(all_running.wait)
+        running.cancel()
+        await asyncio.wait([running], timeout=0.02)
+        may_end.set()
+        with pytest.raises(asyncio.CancelledError):
+            await running
+        await jobs.close()
+        assert (await channel.lag("w")).messages == 5 - concurrency
+
+
+@on_virtual_time
+async def test_a_base_exception_in_one_task_ends_the_run_after_the_other_jobs():
+    class Fatal(BaseException):
+        pass
+
+    async def job(message):
+        await asyncio.sleep(1 + int(message.payload))
+        if message.payload == b"0":
+            raise Fatal
+
+    async with a_channel(2) as (_, channel):
+        async with worker(channel) as jobs:
+            with pytest.raises(Fatal):
+                await asyncio.wait_for(jobs.run(job, concurrency=3), 60)
+        assert await drain(channel) == {0: 2}
+
+
+async def test_a_wrapped_generator_and_a_missing_parameter_cost_no_message():
+    def generator(message):
+        yield message
+
+    async with in_real_time(1) as (channel, jobs):
+        for function in (lambda: None, lambda message: generator(message.payload)):
+            with pytest.raises(wp.InvalidRequest, match="takes a message and does not yield"):
+                await jobs.run(function, concurrency=2)
+        await jobs.close()
+        assert (await channel.lag("w")).messages == 1
 
 
 @pytest.fixture
