@@ -155,7 +155,7 @@ def consume(channel):
 def compact(client, partitions):
     client.create_channels(["users"], partitions=partitions, compact=True, retention_bytes=1 << 20)
     channel = client.alter_channel("users", compact=streaming.Compaction(min_lag_ms=5))
-    yield channel.compaction, channel.retention_bytes
+    yield channel.compaction, channel.retention_bytes, channel.settings_withheld
     with channel.producer() as producer:
         yield producer.delete("7").index
     # The error names the partition, which is picked at random for a message without a key.
