@@ -15,6 +15,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console import messages, search
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.overview import record_history
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.frames import Data
@@ -24,7 +25,11 @@ from woodpecker.testing.virtual import on_virtual_time
 
 
 def backend_of(cluster):
-    return SimpleNamespace(runtime=cluster.runtime, service=lambda: nullcontext(cluster.client))
+    return SimpleNamespace(
+        runtime=cluster.runtime,
+        decoding=Decoding(None, cluster.runtime),
+        service=lambda: nullcontext(cluster.client),
+    )
 
 
 @pytest.fixture
@@ -80,7 +85,9 @@ async def test_the_history_of_an_idle_service_makes_no_requests(monkeypatch):
             dialer = ProvenDialer(cluster.network.dialer(), store, runtime, "b")
             return StreamingClient(dialer, ["b"], runtime=runtime, settings=cluster.settings)
 
-        view = SimpleNamespace(connect=connect, gate=None, is_remote=False, registry=None)
+        view = SimpleNamespace(
+            connect=connect, gate=None, is_remote=False, registry=None, schema_registry=None
+        )
         backend, askers, count = Backend(view, runtime), Counter(), cluster.tally.count
 
         def note(name, n=1, **labels):
