@@ -149,7 +149,10 @@ def sealed_object(*, padding: int = 0) -> bytes:
 
 
 def index_object() -> bytes:
-    """The index of ``plain_blocks``, which is their sealed object without the blocks."""
+    """The index of ``plain_blocks``, which is their sealed object without the blocks.
+
+    Index objects came with feature level 5.
+    """
     return sealed_object()[sum(len(block.buffer) for block in plain_blocks()) :]
 
 
@@ -263,6 +266,7 @@ COST_MANIFEST = Manifest(
     options=Options(linger_ms=5_000, max_cost_per_month=20, sealing="rewrite"),
 )
 
+# Format 3 came with feature level 5.
 INDEXED_MANIFEST = replace(
     COST_MANIFEST,
     options=Options(),
@@ -301,6 +305,7 @@ CURSOR = records.Cursor(
     position=42, generation=7, nonce=TOKEN, data=b"\x00opaque\xff", updated_at_ms=1_700_000_000_000
 )
 STORE_MARKER = records.StoreMarker(store_id=LOG_ID)
+# The marker of a store at feature level 5.
 UPGRADED_MARKER = records.StoreMarker(store_id=LOG_ID, sealing="auto")
 PAGE = (SEGMENT,)
 UPPER_PAGE = (PAGE_REF,)
@@ -451,7 +456,9 @@ BINARY = [
     ),
 ]
 
+# Reports of needs belong to feature level 5.
 NEEDS = Needs(seq=120, low=85, objects={7: 4096, (1 << 63) - 1: 300})
+# Versions after commit 27bd2caa write forks, at any feature level.
 FORK = Fork(seq=90, last_term=3, next_term=125_000_000, offsets={1: 40, 7: 2})
 PROOF = Tokens(tokens=(TOKEN, DIGEST))
 

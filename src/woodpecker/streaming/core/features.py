@@ -8,7 +8,8 @@
 4      work queues: shared subscriptions and Kafka's share groups
 5      the progress of subscriptions in the log; where the removed messages of a channel end;
        producers' names are scoped to their channel; the snapshot of the channels' records; mirrors;
-       splitting a log
+       splitting a log; ACLs and passwords; the default retention; indexed segments; a bound on
+       the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
