@@ -579,6 +579,10 @@ class Transactions(Protocol):
     INVALID_TXN_STATE and CONCURRENT_TRANSACTIONS.
     """
 
+    @property
+    def node(self) -> str:
+        """The name of the node on which this broker runs."""
+
     async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
         """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
 

@@ -19,7 +19,7 @@ from tests.unit.kafka.txn_kit import (
 )
 
 from woodpecker.app import backup
-from woodpecker.kafka.wire import groups_api
+from woodpecker.kafka.wire import groups_api, transactions_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
@@ -402,3 +402,29 @@ async def test_below_level_3_transactions_are_refused_with_advice(caplog):
         await producer.write(b"1", 1)
         assert not await producer.end()
         assert await state_of(cluster) == ([b"1"], [b"1"], 1)
+
+
+@on_virtual_time
+async def test_a_producer_whose_coordinator_stays_away_gets_only_errors_that_it_retries():
+    """franz-go fails its records if FindCoordinator fails, but retries after NOT_COORDINATOR."""
+    async with a_cluster() as cluster:
+        producer = await a_producer(cluster)
+        wire = cluster.brokers["n2"].connect()
+        cluster.head.site.on_metadata.is_away = True
+        await cluster.kill("n0")
+        find = groups_api.FindCoordinatorRequest(key=ID, key_type=1)
+        found = await wire.ask(find)
+        assert (found.error_code, found.host) == (Error.NONE, "n2")
+        add = transactions_api.AddPartitionsToTxnRequest(
+            v3_and_below_transactional_id=ID,
+            v3_and_below_producer_id=producer.id,
+            v3_and_below_producer_epoch=producer.epoch,
+            v3_and_below_topics=[transactions_api.AddedTopic(name="b", partitions=[0])],
+        )
+        (topic,) = (await wire.ask(add, 2)).results_by_topic_v3_and_below
+        assert topic.results_by_partition[0].partition_error_code == Error.NOT_COORDINATOR
+        cluster.head.site.on_metadata.is_away = False
+        await producer.write(b"1", 1)
+        assert not await producer.end()
+        assert await state_of(cluster) == ([b"1"], [b"1"], 1)
+        assert (await wire.ask(find)).host == (await cluster.leading("p0")).name

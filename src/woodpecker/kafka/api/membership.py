@@ -53,10 +53,16 @@ async def find_coordinator(
     until_ms = context.runtime.monotonic_ms() + MOVE_MS
     while True:
         answer = await _find_home(context, request)
-        is_moving = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
-        if not is_moving or context.runtime.monotonic_ms() >= until_ms:
+        if answer.error_code != Error.COORDINATOR_NOT_AVAILABLE:
             return answer
+        if context.runtime.monotonic_ms() >= until_ms:
+            break
         await context.runtime.sleep_ms(LOOK_MS)
+    if request.key_type == TRANSACTION and context.transactions is not None:
+        # franz-go would fail all buffered records at that error. This broker names itself instead,
+        # and answers the next request with NOT_COORDINATOR, after which clients look again.
+        return await _point_to(context, context.transactions.node)
+    return answer
 
 
 async def _find_home(
@@ -73,6 +79,10 @@ async def _find_home(
     except KafkaRefusal as error:
         code = group_error_of(error) if is_group else txn_error_of(context, key, error)
         return FindCoordinatorResponse(error_code=code, error_message=error.message)
+    return await _point_to(context, node)
+
+
+async def _point_to(context: RequestContext, node: str) -> FindCoordinatorResponse:
     for broker in await context.brokers.all(context.session.listener):
         # The map names a dead member for a few seconds, and franz-go gives up if it is sent there
         # twice.

@@ -37,6 +37,11 @@ class LedTransactions:
         self._transactions = node.transactions
         self._partitions = partitions
 
+    @property
+    def node(self) -> str:
+        """The name of the node on which this broker runs."""
+        return self._node.node
+
     async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
         """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
         with _translated():
