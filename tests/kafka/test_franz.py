@@ -11,6 +11,7 @@ import itertools
 import os
 import re
 import subprocess
+import time
 
 import pytest
 from tests.integration.test_members import Cluster
@@ -21,12 +22,13 @@ PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
 BALANCERS = ("range", "cooperative-sticky", "cooperative-sticky/static")
 CONSUMER_PROTOCOL = ("range/848", "sticky/848", "sticky/848/static")
 PAUSE_S = 3
+OVERDUE_S = 150
 ATTEMPTS = 4
 CUT_OFF = re.compile(
     "(unable to join group session|commit transaction offsets): (unable to dial|EOF)"
 )
 MOVING = re.compile(
-    "unexpected transactional produce err: (COORDINATOR|LEADER)_NOT_AVAILABLE"
+    "unexpected transactional produce err: LEADER_NOT_AVAILABLE"
     "|unable to join group session: NOT_COORDINATOR"
 )
 
@@ -48,10 +50,23 @@ async def drain(cluster, number):
     await cluster.shell("node", "cancel-drain", name)
 
 
-async def run_under_strikes(program, test, strike, directory):
+def only_static_groups_remain(output):
+    """Returns whether the unfinished tests may be waiting for a static member's session to end.
+
+    The tests try for only five seconds to remove a static member that they have stopped, and ignore
+    a failure. It then keeps its partitions for a session. As in Kafka, each new coordinator starts
+    that session again, so it never ends while the strikes go on.
+    """
+    text = output.read_text(errors="replace")
+    started = set(re.findall(r"=== RUN +(\w+/\S+)", text))
+    unfinished = started.difference(re.findall(r": (\S+) completed in ", text))
+    return bool(unfinished) and all(name.endswith("/static") for name in unfinished)
+
+
+async def run_under_strikes(program, test, strike, directory, notify):
     """Runs the tests once, on a new cluster. Returns their exit code and output."""
     directory.mkdir()
-    argv = [program, "-test.v", "-test.run", f"^{test}$", "-test.timeout", "4m"]
+    argv = [program, "-test.v", "-test.run", f"^{test}$", "-test.timeout", "5m"]
     if strike is kill:
         # With the consumer protocol, franz-go reports a dead coordinator as an error of the poll.
         argv += ["-test.skip", "/./848"]
@@ -63,10 +78,15 @@ async def run_under_strikes(program, test, strike, directory):
             running = await asyncio.create_subprocess_exec(
                 *argv, env=env, stdout=file, stderr=subprocess.STDOUT
             )
+        overdue_s = time.monotonic() + OVERDUE_S
         try:
             for strikes in itertools.count():
                 await asyncio.sleep(PAUSE_S)
                 if running.returncode is not None:
+                    break
+                if time.monotonic() > overdue_s and only_static_groups_remain(output):
+                    notify(f"finished its static groups undisturbed after {strikes} strikes")
+                    await running.wait()
                     break
                 await strike(cluster, strikes)
         finally:
@@ -83,28 +103,31 @@ async def run_under_strikes(program, test, strike, directory):
 def inconclusive_error(strike, said):
     """Returns the error at which the run stopped, if a correct broker can cause it too.
 
-    franz-go does not retry a join or a commit whose connection a kill has broken. It also gives up
-    a transaction if its coordinator moves for five seconds, which happens on a busy machine. And if
-    it aborts a transaction while a leader moves, it blames the missing leader. A join follows a
-    coordinator that has moved only within one session timeout of the first attempt, although a
-    rebalance may take longer. It reports these errors and continues, but its tests stop at any
-    error.
+    franz-go reports these errors and continues, but its tests stop at any error:
+
+    - After a kill, it does not always retry a join or a commit that meets the dead broker.
+    - If it aborts a transaction while a partition has no leader, it blames the missing leader.
+    - A join follows a coordinator that has moved only within one session timeout of the first
+      attempt, although a rebalance may take longer.
     """
     first = next((line for line in said if line.startswith("testConsumer sendErr")), "")
     return first if MOVING.search(first) or (strike is kill and CUT_OFF.search(first)) else None
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1200)
+@pytest.mark.timeout(1500)
 @pytest.mark.parametrize("test", ["TestGroupETL", "TestTxnEtl"])
 @pytest.mark.parametrize("strike", [kill, move, drain])
 async def test_groups_of_franz_go(test, strike, tmp_path, record_property):
+    def notify(text):
+        record_property("notice", f"{test} under {strike.__name__} {text}")
+
     program = await asyncio.to_thread(built_by_go, tmp_path / "kgo", "test", "-c", PACKAGE)
     for attempt in range(ATTEMPTS):
-        code, said = await run_under_strikes(program, test, strike, tmp_path / str(attempt))
+        code, said = await run_under_strikes(program, test, strike, tmp_path / str(attempt), notify)
         if code == 0 or not (error := inconclusive_error(strike, said)):
             break
-        record_property("notice", f"{test} under {strike.__name__} was repeated after: {error}")
+        notify(f"was repeated after: {error}")
     assert code == 0, "\n".join(said[:50])
     for balancer in BALANCERS if strike is kill else BALANCERS + CONSUMER_PROTOCOL:
         assert any(line.startswith(f"--- PASS: {test}/{balancer} ") for line in said)

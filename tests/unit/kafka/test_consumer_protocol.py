@@ -174,6 +174,23 @@ async def test_a_static_member_keeps_its_partitions_over_a_restart():
 
 
 @on_virtual_time
+async def test_the_next_coordinator_waits_one_session_for_a_static_member_that_has_stopped():
+    async with a_store() as store:
+        async with service_on(store) as service:
+            await service.connect().create("t", partitions=4)
+            a, b = (Consumer(service.connect(), name, instance_id=name) for name in "ab")
+            await settle(a, b)
+            await a.heartbeat(member_epoch=rules.AWAY, instance_id="a")
+            await keep_alive(service, 30, b)
+        async with service_on(store) as service:
+            b.client = service.connect()
+            await keep_alive(service, 39, b)
+            assert len(b.indexes) == 2
+            await keep_alive(service, 9, b)
+            assert b.indexes == [0, 1, 2, 3]
+
+
+@on_virtual_time
 async def test_members_follow_topics_that_appear_grow_and_are_recreated(monkeypatch):
     async with a_service() as service:
         admin, a = service.connect(), await Consumer(service.connect(), "a").heartbeat()
