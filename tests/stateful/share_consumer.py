@@ -10,12 +10,15 @@ from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_groups_api import ShareHeartbeatRequest
+from woodpecker.streaming.core.queue_rules import RECLAIM_MS
 from woodpecker.testing.internal.kafka_sim.client import GROUP, SimClient
 from woodpecker.testing.internal.kafka_sim.ledger import Ledger, Partition, Topic
 from woodpecker.testing.internal.kafka_sim.readers import batches_in
 from woodpecker.testing.internal.queue_sim.shares import SessionClient
 
 JOIN, LEAVE = 0, -1
+# A new leader delivers nothing while workers may still reclaim their messages [C84].
+WAIT_MS = RECLAIM_MS + 1_000
 
 
 class ShareConsumer:
@@ -81,7 +84,7 @@ class ShareConsumer:
         """Return the acquired offsets, each with its record, or with None if it is a gap."""
         acquired = {}
         for part in await self._ask(
-            api.ShareFetchRequest, number, max_wait_ms=1_000, max_records=4
+            api.ShareFetchRequest, number, max_wait_ms=WAIT_MS, max_records=4
         ):
             records = {
                 head.base_offset + record.offset_delta: record
