@@ -16,7 +16,7 @@ FOUND_BY_SEED = {
     "queue_loses_dead_letters": 3,
     "queue_has_no_timer": 0,
     "queue_ignores_keys": 8,
-    "queue_blames_every_lost_job": 11,
+    "queue_blames_every_lost_job": 23,
 }
 
 

@@ -17,6 +17,7 @@ from woodpecker.codec.kafka_records import unpack
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.server.console import search as console
 from woodpecker.server.console.asked import Reading
+from woodpecker.server.console.decoding import Decoding
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.archive import is_archived, needed_from
@@ -58,8 +59,11 @@ async def with_kafka(ports, topic, index):
 
 
 async def in_the_console(ports, topic, index):
+    runtime = ports.streaming._env.runtime
     backend = SimpleNamespace(
-        runtime=ports.streaming._env.runtime, service=lambda: nullcontext(ports.streaming)
+        runtime=runtime,
+        service=lambda: nullcontext(ports.streaming),
+        decoding=Decoding(None, runtime),
     )
     pages = [Reading(name=topic, partition=index, limit=5, start=one) for one in ("", "earliest")]
     found = [(await console.read_messages(backend, page)).messages for page in pages]

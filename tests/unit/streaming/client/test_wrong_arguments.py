@@ -58,9 +58,10 @@ async def test_attributes(attributes: Any):
 @pytest.mark.parametrize("where", ["x", None, {"type": "x"}])
 @on_virtual_time
 async def test_a_filter(where: Any):
-    channel = Channel(None, None, ChannelInfo(name="orders", vcid=1, pchannel="p0"))  # type: ignore[arg-type]
-    with pytest.raises(InvalidRequest, match="where="):
-        channel.consume(where=where)
+    async with a_client() as client:
+        channel = Channel(client._env, None, ChannelInfo(name="orders", vcid=1, pchannel="p0"))
+        with pytest.raises(InvalidRequest, match="where="):
+            channel.consume(where=where)
 
 
 @on_virtual_time
