@@ -194,13 +194,23 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
     except msgspec.MsgspecError as error:
         raise Corrupt(f"{where}: checkpoint: {error}", where=where) from error
     # The checksum does not cover the byte that names the format.
-    if view[4] != _format_of(fold):
+    if view[4] != _format_of(fold) and not _is_from_older_restore(view, fold):
         raise Corrupt(f"{where}: the checkpoint's format contradicts its contents", where=where)
     return fold
 
 
 def _format_of(fold: Fold) -> int:
     return 1 if fold.counted_from < 0 else min(max(fold.features, 2), FORMAT)
+
+
+def _is_from_older_restore(view: memoryview, fold: Fold) -> bool:
+    """Return whether a version that knows only level 4 has restored this log of level 5 [C49].
+
+    It does so only if the log has none of the new kinds of records, so the tables that its format
+    lacks are empty.
+    """
+    head = _array_head(len(_NAMES[4]))
+    return (view[4], fold.features) == (4, 5) and view[_BODY_AT : _BODY_AT + len(head)] == head
 
 
 def digest_of(data: bytes | memoryview) -> str:
