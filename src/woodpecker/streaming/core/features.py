@@ -14,6 +14,12 @@
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
 version before can still open it. It is never lowered.
+
+[C49] A leader records a level in its log before it writes any record of that level. An older version
+refuses unknown kinds and formats of records, but ignores new fields, and drops them when it rewrites
+a record. Its members neither lead nor coordinate above their level, but its commands do not check
+the level. So a new field that must not be lost is written only from its level on, and only together
+with a new kind or format. Any other new field has a default that is safe to fall back to.
 """
 
 from __future__ import annotations
