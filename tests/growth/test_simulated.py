@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import Counter
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -13,6 +14,7 @@ from tests.growth.load import PACE_S, PARTITIONS, PAYMENTS, SETTINGS, Load, unti
 from tests.growth.steps import STEPS, after_each_step
 from tests.stateful.cluster import without_threads_and_sockets
 from tests.stateful.kafka_client import TRANSACTIONAL_ID, KafkaClient
+from tests.unit.backup.kit import back_up
 from tests.unit.streaming import split_kit
 
 from woodpecker.app import backup
@@ -124,9 +126,50 @@ async def grow(mode, step, victims, directory):
     assert not cluster.town.failures + restored.town.failures
 
 
-@pytest.mark.parametrize(("mode", "step", "victims"), CASES)
-def test_a_kill_during_a_split_loses_nothing(mode, step, victims, tmp_path):
+def simulate(scenario):
     sealing = patch.object(TownMachine, "client", client_with_background_work)
     with simulated_loop() as loop, without_threads_and_sockets(loop), sealing:
-        loop.run_until_complete(asyncio.wait_for(grow(mode, step, victims, tmp_path), 200))
+        loop.run_until_complete(asyncio.wait_for(scenario, 200))
         assert not loop.complaints
+
+
+@pytest.mark.parametrize(("mode", "step", "victims"), CASES)
+def test_a_kill_during_a_split_loses_nothing(mode, step, victims, tmp_path):
+    simulate(grow(mode, step, victims, tmp_path))
+
+
+async def back_up_under_load(mode, directory):
+    cluster = new_cluster(mode)
+    if mode == "quorum":
+        await use_journals(cluster.town)
+    await cluster.grow(1)
+    load = Load(cluster.client, Kafka(cluster))
+    async with load.running():
+        await cluster.grow()
+        await load.rebalance()
+        before = await Kafka(cluster).read(PAYMENTS)
+        async with cluster.store() as store:
+            await back_up(store, directory, lambda: load.progress(rounds=15))
+    for machine in cluster.town.machines.values():
+        machine.kill()
+
+    restored = new_cluster("restored")
+    async with restored.store() as store:
+        await backup.restore(store, directory, lambda *_: None)
+    await restored.grow(1)
+    await asyncio.sleep(1)
+    found = await Kafka(restored).read(PAYMENTS)
+    assert set(before) <= set(found)
+    # Each transaction has one message with each key.
+    assert len(set(Counter(key for key, _ in found).values())) == 1
+
+
+@pytest.mark.parametrize(
+    "mode",
+    [
+        pytest.param("quorum", marks=pytest.mark.deep),
+        pytest.param("object", marks=pytest.mark.slow),
+    ],
+)
+def test_a_backup_of_split_logs_under_load_has_whole_transactions(mode, tmp_path):
+    simulate(back_up_under_load(mode, tmp_path))

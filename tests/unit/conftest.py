@@ -2,6 +2,9 @@ import asyncio
 
 import pytest
 
+from woodpecker.app import backup
+from woodpecker.app.backup_ends import plan_alone
+
 
 @pytest.fixture
 def no_threads(monkeypatch):
@@ -11,3 +14,17 @@ def no_threads(monkeypatch):
         return work(*args)
 
     monkeypatch.setattr(asyncio, "to_thread", at_once)
+
+
+@pytest.fixture
+def logs_in_turn(monkeypatch):
+    """Have a backup end each log where it is when its turn comes, as earlier versions did.
+
+    The logs then disagree as much as they can, and a restore must still cope with that.
+    """
+    copy = backup._copy_pchannel
+
+    async def copy_to_tail(client, log, path, _):
+        return await copy(client, log, path, {log.name: await plan_alone(client.environment, log)})
+
+    monkeypatch.setattr(backup, "_copy_pchannel", copy_to_tail)

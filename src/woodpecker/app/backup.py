@@ -3,9 +3,10 @@
     <directory>/logs/<name>.wal    each log, as ``log.export`` writes it
     <directory>/backup.json        written last: log names and the streaming service's records
 
-Logs are read one after another while others write, so the records may be ahead of a log or behind
-it. The set of channels and broadcasts is read before the logs. Counters whose values must never be
-used twice are read after them. Anything created in between is not part of the backup.
+The ends of the pchannels' logs are chosen together [C220], and the logs are then copied one after
+another while others write. So the records may be ahead of a log or behind it. The set of channels
+and broadcasts is read before the logs. Counters whose values must never be used twice are read
+after them. Anything created in between is not part of the backup.
 
 The log of a pchannel is held until it is copied [L33], and the file is then checked for a
 checkpoint [C45] and for the objects of the archive [C61]. A log that was split from another also
@@ -24,9 +25,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from woodpecker.app.backup_ends import CopyPlan, fold_at, overtaken, plan_alone, plan_together
 from woodpecker.client.client import Client
 from woodpecker.client.continuation import is_unused_continuation
-from woodpecker.client.export import ExportReport, exported_objects
+from woodpecker.client.export import ExportReport, export_until, exported_objects
 from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
 from woodpecker.core.ids import Kind
@@ -39,6 +41,7 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
+from woodpecker.streaming.core.backup_ends import may_have_committed
 from woodpecker.streaming.core.election import NOBODY
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.history import term_after_restore
@@ -61,12 +64,12 @@ from woodpecker.streaming.core.splits import FIRST_CHILD, LayoutRecord, holders_
 from woodpecker.streaming.metadata.catalog import stored_channels
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, read_checkpoint
 from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
 
 FORMAT = 1
 INDEX, LOGS = "backup.json", "logs"
-COPY_TRIES = 3
+COPY_RETRIES = 3
+TRIMMED = "lacks entries that were trimmed meanwhile"
 RECORDS_AT_ONCE = 64
 LISTED_AT_ONCE = 1_000
 
@@ -116,7 +119,7 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
     of_service = {record.log: record.name for record in _all(before, codec.PCHANNELS)}
     logs: list[str] = []
     copies: dict[str, _Copy] = {}
-    tails: dict[str, int] = {}
+    held: list[Log] = []
     async with AsyncExitStack() as stack:
         holds = {
             name: await stack.enter_async_context(AsyncExitStack()) for name in sorted(of_service)
@@ -126,13 +129,16 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
             with suppress(NotFound):
                 log = await client.open_log(name)
                 await hold.enter_async_context(holding(client.environment, name, log.log_id))
-                tails[name] = await log.tail()
+                held.append(log)
+        plans = await plan_together(client.environment, held)
         for name in await _logs_to_copy(client, stored):
             path = new_file_for(directory / LOGS, name, ".wal")
             try:
                 log = await client.open_log(name)
-                if name in of_service:
-                    report, copies[of_service[name]] = await _copy_pchannel(client, log, path)
+                if name in plans:
+                    report, copies[of_service[name]] = await _copy_pchannel(
+                        client, log, path, plans
+                    )
                     await holds[name].aclose()
                 else:
                     report = await log.export(str(path))
@@ -145,7 +151,7 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
     records = _merged(before, await _values(stored, before))
     _check_splits(before, records)
     for record in _all(records, codec.PCHANNELS):
-        if record.log not in logs:
+        if record.name not in copies:
             raise NotFound(
                 f"log {record.log!r} has channels but is gone: this backup is incomplete"
             )
@@ -153,6 +159,7 @@ async def back_up(client: Client, directory: Path, told: Told) -> None:
     checkpoints = {
         log: copies[name].checkpoints for log, name in of_service.items() if name in copies
     }
+    tails = {name: plan.snapshot.tail for name, plan in plans.items()}
     backup = Backup(logs=tuple(logs), records=records, checkpoints=checkpoints, tails=tails)
     _write(directory / INDEX, backup)
 
@@ -188,63 +195,64 @@ def _check_ancestors(layout: LayoutRecord, copies: Mapping[str, _Copy]) -> None:
     contents = {pchannel: copy.contents for pchannel, copy in copies.items()}
     for pchannel, copy in copies.items():
         if missing := missing_in_ancestors(layout, pchannel, copy.borrowed, contents):
-            raise _overtaken(log_of(pchannel), f"lacks {missing}")
+            raise overtaken(log_of(pchannel), f"lacks {missing}")
 
 
-async def _copy_pchannel(client: Client, log: Log, path: Path) -> tuple[ExportReport, _Copy]:
-    """Export a pchannel's log, and check that a leader could open the copy."""
-    env = client.environment
-    records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
-    fault = "contains no usable checkpoint"
-    for _ in range(COPY_TRIES):
+async def _copy_pchannel(
+    client: Client, log: Log, path: Path, plans: Mapping[str, CopyPlan]
+) -> tuple[ExportReport, _Copy]:
+    """Export a pchannel's log as planned, or up to a later tail if retention has overtaken that."""
+    env, plan = client.environment, plans[log.name]
+    # The manifest has the tick at the end of its closed segments, which is before the planned end.
+    since_tick = plan.snapshot.manifest.timestamp_us
+    outcome = await _try_copy(client, log, path, plan)
+    for _ in range(COPY_RETRIES):
+        if not isinstance(outcome, str):
+            break
         async with holding(env, log.name, log.log_id):
-            first = (await records.load(key)).record or CheckpointsRecord()
-            report = await log.export(str(path))
-            last = (await records.load(key)).record or CheckpointsRecord()
-            named = {ref.object: ref for ref in (*first.checkpoints, *last.checkpoints)}
-            try:
-                earliest, digests = await asyncio.to_thread(exported_objects, path, named)
-            except OSError as error:
-                raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
-            copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
-            copied.sort(key=lambda ref: ref.seq, reverse=True)
-            if can_open((ref.seq for ref in copied), earliest=earliest, tail=report.next_seq):
-                # After a restore, ``has_archive`` is missing until the log gets a leader.
-                may_name_objects = last.has_archive or any(ref.copied for ref in copied)
-                fold = await _fold_of(client, log, report, copied) if may_name_objects else Fold()
-                if fold is not None and not missing_objects(fold, digests):
-                    return report, _Copy(
-                        checkpoints=tuple(copied),
-                        contents=Contents(earliest=earliest, objects=digests),
-                        borrowed=borrowed_by(fold),
-                    )
-                fault = "may lack objects of its archive"
-    raise _overtaken(log.name, fault)
+            later = await plan_alone(env, log)
+            if len(plans) > 1 and later.end != plan.end:
+                fold = await fold_at(log, later.end, later.checkpoints, env.runtime)
+                if fold is None or may_have_committed(fold, since_tick=since_tick):
+                    continue  # A later end could include only a part of a transaction [C220].
+            outcome = await _try_copy(client, log, path, later)
+    if isinstance(outcome, str):
+        raise overtaken(log.name, outcome)
+    return outcome
 
 
-def _overtaken(log: str, fault: str) -> Unavailable:
-    return Unavailable(
-        f"the copy of log {log!r} {fault}, so this backup could not be restored. A backup can keep the data it "
-        "needs from being deleted only if it may write to the store and every member is upgraded. Check both and "
-        "back up again, or back up when there are fewer writes"
-    )
-
-
-async def _fold_of(
-    client: Client, log: Log, report: ExportReport, copied: Sequence[CheckpointRef]
-) -> Fold | None:
-    """Return the fold at the end of a copy, or None if the log no longer yields it."""
-    within = [ref for ref in copied if ref.seq <= report.next_seq]
+async def _try_copy(
+    client: Client, log: Log, path: Path, plan: CopyPlan
+) -> tuple[ExportReport, _Copy] | str:
+    """Export a log, and check that a leader could open the copy. If not, return what is wrong."""
+    env, manifest = client.environment, plan.snapshot.manifest
+    records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
+    planned = max(manifest.trim_point, manifest.anchor.seq), plan.end
     try:
-        fold = Fold()
-        if within:
-            fold = await read_checkpoint(log, within[0], client.environment.runtime)
-        await fold_rest(log, fold, report.next_seq, Progress())
-    except (Corrupt, NotFound) as error:
-        # Without a hold, the log or the checkpoint may be gone by now.
-        _log.warning("the copy of log %s cannot be checked: %s", log.name, error)
-        return None
-    return fold
+        report = await export_until(env, plan.snapshot, plan.end, path)
+    except Unavailable:
+        if await log.earliest() == manifest.trim_point:
+            raise
+        return TRIMMED
+    last = (await records.load(key)).record or CheckpointsRecord()
+    named = {ref.object: ref for ref in (*plan.checkpoints, *last.checkpoints)}
+    try:
+        earliest, digests = await asyncio.to_thread(exported_objects, path, named)
+    except OSError as error:
+        raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
+    if (earliest, report.next_seq) != planned:
+        return TRIMMED
+    copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
+    copied.sort(key=lambda ref: ref.seq, reverse=True)
+    if not can_open((ref.seq for ref in copied), earliest=earliest, tail=plan.end):
+        return "contains no usable checkpoint"
+    # After a restore, ``has_archive`` is missing until the log gets a leader.
+    may_name_objects = last.has_archive or any(ref.copied for ref in copied)
+    fold = await fold_at(log, plan.end, copied, env.runtime) if may_name_objects else Fold()
+    if fold is None or missing_objects(fold, digests):
+        return "may lack objects of its archive"
+    contents = Contents(earliest=earliest, objects=digests)
+    return report, _Copy(checkpoints=tuple(copied), contents=contents, borrowed=borrowed_by(fold))
 
 
 async def restore(client: Client, directory: Path, told: Told) -> None:

@@ -17,7 +17,7 @@ from woodpecker.client.cursor import ordinary_cursors
 from woodpecker.client.environment import Environment
 from woodpecker.client.holds import holding
 from woodpecker.client.kept import on_kept
-from woodpecker.client.reader_start import tail
+from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer
@@ -68,6 +68,40 @@ class ExportReport:
     checksum: str
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """The parts of a log that change in place, and its tail after they were read."""
+
+    manifest: Manifest
+    cursors: list[StoredCursor]
+    tail: int
+
+
+async def take_snapshot(env: Environment, name: str, log_id: str) -> Snapshot:
+    """Read what ``export_until`` needs of the log as it is now. Raises: NotFound, Unavailable."""
+    return await _Export(env, name, log_id, None).take_snapshot()
+
+
+async def export_until(env: Environment, snapshot: Snapshot, end: int, path: Path) -> ExportReport:
+    """Export a log as it was earlier. The caller should have held it since before the snapshot.
+
+    Args:
+        end: where the file ends. It is the end of a block, at or after the snapshot's tail.
+
+    Raises: as ``export_log``.
+    """
+    name, log_id = snapshot.manifest.name, snapshot.manifest.log_id
+    manifest = await env.catalog.read(name, log_id=log_id)
+    # The newer manifest knows where the segments are now, but a later trim must not be exported.
+    if manifest.trim_point != snapshot.manifest.trim_point:
+        manifest = snapshot.manifest
+    export = _Export(env, name, log_id, None, is_end_exact=True)
+    async with _Output(path) as output:
+        report = await export.write(output, replace(snapshot, manifest=manifest, tail=end))
+        await output.finish()
+    return report
+
+
 async def export_log(
     env: Environment,
     name: str,
@@ -89,7 +123,7 @@ async def export_log(
     target = Path(path)
     export = _Export(env, name, log_id, progress)
     async with _Output(target) as output, holding(env, name, log_id):
-        report = await export.write(output)
+        report = await export.write(output, await export.take_snapshot())
         await output.finish()
     return report
 
@@ -204,9 +238,18 @@ async def _in_thread(path: Path, work: Callable[[], T]) -> T:
 
 
 class _Export:
-    """One walk over the log."""
+    """One walk over the log. Unless its end is exact, it may continue to the end of a segment."""
 
-    def __init__(self, env: Environment, name: str, log_id: str, progress: Progress | None) -> None:
+    def __init__(
+        self,
+        env: Environment,
+        name: str,
+        log_id: str,
+        progress: Progress | None,
+        *,
+        is_end_exact: bool = False,
+    ) -> None:
+        self._is_end_exact = is_end_exact
         self._env = env
         self._name = name
         self._log_id = log_id
@@ -218,15 +261,19 @@ class _Export:
         self._entries = self._blocks = self._segments = 0
         self._scan: ChainScan | None = None  # of the segment being written
 
-    async def write(self, output: _Output) -> ExportReport:
+    async def take_snapshot(self) -> Snapshot:
         manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
         # Cursors are read before the tail, so that none stands beyond the end of the file.
         stored = await self._read_cursors()
-        self._until = await tail(self._env, self._name, self._log_id)
-        manifest, anchor = await self._write_head(output, manifest)
+        tail = await acknowledged_tail(self._env, self._name, self._log_id)
+        return Snapshot(manifest=manifest, cursors=stored, tail=tail)
+
+    async def write(self, output: _Output, snapshot: Snapshot) -> ExportReport:
+        self._until = snapshot.tail
+        manifest, anchor = await self._write_head(output, snapshot.manifest)
         await self._write_segments(output, manifest)
         objects = await self._write_objects(output)
-        cursors = await self._write_cursors(output, stored)
+        cursors = await self._write_cursors(output, snapshot.cursors)
         return await self._write_tail(output, manifest, anchor, objects, cursors)
 
     async def _write_head(self, output: _Output, manifest: Manifest) -> tuple[Manifest, Anchor]:
@@ -274,6 +321,8 @@ class _Export:
     async def _write_known(self, output: _Output, manifest: Manifest) -> None:
         async with closing(self._env.segments(manifest, from_seq=self._next_seq)) as segments:
             async for segment in segments:
+                if self._is_end_exact and segment.base_seq >= self._until:
+                    break
                 is_new = segment.id >= self._next_segment
                 if is_new and segment.base_seq <= self._until:
                     await self._write_segment(output, manifest, segment)
@@ -286,6 +335,7 @@ class _Export:
             where = f"log {self._name!r} segment {segment.id}"
             self._scan = ChainScan(manifest.log_id, segment, where)
         scan, scan.segment = self._scan, segment
+        is_partial = segment.end is None or (self._is_end_exact and segment.end.seq > self._until)
         source = self._env.source(manifest, segment)
         # Starting at the last entry written, and not after it, skips no block without entries.
         from_seq = max(segment.base_seq, scan.next_seq - 1)
@@ -294,11 +344,11 @@ class _Export:
                 async for block in blocks:
                     if block.header.number >= len(scan.headers):
                         await self._write_block(output, scan, block)
-                    if scan.is_complete or (segment.end is None and scan.next_seq >= self._until):
+                    if scan.is_complete or (is_partial and scan.next_seq >= self._until):
                         break
         finally:
             await source.close()
-        if segment.end is not None:
+        if not is_partial:
             scan.finish()
         elif scan.next_seq < self._until:
             # The reader of an open segment takes a missing block for the end, but this one was

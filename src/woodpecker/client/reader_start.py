@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
-from woodpecker.core.manifest import Manifest
+from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.reading import AtSeq, AtTime, BeforeTail, Earliest, EndSpot, Spot, beyond_tail
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
+from woodpecker.runtime.retry import Backoff
+from woodpecker.segments.base import LaggingSource
 from woodpecker.segments.prefetch import closing
+
+# This is long enough for another member to take over the log of a dead one.
+CONFIRMATION_MS = 30_000
+
+_log = logging.getLogger("woodpecker.reader")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,6 +43,39 @@ async def tail(env: Environment, name: str, log_id: str) -> int:
     Raises: NotFound: the log is gone. Unavailable: a store was unreachable for a minute. Corrupt.
     """
     return await _Finder(env, name, log_id).tail()
+
+
+async def acknowledged_tail(env: Environment, name: str, log_id: str) -> int:
+    """Return a tail that covers everything that was acknowledged before the call [C222].
+
+    If the writer has died and nobody takes over, or too few replicas respond, that cannot be known.
+    A copy is most valuable just then, so this warns and returns what is readable.
+
+    Raises: as ``tail``.
+    """
+    finder = _Finder(env, name, log_id)
+    backoff = Backoff(env.runtime, timeout_ms=CONFIRMATION_MS)
+    manifest = await finder.manifest()
+    segment, goal = manifest.open_segment, None
+    # Once that segment is closed, the manifest has its end.
+    while segment and manifest.open_segment and manifest.open_segment.id == segment.id:
+        stored = await finder.stored_end(manifest, segment)
+        goal = stored if goal is None else goal
+        end = await finder.tail()
+        if goal is not None and end >= goal:
+            return end
+        if backoff.is_overdue():
+            _log.warning(
+                "log %s has lost its writer or too many replicas, so its copy may lack acknowledged "
+                "entries from seq %d on, including parts of transactions. Start its members or run "
+                "`woodpecker log recover`, and then copy it again",
+                name,
+                end,
+            )
+            return end
+        await backoff.pause()
+        manifest = await finder.manifest()
+    return await finder.tail()
 
 
 async def seq_at(env: Environment, name: str, log_id: str, timestamp_us: int) -> int:
@@ -112,6 +153,16 @@ class _Finder:
                 return await self._visible_end(manifest)
             except (NotFound, Unavailable) as error:
                 await self._retries.back_off(error)
+
+    async def stored_end(self, manifest: Manifest, segment: Segment) -> int | None:
+        """Return the seq that the tail must reach to cover what is acknowledged, if it is known."""
+        source = self._env.source(manifest, segment)
+        try:
+            return await source.stored_end() if isinstance(source, LaggingSource) else 0
+        except (NotFound, Unavailable):
+            return None
+        finally:
+            await source.close()
 
     async def resolve(self, spot: Spot, tail_seq: int | None = None) -> int:
         match spot:

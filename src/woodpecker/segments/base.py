@@ -17,7 +17,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Protocol
+from typing import Protocol, runtime_checkable
 
 from woodpecker.codec.block import Block, PackedBlock
 from woodpecker.core.ids import Kind
@@ -155,6 +155,19 @@ class BlockSource(Protocol):
 
     async def close(self) -> None:
         """Release the files and end all iterators."""
+
+
+@runtime_checkable
+class LaggingSource(Protocol):
+    """A ``BlockSource`` whose entries can be acknowledged before they are visible."""
+
+    async def stored_end(self) -> int:
+        """Return a seq above all entries of the OPEN segment that were acknowledged before the call.
+
+        While the writer works, repeated calls make ``visible_end`` reach that seq.
+
+        Raises: NotFound, as ``blocks`` does. Unavailable: too little of the store responds.
+        """
 
 
 class SegmentStore(Protocol):

@@ -14,13 +14,13 @@ from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.transport.memory import MemoryNetwork
 
 
-async def back_up(store, directory, meanwhile=None):
-    """Back up a store. ``meanwhile`` runs after the first log is copied and before the others."""
+async def back_up(store, directory, meanwhile=None, *, after=None):
+    """Back up a store. ``meanwhile`` runs once the log ``after``, or the first one, is copied."""
     copy, pending = backup._copy_pchannel, [meanwhile] if meanwhile else []
 
-    async def slowly(*args):
-        result = await copy(*args)
-        if pending:
+    async def slowly(client, log, *args):
+        result = await copy(client, log, *args)
+        if pending and after in (None, log.name):
             await pending.pop()()
         return result
 

@@ -46,6 +46,7 @@ def in_logs(service):
         ({"compact": True}, {"compact": False}),
     ],
 )
+@pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_a_change_during_the_backup_is_restored_in_every_log(tmp_path, created, changed):
     async with a_store() as store:
@@ -79,6 +80,7 @@ async def test_nothing_expires_before_the_coordinator_has_settled_the_channel(
 
 
 @pytest.mark.parametrize(("before", "after"), [(1, 1), (3, 1), (3, 4), (3, 0)])
+@pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_a_channel_that_was_deleted_during_the_backup_can_be_created_again(
     tmp_path, before, after
@@ -104,6 +106,7 @@ async def test_a_channel_that_was_deleted_during_the_backup_can_be_created_again
 
 
 @pytest.mark.parametrize("age_s", [None, 1])
+@pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_a_job_that_is_rejected_during_the_backup_is_among_the_dead_letters(tmp_path, age_s):
     async def reject(job):
@@ -151,4 +154,22 @@ async def test_a_channel_that_grew_while_its_records_were_listed_keeps_its_messa
             await back_up(copy, tmp_path / "again")
         async with restored(store, tmp_path / "again") as copy, service_on(copy) as service:
             await service.native.alter_channel("t", partitions=4)
+            assert sorted(await read(await service.native.open_channel("t"))) == list(range(6))
+
+
+@on_virtual_time
+async def test_a_channel_that_is_replaced_after_the_ends_are_chosen_is_restored_whole(tmp_path):
+    async def recreate():
+        await client.delete_channel("t")
+        await send(await client.create_channel("t", partitions=4), [9])
+        await asyncio.sleep(120)
+
+    async with a_store() as store:
+        async with service_on(store) as service:
+            client = service.native
+            await add_a_log(client)
+            await send(await client.create_channel("t", partitions=3), range(6))
+            await back_up(store, tmp_path, recreate)
+        async with restored(store, tmp_path) as copy, service_on(copy) as service:
+            await asyncio.sleep(10)
             assert sorted(await read(await service.native.open_channel("t"))) == list(range(6))

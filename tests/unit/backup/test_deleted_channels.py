@@ -66,6 +66,7 @@ async def test_a_creation_that_comes_too_late_frees_its_name(monkeypatch, delaye
         assert await client.list_channels() == ["slow"]
 
 
+@pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_a_restore_notices_a_deletion_that_the_log_has_forgotten(
     tmp_path, monkeypatch, no_threads

@@ -15,7 +15,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
 
-@pytest.mark.usefixtures("no_threads")
+@pytest.mark.usefixtures("no_threads", "logs_in_turn")
 @pytest.mark.parametrize(("reset", "expected"), [("latest", (1, 1)), ("earliest", (0, 2))])
 @on_virtual_time
 async def test_a_group_that_started_during_the_backup_skips_nothing(tmp_path, reset, expected):

@@ -275,8 +275,8 @@ async def restored(cluster, tmp_path, monkeypatch, after, step):
     """Backs the cluster up, runs ``step`` after one log is copied, and restores it elsewhere."""
     copy = backup._copy_pchannel
 
-    async def copying(client, log, path):
-        result = await copy(client, log, path)
+    async def copying(client, log, *rest):
+        result = await copy(client, log, *rest)
         if log.name == f"stream.{after}":
             await step()
         return result
@@ -295,6 +295,7 @@ async def restored(cluster, tmp_path, monkeypatch, after, step):
     return new
 
 
+@pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_a_transaction_that_a_restored_coordinator_does_not_know_is_aborted(
     tmp_path, monkeypatch, caplog
@@ -318,6 +319,7 @@ async def test_a_transaction_that_a_restored_coordinator_does_not_know_is_aborte
         assert await state_of(new) == ([b"new"], [b"new"], 1)
 
 
+@pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_after_a_restore_a_producer_finishes_its_transaction_but_opens_no_other(
     tmp_path, monkeypatch
@@ -336,6 +338,7 @@ async def test_after_a_restore_a_producer_finishes_its_transaction_but_opens_no_
         assert not await producer.add("a")
 
 
+@pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_after_a_restore_a_later_commit_does_not_show_an_aborted_transaction(
     tmp_path, monkeypatch

@@ -26,6 +26,7 @@ from woodpecker.errors import (
 from woodpecker.rpc.base import Answer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.waves import together
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.quorum.copies import Copies
 from woodpecker.segments.quorum.links import Links
@@ -40,6 +41,7 @@ READ_MS = 5_000  # the timeout after which another replica is asked
 POLL_MS = 5_000  # the longest poll at one replica
 ORDER_MS = 10_000.0  # how often the replicas are ranked again
 KNOWN_SEGMENTS = 4096
+ANY_BLOCK = (1 << 31) - 1  # as a limit, it makes a replica report all that it has synced
 
 
 class Confirmed:
@@ -142,6 +144,14 @@ class QuorumSource:
         shown = await self._look()
         known = self._confirmed.of(self._key)
         return max(shown, known[1] if known else shown)
+
+    async def stored_end(self) -> int:
+        """Return the highest end among enough replicas that every quorum includes one [C222]."""
+        answers = await together(self._stored_at, self._members())
+        ends = [end for end in answers if end is not None]
+        if len(answers) - len(ends) >= self._copies.ensemble.acks:
+            raise Unavailable(f"{self._copies}: only {len(ends)} of its replicas respond")
+        return max(ends)
 
     async def wait_visible(self, seq: int, timeout_ms: int) -> None:
         """Wait for new entries. A polled replica responds as soon as more are visible."""
@@ -395,6 +405,19 @@ class QuorumSource:
         message = (await self._copies.ask(index, request, timeout_ms=READ_MS)).message
         assert isinstance(message, Blocks)
         self._note(message)
+        return self._base_seq if message.visible is None else message.visible
+
+    async def _stored_at(self, index: int) -> int | None:
+        """Return the seq after one replica's last entry, confirmed or not, and note its LAC."""
+        request = Read(target=self._copies.targets[index], first=self._next, limit=ANY_BLOCK)
+        try:
+            message = (await self._copies.ask(index, request, timeout_ms=READ_MS)).message
+            await self._visible_at(index)
+        except (NotFound, Closed):
+            raise
+        except WoodpeckerError:
+            return None
+        assert isinstance(message, Blocks)
         return self._base_seq if message.visible is None else message.visible
 
     async def _in_time(self, moved: asyncio.Future[None], left_ms: float) -> bool:

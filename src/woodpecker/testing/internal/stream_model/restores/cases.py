@@ -7,12 +7,17 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from woodpecker.streaming.core.backup_ends import Stage
 from woodpecker.streaming.core.history import is_cut_off, term_after_restore
 from woodpecker.testing.internal.model.cases import Mutant, Part, World
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.restores.letters import LettersModel
 from woodpecker.testing.internal.stream_model.restores.positions import PositionsModel
 from woodpecker.testing.internal.stream_model.restores.settling import SettlingModel, is_settled
+from woodpecker.testing.internal.stream_model.restores.transactions import (
+    TransactionsModel,
+    ignoring,
+)
 
 
 def _mutant(name: str, model: Callable[..., Model[Any]], **rules: object) -> Mutant:
@@ -25,6 +30,7 @@ RESTORES = Part(
         World(name="a saved position and two restores", make=PositionsModel),
         World(name="two changes, crashes and a restore", make=SettlingModel, goal=is_settled),
         World(name="dead letters and a restore", make=LettersModel),
+        World(name="two transactions and a backup", make=TransactionsModel),
     ),
     mutants=(
         _mutant(
@@ -66,5 +72,16 @@ RESTORES = Part(
         ),
         _mutant("a restore sends no dead letter again", LettersModel, restore=lambda row, _: row),
         _mutant("a backup notes the tails too late", LettersModel, notes_tail_first=False),
+        *(
+            _mutant(
+                f"a backup overlooks a {stage.name.lower()}",
+                TransactionsModel,
+                extend=ignoring(stage),
+            )
+            for stage in Stage
+        ),
+        _mutant("a backup examines nothing before its ends", TransactionsModel, first_examined=1),
+        _mutant("a backup examines nothing after its ends", TransactionsModel, last_examined=1),
+        _mutant("a backup trusts a tail that lags", TransactionsModel, lag=1),
     ),
 )
