@@ -43,6 +43,7 @@ from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.backup_ends import may_have_committed
 from woodpecker.streaming.core.election import NOBODY
+from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.history import term_after_restore
 from woodpecker.streaming.core.records import (
@@ -66,7 +67,7 @@ from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
 
-FORMAT = 1
+FORMAT = 2
 INDEX, LOGS = "backup.json", "logs"
 COPY_RETRIES = 3
 TRIMMED = "lacks entries that were trimmed meanwhile"
@@ -507,10 +508,16 @@ def _make_empty(directory: Path) -> None:
         raise InvalidRequest(f"{directory} cannot be made: {error.strerror}") from error
 
 
+def _format_of(backup: Backup) -> int:
+    """Make older versions, which do not check the level, refuse before they import any log."""
+    features = _one(backup.records, codec.FEATURES)
+    return FORMAT if features is not None and features.level >= SPLITS else 1
+
+
 def _write(path: Path, backup: Backup) -> None:
     document = {
         "woodpecker": "backup",
-        "format": FORMAT,
+        "format": _format_of(backup),
         "logs": backup.logs,
         "tails": backup.tails,
         "records": {key: base64.b64encode(v).decode() for key, v in backup.records.items()},

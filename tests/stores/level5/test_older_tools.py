@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 from tests.integration.cluster_kit import command
 from tests.integration.released_kit import released_env
@@ -13,7 +14,7 @@ import woodpecker as wp
 from woodpecker.streaming.standalone import Standalone
 
 
-async def test_a_backup_that_the_older_version_has_restored_opens(tmp_path):
+async def test_the_older_version_refuses_a_new_backup_and_does_not_damage_one_of_format_1(tmp_path):
     original, backup, restored = (str(tmp_path / name) for name in ("store", "backup", "restored"))
     async with wp.connect(original) as store, Standalone(store) as alone, alone.connect() as client:
         channel = await client.create_channel("jobs")
@@ -21,7 +22,12 @@ async def test_a_backup_that_the_older_version_has_restored_opens(tmp_path):
         # A queue makes the restore write a checkpoint, and the log has nothing yet that it refuses.
         await acknowledge(channel.subscribe("queue", shared=True), [0])
         ask(original, "backup", backup)
-    command("--store", restored, "restore", backup, env=released_env(tmp_path, "27bd2caa"))
+    restore, older = ("--store", restored, "restore", backup), released_env(tmp_path, "27bd2caa")
+    assert b"written by a newer version" in command(*restore, env=older, code=3)
+    # The older version gives its own backups format 1, whatever the level of the store.
+    index = tmp_path / "backup" / "backup.json"
+    index.write_text(json.dumps({**json.loads(index.read_text()), "format": 1}))
+    command(*restore, env=older)
     async with (
         asyncio.timeout(TIMEOUT_S),
         wp.connect(restored) as store,

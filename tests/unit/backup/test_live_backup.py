@@ -299,3 +299,11 @@ async def test_a_restore_waits_for_listings_that_lag(tmp_path, monkeypatch):
     monkeypatch.setattr(MemoryObjectStore, "list", late)
     async with restored(tmp_path) as (_, member):
         assert VCID + 1 in member.leader.sequencer.fold.vchannels
+
+
+@pytest.mark.parametrize(("level", "expected"), [(4, 1), (5, 2)])
+@on_virtual_time
+async def test_the_format_of_a_backup_rises_only_with_the_feature_level(tmp_path, level, expected):
+    async with one_node(level=level) as (cluster, _):
+        await back_up(cluster, tmp_path)
+    assert json.loads((tmp_path / "backup.json").read_text())["format"] == expected
