@@ -50,6 +50,7 @@ async def test_an_unknown_part_is_refused(tmp_path):
 
 
 @pytest.mark.integration
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "part",
     [pytest.param(one, marks=() if one == "lone" else pytest.mark.slow) for one in targets.PARTS],
