@@ -178,7 +178,12 @@ def _tls_context(registry: SchemaRegistry) -> ssl.SSLContext:
     files = registry.tls_ca, registry.tls_cert, registry.tls_key
     ca, certificate, key = (expanded(file) if file else None for file in files)
     try:
-        context = ssl.create_default_context(cafile=ca)
+        if ca is None:
+            context = ssl.create_default_context()
+        else:
+            # From Python 3.13 on, the default context demands extensions that many private CAs lack.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.load_verify_locations(ca)
         if certificate is not None:
             # Without a password, OpenSSL would prompt for that of an encrypted key.
             context.load_cert_chain(certificate, key, password="")

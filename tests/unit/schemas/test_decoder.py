@@ -97,7 +97,8 @@ def test_the_setting_is_needed_and_is_shown_without_its_password(tmp_path, monke
 
 async def test_tls_checks_both_certificates(tmp_path):
     files = make_certificates(tmp_path)
-    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca_file)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_verify_locations(files.ca_file)
     tls.load_cert_chain(files.server_certificate_file, files.server_key_file)
     tls.verify_mode = ssl.CERT_REQUIRED
     with serving(tls) as registry:

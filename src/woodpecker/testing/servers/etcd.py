@@ -194,7 +194,8 @@ class EtcdCluster:
         scheme, context = "http", None
         if self.certificates is not None:
             scheme = "https"
-            context = ssl.create_default_context(cafile=self.certificates.ca_file)
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.load_verify_locations(self.certificates.ca_file)
             context.load_cert_chain(
                 self.certificates.client_certificate_file, self.certificates.client_key_file
             )
