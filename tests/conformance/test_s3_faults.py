@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import os
 import sys
 
 import pytest
 from tests.conformance.patience import patient_settings
+from tests.processes import clean_env, running_async
 
 from woodpecker.errors import (
     AlreadyExists,
@@ -250,12 +250,10 @@ asyncio.run(main())
 
 async def test_a_process_may_end_right_after_a_request(seaweed):
     async def run(number):
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", EXIT_RIGHT_AFTER_A_REQUEST, seaweed.url(), f"exit/{number}",
-            env={**os.environ, **seaweed.credentials, "PYTHONPATH": os.pathsep.join(sys.path)},
-            stderr=asyncio.subprocess.PIPE,
-        )  # fmt: skip
-        _, errors = await process.communicate()
+        argv = sys.executable, "-c", EXIT_RIGHT_AFTER_A_REQUEST, seaweed.url(), f"exit/{number}"
+        env = clean_env(**seaweed.credentials)
+        async with running_async(argv, env=env, stderr=asyncio.subprocess.PIPE) as process:
+            _, errors = await process.communicate()
         return process.returncode, errors
 
     for first in range(0, 24, 4):

@@ -6,7 +6,7 @@ import os
 from contextlib import ExitStack
 
 import pytest
-from tests.integration.cluster_kit import clean_env
+from tests.processes import clean_env
 
 pytest.register_assert_rewrite(
     *(

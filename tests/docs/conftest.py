@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 from tests.docs.pages import ROOT
+from tests.processes import spawn
 
 from woodpecker.host.ports import free_port
 
@@ -67,11 +68,8 @@ class Shell:
     def serve(self, command: str, ready: Callable[[str], bool]) -> str:
         """Start a server; return the line that tells that it is ready."""
         errors = self.directory / f"errors-{len(self._servers)}"
-        with errors.open("wb") as stderr:
-            server = subprocess.Popen(
-                ["sh", "-c", self.text(command).replace("woodpecker ", "exec woodpecker ", 1)], env=self.env, cwd=self.directory,
-                stdout=subprocess.PIPE, stderr=stderr, text=True,
-            )  # fmt: skip
+        argv = "sh", "-c", self.text(command).replace("woodpecker ", "exec woodpecker ", 1)
+        server = spawn(argv, env=self.env, cwd=self.directory, stderr=errors, text=True)
         self._servers.append(server)
         assert server.stdout is not None
         line = next((line for line in server.stdout if ready(line)), None)

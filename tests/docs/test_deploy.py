@@ -22,7 +22,7 @@ from tests.docs import deploy_files
 from tests.docs.deploy_files import DEPLOY
 from tests.docs.kafka_client import PATIENCE_S, produce_and_consume
 from tests.docs.pages import ROOT
-from tests.integration.cluster_kit import clean_env
+from tests.processes import clean_env, running
 
 WOODPECKER = (sys.executable, "-m", "woodpecker")
 FILES = (deploy_files.unit, deploy_files.container, deploy_files.compose, deploy_files.kubernetes)
@@ -47,15 +47,14 @@ def started(launch, number, directory, env, program):
         return word.replace("/var/lib/woodpecker", str(directory / str(number)))
 
     env = {name: local(value) for name, value in launch.env.items()} | env
-    with (directory / f"{number}.log").open("wb") as log:
-        argv = [*program, *map(local, launch.args)]
-        process = subprocess.Popen(argv, env=env, stdout=log, stderr=log, cwd=directory)
-    try:
-        yield process, env
-    finally:
-        process.terminate()
-        code = process.wait(60)
-    assert code == 0, (directory / f"{number}.log").read_text()
+    argv, log = [*program, *map(local, launch.args)], directory / f"{number}.log"
+    with running(argv, env=env, stdout=log, stderr=log, cwd=directory) as process:
+        try:
+            yield process, env
+        finally:
+            process.terminate()
+            code = process.wait(60)
+    assert code == 0, log.read_text()
 
 
 def login(env, program):

@@ -9,7 +9,7 @@ import yaml
 from tests.docs.deploy_files import pod_launch
 from tests.docs.manifests import MANIFESTS, generated, helm
 from tests.docs.test_deploy import address_of, check_serves_kafka
-from tests.integration.cluster_kit import clean_env
+from tests.processes import clean_env
 
 from woodpecker.testing.servers.certificates import make_certificates
 

@@ -9,16 +9,16 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from tests.processes import COMMAND, clean_env, spawn
 from typer.testing import CliRunner
 
 import woodpecker as wp
@@ -26,36 +26,7 @@ from woodpecker.cli.main import app
 from woodpecker.client.writer import LogWriter
 from woodpecker.host.ports import reserve
 
-SRC = Path(__file__).resolve().parents[2] / "src"
-COMMAND = [sys.executable, "-m", "woodpecker"]
 START_TIMEOUT_S, STOP_TIMEOUT_S = 60.0, 30.0
-
-
-def clean_env(**more: str) -> dict[str, str]:
-    """No settings of whoever runs the tests."""
-    strange = ("WOODPECKER_", "XDG_", "AWS_")
-    keep = {k: v for k, v in os.environ.items() if not k.startswith(strange)}
-    # Without keys, the SDK would ask the cloud's metadata service for the machine's role.
-    return {**keep, "PYTHONPATH": str(SRC), "AWS_METADATA_ENDPOINT": "http://127.0.0.1:9", **more}
-
-
-def spawn(
-    argv: Sequence[str | Path],
-    *,
-    stdout: Path | int | None = subprocess.PIPE,
-    stderr: Path | int | None = None,
-    env: dict[str, str] | None = None,
-    cwd: Path | None = None,
-) -> subprocess.Popen[bytes]:
-    """Starts a process without input, in a clean environment. Output to a path is appended."""
-    with contextlib.ExitStack() as files:
-        out, err = (
-            files.enter_context(sink.open("ab")) if isinstance(sink, Path) else sink
-            for sink in (stdout, stderr)
-        )
-        return subprocess.Popen(
-            argv, env=env or clean_env(), cwd=cwd, stdin=subprocess.DEVNULL, stdout=out, stderr=err
-        )
 
 
 def command(

@@ -7,7 +7,7 @@ import tarfile
 from pathlib import Path
 
 import pytest
-from tests.integration.cluster_kit import clean_env
+from tests.processes import clean_env
 
 ROOT = Path(__file__).resolve().parents[2]
 RELEASED = "73890b9"

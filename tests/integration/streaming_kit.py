@@ -9,7 +9,8 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-from tests.integration.cluster_kit import COMMAND, quick_command, spawn
+from tests.integration.cluster_kit import quick_command
+from tests.processes import COMMAND, spawn
 
 from woodpecker.app.streaming import connect
 from woodpecker.errors import WoodpeckerError

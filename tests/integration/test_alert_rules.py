@@ -9,7 +9,7 @@ import subprocess
 
 import pytest
 from tests.docs.pages import ROOT
-from tests.integration.cluster_kit import clean_env
+from tests.processes import clean_env
 
 MONITORING = ROOT / "deploy" / "monitoring"
 pytestmark = pytest.mark.skipif(not shutil.which("promtool"), reason="apt install prometheus")

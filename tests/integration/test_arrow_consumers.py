@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.integration.cluster_kit import clean_env, spawn
+from tests.processes import clean_env, spawn
 
 import woodpecker as wp
 from woodpecker import blocking

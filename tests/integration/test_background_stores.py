@@ -7,9 +7,11 @@ import random
 import shutil
 import signal
 import sys
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
+from tests.processes import running_async
 
 import woodpecker as wp
 from woodpecker.client.background import BackgroundWorker
@@ -22,7 +24,6 @@ from woodpecker.errors import Corrupt
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 SMALL = 64 << 10
-ROOT = Path(__file__).parents[2]
 
 
 @pytest.fixture(autouse=True)
@@ -167,12 +168,12 @@ async def test_workers_killed_again_and_again_lose_nothing(tmp_path: Path) -> No
     """Two of them at a time, beside a writer that never notices."""
     store = tmp_path / "store"
     chance = random.Random(11)
-    async with wp.connect(store, background=False) as client:
+    async with wp.connect(store, background=False) as client, AsyncExitStack() as stack:
         log = await client.create_log("orders", mode="file", segment_max_bytes=SMALL)
         writer = await log.open_writer()
         seq = 0
         for _ in range(3):
-            workers = await asyncio.gather(_start(store), _start(store))
+            workers = await asyncio.gather(_start(stack, store), _start(stack, store))
             until = asyncio.get_running_loop().time() + 0.05 + chance.random() / 6
             while asyncio.get_running_loop().time() < until:
                 assert await writer.append(payload(seq)) == seq
@@ -198,12 +199,9 @@ async def test_workers_killed_again_and_again_lose_nothing(tmp_path: Path) -> No
         assert left == {s.sealed.key async for s in env.segments(manifest) if s.sealed is not None}
 
 
-async def _start(store: Path) -> asyncio.subprocess.Process:
-    worker = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", WORKER, str(store),
-        stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
-        env={"PYTHONPATH": str(ROOT / "src")},
-    )  # fmt: skip
+async def _start(stack: AsyncExitStack, store: Path) -> asyncio.subprocess.Process:
+    argv = sys.executable, "-c", WORKER, store
+    worker = await stack.enter_async_context(running_async(argv, stderr=asyncio.subprocess.PIPE))
     assert worker.stdout is not None
     assert (await worker.stdout.readline()).strip() == b"ready"
     return worker

@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import pytest
-from tests.integration.cluster_kit import clean_env
+from tests.processes import clean_env
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 import xxhash
+from tests.processes import spawn
 
 from woodpecker.codec import keys
 
@@ -64,7 +65,7 @@ def _fails(env, code: int, *args: str, stdin: bytes | None = None) -> str:
 
 
 def _start(env, *args: str, **more) -> subprocess.Popen[bytes]:
-    return subprocess.Popen([*MAIN, *args], env=env, stderr=subprocess.PIPE, **more)
+    return spawn([*MAIN, *args], env=env, stderr=subprocess.PIPE, **more)
 
 
 def _end(process: subprocess.Popen[bytes]) -> tuple[int, bytes]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
-from tests.integration.cluster_kit import clean_env
 from tests.integration.streaming_kit import up
+from tests.processes import clean_env
 
 PROGRAM = """
 import atexit, sys

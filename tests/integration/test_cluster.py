@@ -9,14 +9,8 @@ import signal
 from pathlib import Path
 
 import pytest
-from tests.integration.cluster_kit import (
-    Load,
-    clean_env,
-    command,
-    dev_cluster,
-    quick_command,
-    read_all,
-)
+from tests.integration.cluster_kit import Load, command, dev_cluster, quick_command, read_all
+from tests.processes import clean_env
 
 import woodpecker as wp
 from woodpecker.core.ids import Kind

@@ -9,14 +9,8 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 import pytest
-from tests.integration.cluster_kit import (
-    COMMAND,
-    Process,
-    clean_env,
-    command,
-    dev_cluster,
-    read_all,
-)
+from tests.integration.cluster_kit import Process, command, dev_cluster, read_all
+from tests.processes import COMMAND, clean_env
 
 import woodpecker as wp
 from woodpecker.core.ids import Kind

@@ -16,8 +16,8 @@ from playwright.sync_api import expect
 from tests.docs import pages
 from tests.integration.access_kit import TOPIC, Secured
 from tests.integration.browser_kit import chromium, done, watched
-from tests.integration.cluster_kit import clean_env, spawn
 from tests.integration.console_kit import ask
+from tests.processes import clean_env, spawn
 
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port

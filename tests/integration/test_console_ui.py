@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 from tests.integration.browser_kit import chromium, watched
-from tests.integration.cluster_kit import COMMAND, clean_env, command, spawn
+from tests.integration.cluster_kit import command
+from tests.processes import COMMAND, clean_env, spawn
 
 
 @pytest.fixture

@@ -8,9 +8,9 @@ import re
 from functools import partial
 
 import pytest
-from tests.integration import cluster_kit
-from tests.integration.cluster_kit import clean_env, quick_command
+from tests.integration.cluster_kit import quick_command
 from tests.integration.streaming_kit import Sender, Serving
+from tests.processes import clean_env
 
 from woodpecker.bench.servers import started
 from woodpecker.streaming import connect
@@ -22,7 +22,7 @@ CREDENTIALS = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
 async def test_the_cost_of_all_workers_is_shown_beside_the_limit(tmp_path, monkeypatch):
     for name, value in CREDENTIALS.items():
         monkeypatch.setenv(name, value)
-    monkeypatch.setattr(cluster_kit, "clean_env", partial(clean_env, **CREDENTIALS))
+    monkeypatch.setattr("tests.processes.clean_env", partial(clean_env, **CREDENTIALS))
     async with started("localbucket") as place:
         store = ("--store", place.storage, "--metadata", (tmp_path / "metadata").as_uri())
         flags = ("--port", "0", "--kafka", "off", "--workers", "2", "--max-cost-per-month", "100")

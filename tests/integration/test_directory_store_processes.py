@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import sys
+
+from tests.processes import running_async
 
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.local import LocalObjectStore
@@ -40,18 +41,12 @@ asyncio.run(main(*sys.argv[1:]))
 
 async def test_rivals_killed_at_any_time_lose_nothing_they_reported(tmp_path):
     root = tmp_path / "root"
-    env = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
 
     async def rival(name, reports):
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", COUNTER, str(root), name, env=env,
-            stdout=asyncio.subprocess.PIPE,
-        )  # fmt: skip
-        assert process.stdout is not None
-        reported = [int(await process.stdout.readline()) for _ in range(reports)]
-        process.kill()
-        rest = await process.stdout.read()
-        await process.wait()
+        async with running_async([sys.executable, "-c", COUNTER, root, name]) as process:
+            reported = [int(await process.stdout.readline()) for _ in range(reports)]
+            process.kill()
+            rest, _ = await process.communicate()
         return name, len(reported) + rest.count(b"\n")
 
     done = await asyncio.gather(*(rival(f"p{n}", 15 + 7 * n) for n in range(4)))

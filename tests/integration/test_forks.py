@@ -8,7 +8,8 @@ import textwrap
 
 import pytest
 import pytest_asyncio
-from tests.integration.cluster_kit import clean_env, dev_cluster
+from tests.integration.cluster_kit import dev_cluster
+from tests.processes import clean_env
 
 from woodpecker.host.programs import HOW_TO_GET_ETCD, HOW_TO_GET_S3, find_etcd, find_weed
 

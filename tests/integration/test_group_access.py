@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
 from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
@@ -20,7 +19,7 @@ from tests.integration.access_kit import (
     members,
     offsets,
 )
-from tests.integration.cluster_kit import COMMAND, clean_env
+from tests.processes import COMMAND, running
 
 from woodpecker.errors import Unavailable
 from woodpecker.kafka.wire import groups_api as groups
@@ -239,14 +238,11 @@ async def test_the_ui_command_gets_in_with_the_store(service):
     words = [*COMMAND, "--store", service.store, "ui", "--http", "127.0.0.1:0"]
 
     def look():
-        with subprocess.Popen(words, env=clean_env(), stdout=subprocess.PIPE, text=True) as ui:
-            try:
-                link = urlsplit(ui.stdout.readline().split()[1])
-                headers = {"Authorization": f"Bearer {link.fragment.removeprefix('key=')}"}
-                urls = [f"http://{link.netloc}/api/v1/{page}" for page in ("channels", "groups")]
-                return [urlopen(Request(url, headers=headers), timeout=30).read() for url in urls]
-            finally:
-                ui.kill()
+        with running(words, text=True) as ui:
+            link = urlsplit(ui.stdout.readline().split()[1])
+            headers = {"Authorization": f"Bearer {link.fragment.removeprefix('key=')}"}
+            urls = [f"http://{link.netloc}/api/v1/{page}" for page in ("channels", "groups")]
+            return [urlopen(Request(url, headers=headers), timeout=30).read() for url in urls]
 
     channels, found = await asyncio.to_thread(look)
     assert TOPIC.encode() in channels

@@ -11,8 +11,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.integration.cluster_kit import clean_env, command, quick_command
+from tests.integration.cluster_kit import command, quick_command
 from tests.integration.streaming_kit import Sender, judge, payloads
+from tests.processes import clean_env
 from tests.unit.cli.kit import Cli
 
 from woodpecker.app.streaming import connect

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from tests.processes import running
 
 from woodpecker.testing.servers.network import Network, why_not
 from woodpecker.testing.servers.process import Host
@@ -94,17 +94,14 @@ with Network(["a"]) as network:
     subprocess.Popen(host.command(argv), pass_fds=host.pass_fds)
     time.sleep(600)
 """
-    parent = subprocess.Popen([sys.executable, "-c", script], stdout=subprocess.PIPE, text=True)
-    assert parent.stdout is not None
-    child = int(parent.stdout.readline())
-    assert os.readlink(f"/proc/{child}/ns/net") != os.readlink("/proc/self/ns/net")
-    parent.send_signal(signal.SIGKILL)
-    parent.wait()
+    with running([sys.executable, "-c", script]) as parent:
+        child = int(parent.stdout.readline())
+        assert os.readlink(f"/proc/{child}/ns/net") != os.readlink("/proc/self/ns/net")
+        parent.kill()
     until = time.monotonic() + 30
     while Path(f"/proc/{child}").exists() and "Z" not in _state(child):
         assert time.monotonic() < until, "it outlives its parent"
         time.sleep(0.01)
-    parent.stdout.close()
 
 
 def _state(pid: int) -> str:

@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from tests.processes import running
 from tests.unit.logstore.node_kit import NAME, Writer, ask, verdict
 
 from woodpecker.codec.messages import Appended, Fence, RefusedReply, Voted
@@ -135,18 +136,13 @@ def run_victim(path: Path, first: int, after_s: float) -> str:
         "from tests.integration.test_node_kill import victim; "
         "asyncio.run(victim(Path(sys.argv[1]), int(sys.argv[2])))"
     )
-    process = subprocess.Popen(
-        [sys.executable, "-c", code, str(path), str(first)],
-        cwd=ROOT, env=os.environ | {"PYTHONPATH": f"src:{ROOT}"}, stdout=subprocess.PIPE, text=True,
-    )  # fmt: skip
-    assert process.stdout is not None
-    first_lines = process.stdout.readline() + process.stdout.readline()
-    try:
-        process.wait(after_s)
-    except subprocess.TimeoutExpired:
-        process.kill()
-    rest = process.stdout.read()
-    process.stdout.close()
+    with running([sys.executable, "-c", code, path, str(first)], cwd=ROOT, text=True) as process:
+        first_lines = process.stdout.readline() + process.stdout.readline()
+        try:
+            process.wait(after_s)
+        except subprocess.TimeoutExpired:
+            process.kill()
+        rest = process.stdout.read()
     assert process.wait() == -9, "it was alive until it was killed"
     return first_lines + rest
 

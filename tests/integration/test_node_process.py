@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
-from tests.integration.cluster_kit import COMMAND, spawn
+from tests.processes import COMMAND, spawn
 
 import woodpecker as wp
 from woodpecker.codec.messages import Done, Ping

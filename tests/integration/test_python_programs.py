@@ -15,8 +15,8 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-from tests.integration.cluster_kit import SRC, clean_env, spawn
 from tests.integration.streaming_kit import up
+from tests.processes import SRC, clean_env, spawn
 
 import woodpecker as wp
 from woodpecker.host.ports import free_port

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.integration.access_kit import Secured
 from tests.integration.released_kit import released_env
+from tests.processes import running_async
 
 from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.core.slots import slot_of
@@ -41,7 +42,7 @@ async def split_off(client, numbers):
 
 
 async def test_busy_and_idle_handles_of_a_released_client_follow_two_splits(tmp_path):
-    env, service, program = released_env(tmp_path, "27bd2caa"), Secured(tmp_path), None
+    env, service = released_env(tmp_path, "27bd2caa"), Secured(tmp_path)
     server = service.process
     server.argv += ["--pchannels", "1"]
     try:
@@ -53,8 +54,11 @@ async def test_busy_and_idle_handles_of_a_released_client_follow_two_splits(tmp_
         server.argv = [*server.argv[: server.argv.index("--kafka")], "--workers", "2"]
         await server.start()
         argv = sys.executable, PROGRAM, f"grpc://{server.address}", service.keys["ann"]
-        program = await asyncio.create_subprocess_exec(*argv, env=env, stdin=PIPE, stdout=PIPE)
-        async with asyncio.timeout(90), service.client() as client:
+        async with (
+            running_async(argv, env=env, stdin=PIPE) as program,
+            asyncio.timeout(90),
+            service.client() as client,
+        ):
             assert await program.stdout.readline() == b"ready\n"
             await split_off(client, [1, 2])
             await split_off(client, [2])
@@ -64,6 +68,3 @@ async def test_busy_and_idle_handles_of_a_released_client_follow_two_splits(tmp_
         assert "Traceback" not in server.log
     finally:
         server.cleanup()
-        if program is not None and program.returncode is None:
-            program.kill()
-            await program.wait()

@@ -8,12 +8,12 @@ from contextlib import AsyncExitStack, suppress
 
 import pytest
 from tests.integration.released_kit import released_env
+from tests.processes import running_async
 
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.flood import ENTRY_BYTES, flooding
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.payloads import make_pool
-from woodpecker.bench.processes import end
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import open_target
 from woodpecker.client.sealing import seal_log
@@ -62,11 +62,10 @@ async def test_nothing_acknowledged_is_lost(tmp_path, monkeypatch):
         writer = await (await target.create_log(client, "flood")).open_writer()
         keys = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
         env = released_env(tmp_path, "81fc9c8") | keys
-        released = await asyncio.create_subprocess_exec(
-            sys.executable, "-c", RELEASED_PROGRAM, target.url, env=env,
-            stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-        )  # fmt: skip
-        stack.push_async_callback(end, released)
+        argv = sys.executable, "-c", RELEASED_PROGRAM, target.url
+        released = await stack.enter_async_context(
+            running_async(argv, env=env, stdin=asyncio.subprocess.PIPE)
+        )
         assert await released.stdout.readline() == b"0\n"
 
         def is_wide_and_grown():

@@ -12,6 +12,7 @@ from contextlib import ExitStack
 
 import pytest
 from tests.integration.streaming_kit import payloads
+from tests.processes import running
 
 import woodpecker as wp
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
@@ -47,10 +48,9 @@ def start(tmp_path, monkeypatch, caplog):
 
         def started(url, metadata=""):
             argv = [sys.executable, "-c", PROGRAM, url, metadata]
-            process = subprocess.Popen(
-                argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
+            process = stack.enter_context(
+                running(argv, env=os.environ, stdin=subprocess.PIPE, bufsize=0)
             )
-            stack.callback(stack.enter_context(process).kill)
             send(process, b"first")
             return process
 

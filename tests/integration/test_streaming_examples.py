@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 import sys
 from pathlib import Path
 
 import pytest
-from tests.integration.cluster_kit import clean_env
 from tests.integration.streaming_kit import up
+from tests.processes import output_of
 
 from woodpecker.streaming import connect
 
@@ -29,12 +28,7 @@ async def service(tmp_path):
 
 async def program(*argv: str) -> list[str]:
     """The lines it prints."""
-    process = await asyncio.create_subprocess_exec(
-        *argv, env=clean_env(), stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
-    )
-    out, err = await asyncio.wait_for(process.communicate(), 120)
-    assert process.returncode == 0, err.decode()
-    return out.decode().splitlines()
+    return (await output_of(argv)).splitlines()
 
 
 async def test_by_reflection_or_generated_code_alone(service):

@@ -8,8 +8,9 @@ import signal
 import socket
 
 import pytest
-from tests.integration.cluster_kit import clean_env, command
+from tests.integration.cluster_kit import command
 from tests.integration.streaming_kit import Sender, Serving, judge, payloads, run, up
+from tests.processes import clean_env
 
 from woodpecker.app.streaming import connect
 from woodpecker.testing.servers.certificates import make_certificates

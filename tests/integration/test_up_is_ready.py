@@ -8,8 +8,8 @@ import signal
 import subprocess
 
 import pytest
-from tests.integration.cluster_kit import clean_env
 from tests.integration.streaming_kit import up
+from tests.processes import clean_env
 
 import woodpecker as wp
 from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS

@@ -8,8 +8,8 @@ import sys
 from zlib import crc32
 
 import pytest
-from tests.integration.cluster_kit import clean_env
 from tests.integration.released_kit import released_env
+from tests.processes import clean_env
 
 import woodpecker as wp
 from woodpecker.client.retention import drop_trimmed

@@ -1,10 +1,9 @@
 from __future__ import annotations
 
-import asyncio
 import json
 
 import pytest
-from tests.integration.cluster_kit import COMMAND, clean_env
+from tests.processes import COMMAND, running_async
 
 pytestmark = pytest.mark.slow
 
@@ -12,10 +11,8 @@ pytestmark = pytest.mark.slow
 async def test_both_systems_are_measured_in_turn(tmp_path):
     words = ("--quick", "--size", "100", "--rate", "100", "--pairs", "1", "--seconds", "0.2")
     argv = ("bench", "kafka", "--store", str(tmp_path), *words, "--json", "-")
-    process = await asyncio.create_subprocess_exec(
-        *COMMAND, *argv, env=clean_env(), stdout=asyncio.subprocess.PIPE
-    )
-    out, _ = await process.communicate()
+    async with running_async([*COMMAND, *argv]) as process:
+        out, _ = await process.communicate()
     rows = json.loads(out)["rows"]
     loads = {
         name: [row["name"] for row in rows if row["name"].startswith(name)]
@@ -28,10 +25,8 @@ async def test_both_systems_are_measured_in_turn(tmp_path):
 async def test_the_keyed_load_runs_with_both_clients_on_both_systems(tmp_path):
     words = ("--quick", "--partitions", "8", "--rate", "100")
     argv = ("bench", "kafka", "--store", str(tmp_path), *words, "--json", "-")
-    process = await asyncio.create_subprocess_exec(
-        *COMMAND, *argv, env=clean_env(), stdout=asyncio.subprocess.PIPE
-    )
-    out, _ = await process.communicate()
+    async with running_async([*COMMAND, *argv]) as process:
+        out, _ = await process.communicate()
     rows = json.loads(out)["rows"]
     assert [row["name"].split(",")[0] for row in rows] == ["librdkafka", "java"]
     for row in rows:
@@ -42,10 +37,8 @@ async def test_the_keyed_load_runs_with_both_clients_on_both_systems(tmp_path):
 
 async def test_transactions_are_measured_on_a_directory_a_bucket_and_kafka(tmp_path):
     argv = ("bench", "kafka", "--store", str(tmp_path), "--quick", "--transactions", "--json", "-")
-    process = await asyncio.create_subprocess_exec(
-        *COMMAND, *argv, env=clean_env(), stdout=asyncio.subprocess.PIPE
-    )
-    out, _ = await process.communicate()
+    async with running_async([*COMMAND, *argv]) as process:
+        out, _ = await process.communicate()
     rows = [row for row in json.loads(out)["rows"] if "commits" in row["name"]]
     assert len(rows) == 9
     assert all(row["figures"]["entries_s"] > 0 < row["figures"]["p50_ms"] for row in rows)

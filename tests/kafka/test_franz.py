@@ -10,13 +10,13 @@ import asyncio
 import itertools
 import os
 import re
-import subprocess
 import time
 
 import pytest
 from tests.integration.test_members import Cluster
 from tests.kafka.conftest import built_by_go
 from tests.kafka.test_cluster import start_for_kafka
+from tests.processes import running_async
 
 PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
 BALANCERS = ("range", "cooperative-sticky", "cooperative-sticky/static")
@@ -64,12 +64,8 @@ async def run_under_strikes(program, test, strike, directory, notify):
     try:
         seeds = ",".join(await start_for_kafka(cluster))
         env = os.environ | {"KGO_SEEDS": seeds, "KGO_TEST_RECORDS": "50000"}
-        with output.open("w") as file:
-            running = await asyncio.create_subprocess_exec(
-                *argv, env=env, stdout=file, stderr=subprocess.STDOUT
-            )
         overdue_s = time.monotonic() + OVERDUE_S
-        try:
+        async with running_async(argv, env=env, stdout=output, stderr=output) as running:
             for strikes in itertools.count():
                 await asyncio.sleep(PAUSE_S)
                 if running.returncode is not None:
@@ -79,10 +75,6 @@ async def run_under_strikes(program, test, strike, directory, notify):
                     await running.wait()
                     break
                 await strike(cluster, strikes)
-        finally:
-            if running.returncode is None:
-                running.kill()
-            await running.wait()
     finally:
         await asyncio.gather(*(member.stop() for member in cluster.members))
     said = [line.strip() for line in output.read_text().splitlines() if not line.startswith("[")]

@@ -19,8 +19,9 @@ from confluent_kafka.admin import (
     ResourcePatternType,
     ResourceType,
 )
-from tests.integration.cluster_kit import clean_env, command
+from tests.integration.cluster_kit import command
 from tests.integration.streaming_kit import up
+from tests.processes import clean_env
 
 from woodpecker.testing.servers.certificates import make_certificates
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import subprocess
+import os
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +20,7 @@ from tests.day.clients.cli import CliClient
 from tests.day.services import Standalone, ThreeMembers
 from tests.day.stores import Location
 from tests.kafka.conftest import CACHE, JAVA, SETTINGS
+from tests.processes import running
 from tests.unit.cli.kit import Cli
 
 from woodpecker.bench.peers.base import NotHere
@@ -215,9 +216,7 @@ class Migration:
             "--topics",
             "orders*",
         ]
-        process = self.cleanup.enter_context(subprocess.Popen(argv))
-        self.cleanup.callback(process.kill)
-        return process
+        return self.cleanup.enter_context(running(argv, env=os.environ, stdout=None))
 
     def lags(self):
         done = self.cli("-o", "json", "mirror", "status")

@@ -11,6 +11,7 @@ from confluent_kafka import Consumer, TopicPartition
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import run
 from tests.kafka.conftest import up_for_kafka
+from tests.processes import running_async
 from tests.unit.backup.kit import send
 
 import woodpecker as wp
@@ -66,9 +67,7 @@ def kafka_reader(stack, address, kind):
 
 async def native_reader(stack, address, kind, env):
     argv = (sys.executable, "-c", NATIVE_READER, address, kind)
-    process = await asyncio.create_subprocess_exec(*argv, env=env, stdout=asyncio.subprocess.PIPE)
-    stack.push_async_callback(process.communicate)
-    stack.callback(process.kill)
+    process = await stack.enter_async_context(running_async(argv, env=env))
 
     async def take():
         return int(await process.stdout.readline())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
+from contextlib import AsyncExitStack
 
 import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
@@ -22,8 +22,10 @@ from tests.kafka.conftest import CACHE, JAVA, built_by_javac
 from tests.kafka.test_cluster import PARTITIONS, TIMEOUT_S, Sending, more, start_for_kafka
 from tests.kafka.test_same_answers import HERE, lines_of
 from tests.kafka.test_up import send, service  # noqa: F401  a fixture
+from tests.processes import running_async
 
 from woodpecker.bench.peers.kafka_server import kafka_jars, kafka_server
+from woodpecker.runtime.tasks import cancel_and_wait
 
 ALL = "[m0#1, m1#1, m2#1, m3#1, m4#1, m5#1]"
 SEEN = [
@@ -126,7 +128,8 @@ async def test_java_follows_leaders_that_are_killed(tmp_path):
             if line.startswith(b"took "):
                 took.add(int(line.split()[1]))
 
-    try:
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(lambda: asyncio.gather(*(one.stop() for one in cluster.members)))
         everywhere = ",".join(await start_for_kafka(cluster))
         admin = AdminClient({"bootstrap.servers": everywhere})
         made = admin.create_topics([NewTopic("orders", PARTITIONS, 3)])["orders"]
@@ -138,8 +141,8 @@ async def test_java_follows_leaders_that_are_killed(tmp_path):
         await asyncio.to_thread(admin.incremental_alter_configs([resource])[resource].result)
         for version in (None, "4.4.0"):
             argv = [*await java("ShareWorker", version=version), everywhere, "orders", "g"]
-            workers.append(await asyncio.create_subprocess_exec(*argv, stdout=subprocess.PIPE))
-        listening = asyncio.gather(*map(listen, workers))
+            workers.append(await stack.enter_async_context(running_async(argv)))
+            stack.push_async_callback(cancel_and_wait, asyncio.create_task(listen(workers[-1])))
         sending = Sending(everywhere)
         sending.start()
         for member in cluster.members[:2]:
@@ -155,10 +158,3 @@ async def test_java_follows_leaders_that_are_killed(tmp_path):
             while took != sending.acked.keys():
                 await asyncio.sleep(0.1)
         assert [worker.returncode for worker in workers] == [None, None]
-        listening.cancel()
-    finally:
-        for worker in workers:
-            if worker.returncode is None:
-                worker.kill()
-            await worker.wait()
-        await asyncio.gather(*(member.stop() for member in cluster.members))

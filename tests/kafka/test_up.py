@@ -8,8 +8,8 @@ import subprocess
 
 import pytest
 from confluent_kafka import Consumer, Producer
-from tests.integration.cluster_kit import COMMAND, clean_env
 from tests.integration.streaming_kit import run, up
+from tests.processes import COMMAND, clean_env
 
 TIMEOUT_S = 30
 

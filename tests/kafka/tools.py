@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import shlex
 from base64 import b64decode
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from tests.kafka.conftest import CACHE, built_by_javac
+from tests.processes import running_async
 
 from woodpecker.bench.peers.kafka_server import kafka_jars
 
@@ -63,11 +64,5 @@ class Tools:
 async def kafka_tools():
     source = Path(__file__).with_name("ToolShell.java")
     argv = await asyncio.to_thread(built_by_javac, await kafka_jars(CACHE), source)
-    pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(*argv, stdin=pipe, stdout=pipe, limit=1 << 24)
-    try:
+    async with running_async(argv, stdin=asyncio.subprocess.PIPE, limit=1 << 24) as process:
         yield Tools(process)
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()

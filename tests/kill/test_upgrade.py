@@ -6,9 +6,10 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from tests.integration.cluster_kit import Load, Process, clean_env, dev_cluster, read_all
+from tests.integration.cluster_kit import Load, Process, dev_cluster, read_all
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import Sender, judge, payloads
+from tests.processes import clean_env
 
 import woodpecker as wp
 from woodpecker.app.streaming import connect

@@ -11,10 +11,11 @@ from functools import partial
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.integration.cluster_kit import clean_env, command
+from tests.integration.cluster_kit import command
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.kafka.test_cluster import PARTITIONS, TIMEOUT_S, Sending
+from tests.processes import clean_env
 
 from woodpecker.app.streaming import connect
 from woodpecker.bench.distant.catch_up import until_quiet

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import ssl
 import subprocess
@@ -11,6 +12,7 @@ import sys
 import pyarrow.parquet
 import pytest
 from tests.docs.pages import blocks
+from tests.processes import running
 
 import woodpecker as wp
 from woodpecker.cli.catalog import LazyCommands
@@ -62,7 +64,7 @@ def test_a_closed_pipe_is_no_error(bucket):
     with wp.blocking.connect(bucket) as client, client.create_log("long").open_writer() as writer:
         writer.append_many([b"x" * 1000] * 5000)
     argv = [sys.executable, "-m", "woodpecker", "--store", bucket, "read", "long"]
-    with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as reader:
+    with running(argv, env=os.environ, stderr=subprocess.PIPE) as reader:
         assert reader.stdout.read(1) == b"x"
         reader.stdout.close()
         assert (reader.stderr.read(), reader.wait()) == (b"", 0)

@@ -8,7 +8,6 @@ messages that key has had. After writing message N, it blocks while the file ``h
 from __future__ import annotations
 
 import asyncio
-import subprocess
 import time
 from collections import defaultdict
 from contextlib import asynccontextmanager, closing
@@ -17,7 +16,7 @@ from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.integration.cluster_kit import clean_env
+from tests.processes import clean_env, spawn
 
 KEYS, PARTITIONS = 10, 2
 TIMEOUT_S = 150
@@ -91,12 +90,9 @@ class Run:
         self.uncommitted = Reader(address, "output", "read_uncommitted")
 
     def start(self):
-        with self._log.open("ab") as log:
-            self._process = subprocess.Popen(
-                [*self.application.argv, self.address], cwd=self.directory,
-                env=clean_env(TMPDIR=str(self.directory), **self.application.env or {}),
-                stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-            )  # fmt: skip
+        argv = [*self.application.argv, self.address]
+        env = clean_env(TMPDIR=str(self.directory), **self.application.env or {})
+        self._process = spawn(argv, cwd=self.directory, env=env, stdout=self._log, stderr=self._log)
 
     def kill(self):
         if self._process is not None:

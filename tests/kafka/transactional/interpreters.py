@@ -26,6 +26,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from tests.kafka.conftest import CACHE, built_by_go, built_by_javac, node_with
+from tests.processes import running_async
 
 from woodpecker.bench.peers.kafka_server import kafka_jars
 
@@ -80,16 +81,9 @@ class Client:
 
 @asynccontextmanager
 async def interpreter(argv, env, address, topic):
-    process = await asyncio.create_subprocess_exec(
-        *argv, address, topic, env=os.environ | env,
-        stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE,
-    )  # fmt: skip
-    try:
+    argv = *argv, address, topic
+    async with running_async(argv, env=os.environ | env, stdin=asyncio.subprocess.PIPE) as process:
         yield Client(process, address, topic)
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.communicate()
 
 
 async def interpreter_for(library, directory):

@@ -8,9 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.integration.cluster_kit import clean_env
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import up
+from tests.processes import clean_env
 from tests.stores.service.contents import ask
 from tests.stores.subscriptions import program
 

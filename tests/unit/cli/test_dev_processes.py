@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from tests.processes import running
 
 from woodpecker.cli.dev.layout import Program
 from woodpecker.cli.dev.processes import Child, stop_all
@@ -98,15 +98,9 @@ asyncio.run(main())
 )
 async def test_children_end_with_a_parent_that_is_killed(tmp_path: Path) -> None:
     root = Path(__file__).resolve().parents[3]
-    parent = subprocess.Popen(
-        [sys.executable, "-c", PARENT, str(tmp_path)], cwd=root, stdout=subprocess.PIPE,
-        env={**os.environ, "PYTHONPATH": f"{root}/src:{root}"},
-    )  # fmt: skip
-    assert parent.stdout is not None
-    with parent.stdout:
+    with running([sys.executable, "-c", PARENT, tmp_path], cwd=root) as parent:
         pid = int(await asyncio.to_thread(parent.stdout.readline))
-    parent.kill()
-    parent.wait()
+        parent.kill()
     async with asyncio.timeout(20):
         while _runs(pid):
             await asyncio.sleep(0.02)

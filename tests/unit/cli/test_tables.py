@@ -6,13 +6,13 @@ import fcntl
 import os
 import pty
 import struct
-import subprocess
 import sys
 import termios
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
+from tests.processes import running
 from tests.unit.cli.kit import Cli
 
 from woodpecker.cli.common.tables import table_lines
@@ -61,14 +61,14 @@ def _on_terminal(columns: int, *args: str) -> list[str]:
     fcntl.ioctl(its, termios.TIOCSWINSZ, struct.pack("HHHH", 24, columns, 0, 0))
     command = [sys.executable, "-m", "woodpecker", *args]
     environ = {"PATH": os.environ["PATH"], "HOME": os.environ["HOME"]}
-    with subprocess.Popen(command, stdin=its, stdout=its, stderr=its, env=environ) as running:
+    with running(command, stdin=its, stdout=its, stderr=its, env=environ) as process:
         os.close(its)
         data = b""
         with suppress(OSError):  # how a terminal ends
             while piece := os.read(ours, 1 << 16):
                 data += piece
         os.close(ours)
-    assert running.returncode == 0, data
+        assert process.wait() == 0, data
     return data.decode().splitlines()
 
 

@@ -15,6 +15,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from tests.processes import spawn
 
 from woodpecker.errors import (
     Conflict,
@@ -31,7 +32,6 @@ from woodpecker.runtime.runtime import SystemRuntime
 
 RUNTIME = SystemRuntime()
 KEY = "meta/log/orders"
-SOURCES = str(Path(__file__).parents[3] / "src")
 PATIENCE_S = 60
 
 ADDER = """
@@ -67,13 +67,8 @@ HOLDER = """
 
 
 def _start(script: str, *arguments: str) -> subprocess.Popen[str]:
-    return subprocess.Popen(
-        [sys.executable, "-c", textwrap.dedent(script), *arguments],
-        env={"PYTHONPATH": SOURCES},
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        text=True,
-    )
+    argv = sys.executable, "-c", textwrap.dedent(script), *arguments
+    return spawn(argv, stdin=subprocess.PIPE, text=True)
 
 
 @pytest.fixture

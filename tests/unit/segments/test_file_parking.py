@@ -9,6 +9,7 @@ import sys
 from collections.abc import AsyncIterator
 
 import pytest
+from tests.processes import output_of
 
 from woodpecker.core.ids import State
 from woodpecker.errors import Fenced, NotWritten
@@ -203,11 +204,7 @@ async def main():
         assert [e.payload async for e in log.read()] == [b"x", b"y", b"y", b"y"]
 asyncio.run(main())
 """
-    process = await asyncio.create_subprocess_exec(
-        sys.executable, "-c", script, str(tmp_path / "store"), stderr=asyncio.subprocess.PIPE
-    )
-    _, errors = await process.communicate()
-    assert process.returncode == 0, errors.decode()[-2000:]
+    await output_of([sys.executable, "-c", script, tmp_path / "store"])
 
 
 async def test_a_parked_writer_gives_its_room_back(store, tmp_path):

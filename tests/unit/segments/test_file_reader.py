@@ -7,12 +7,10 @@ import os
 import random
 import subprocess
 import sys
-from pathlib import Path
-from typing import Any
 
 import pytest
+from tests.processes import running
 
-import woodpecker
 from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import FilePlace, Segment
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable
@@ -212,12 +210,8 @@ async def test_a_reader_is_woken_by_another_process_and_reads_on_after_its_death
 
     monkeypatch.setattr(Wakes, "poll", noted)
     other._wakes._is_missing = not has_inotify
-    writer: Any = subprocess.Popen(
-        [sys.executable, "-c", WRITER, str(directory)],
-        env={**os.environ, "PYTHONPATH": str(Path(woodpecker.__path__[0]).parent)},
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-    )  # fmt: skip
-    try:
+    argv = sys.executable, "-c", WRITER, directory
+    with running(argv, stdin=subprocess.PIPE, text=True) as writer:
         log = FakeLog()
         host, boot, buffer = writer.stdout.readline().split()
         _open_elsewhere(log, host=host, boot=boot, buffer=buffer)
@@ -234,11 +228,6 @@ async def test_a_reader_is_woken_by_another_process_and_reads_on_after_its_death
                     waiting = asyncio.create_task(source.wait_visible(number, 10_000))
                 await waiting
                 seen += payloads_of([block async for block in source.blocks(number)])
-    finally:
-        writer.kill()
-        writer.wait()
-        writer.stdin.close()
-        writer.stdout.close()
     expected = [b"%d" % number for number in range(50)]
     assert seen == expected
     assert payloads_of([block async for block in source.blocks(0)]) == expected
