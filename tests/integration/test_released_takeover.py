@@ -1,4 +1,4 @@
-"""Release 81fc9c8 takes over from a live writer with a wide window, and reads its grown segment."""
+"""A release takes over from a live writer with a wide window, and reads its grown segment."""
 
 from __future__ import annotations
 
@@ -20,6 +20,10 @@ from woodpecker.client.sealing import seal_log
 from woodpecker.core import rolling, window
 from woodpecker.core.manifest import Options
 from woodpecker.errors import Fenced
+from woodpecker.segments.object import link
+
+SLOTS = window.MOST_WRITING_SLOTS
+WINDOW_ENTRIES = SLOTS * window.REQUEST_BYTES // ENTRY_BYTES
 
 # It waits for a line before each step, and prints one number after it.
 RELEASED_PROGRAM = """
@@ -47,11 +51,12 @@ async def next_step(process):
 
 
 @pytest.mark.slow
-async def test_nothing_acknowledged_is_lost(tmp_path, monkeypatch):
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("release", ["81fc9c8", "27bd2caa"])
+async def test_nothing_acknowledged_is_lost(release, tmp_path, monkeypatch):
     # Window and segment must grow on a slow or busy machine too.
-    monkeypatch.setattr(window, "CROWDED_FACTOR", 1_000)
-    monkeypatch.setattr(window, "CROWDED_MS", 60_000)
-    monkeypatch.setattr(window, "SLOW_MS", 60_000)
+    widest = window.Window(most_slots=SLOTS, width=SLOTS)
+    monkeypatch.setattr(link, "after_request", lambda *_, **__: widest)
     monkeypatch.setattr(rolling, "QUICK_MS", 600_000)
     usual_bytes = Options().segment_max_bytes
     async with AsyncExitStack() as stack:
@@ -61,7 +66,7 @@ async def test_nothing_acknowledged_is_lost(tmp_path, monkeypatch):
         client = await stack.enter_async_context(target.connect(background=False))
         writer = await (await target.create_log(client, "flood")).open_writer()
         keys = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
-        env = released_env(tmp_path, "81fc9c8") | keys
+        env = released_env(tmp_path, release) | keys
         argv = sys.executable, "-c", RELEASED_PROGRAM, target.url
         released = await stack.enter_async_context(
             running_async(argv, env=env, stdin=asyncio.subprocess.PIPE)
@@ -70,14 +75,21 @@ async def test_nothing_acknowledged_is_lost(tmp_path, monkeypatch):
 
         def is_wide_and_grown():
             segment = writer._committer.chain.current
-            is_wide = segment is not None and segment.slots == window.MOST_WRITING_SLOTS
+            is_wide = segment is not None and segment.slots == SLOTS
             return is_wide and writer.visible * ENTRY_BYTES > usual_bytes
 
         async with flooding(writer, make_pool(ENTRY_BYTES)):
             while not is_wide_and_grown():
                 assert writer.visible * ENTRY_BYTES < 4 << 30, "the window does not grow"
                 await asyncio.sleep(0.05)
-            seq = await next_step(released)
+            takeover = asyncio.create_task(next_step(released))
+            # Release 81fc9c8 needs two requests for each block that is written during its takeover,
+            # so the faster the machine, the longer it would take. One more window and the queue
+            # behind it are enough for the race.
+            enough = writer.visible + WINDOW_ENTRIES
+            while not takeover.done() and writer.visible < enough:
+                await asyncio.sleep(0.05)
+        seq = await takeover
         with suppress(Fenced):
             await writer.close()
         assert seq >= writer.visible
