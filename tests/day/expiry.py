@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 
 from tests.day.clients.base import TIMEOUT_S
-from tests.day.topics import Topic
+from tests.day.topics import NEIGHBOUR, Topic
 
 import woodpecker as wp
 
@@ -15,22 +16,41 @@ SETTINGS = (
     "archive_apart_bytes=1,free_interval_ms=500,free_patience_ms=0"
 )
 CLICKS = "clicks"
+DAY_S = 86_400
 
 
 class Expiring(Topic):
-    """The day's topic keeps its messages for a day. Another one in the same logs keeps a second."""
+    """The day's topic keeps its messages for a day. Another one in the same logs keeps a second.
+
+    The neighbour follows the cluster's default retention, which each check raises by a day.
+    """
 
     def __init__(self):
-        super().__init__(retention_s=86_400)
+        super().__init__(retention_s=DAY_S)
         self._has_expired = False
+        self._default_s = 2 * DAY_S
 
     def prepare(self, day):
         day.fixture("monkeypatch").setenv("WOODPECKER_TEST_SETTINGS", SETTINGS)
 
+    def configure(self, day):
+        day.shell.run("cluster", "retention", "--age-s", str(self._default_s))
+
     def check(self, day):
+        if not self._has_expired:
+            self._let_a_topic_expire(day)
+            day.shell.run("cluster", "retention", "--apply-to", NEIGHBOUR)
+        assert day.client.describe(NEIGHBOUR) == (1, self._default_s)
+        self._default_s += DAY_S
+        self.configure(day)
+        # On a busy machine, the change continues in the background.
+        deadline = time.monotonic() + TIMEOUT_S
+        while (found := day.client.describe(NEIGHBOUR)) != (1, self._default_s):
+            assert time.monotonic() < deadline, found
+            time.sleep(0.2)
         super().check(day)
-        if self._has_expired:
-            return
+
+    def _let_a_topic_expire(self, day):
         mark = secrets.token_hex(16)
         day.shell.create(CLICKS, Topic(partitions=3, retention_s=1))
         day.shell.produce(CLICKS, [(f"user-{number}", mark) for number in range(8)])

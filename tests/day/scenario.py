@@ -273,6 +273,7 @@ class Day:
     def check_everything(self):
         for feature in self.features:
             feature.check(self)
+        self.service.check(self)
         self.queue.reject_one(self)
         self.check_what_the_operator_sees()
         exported = CliClient(self.service, self.user).table(TOPIC)

@@ -7,9 +7,11 @@ import json
 import os
 import shutil
 import signal
+import time
 from functools import partial
 
 from tests.day.clients.base import TIMEOUT_S
+from tests.day.clients.kafka import KafkaClient
 from tests.day.topics import TOPIC
 
 from woodpecker.host.direct_http import open_directly
@@ -45,6 +47,9 @@ class Service:
 
     def disturb(self, day):
         """What happens to the service while it is in use."""
+
+    def check(self, day):
+        """Asserts what is special about the service, whenever the features are checked."""
 
     def close(self):
         """Leave no process behind, and print the logs, which pytest shows if the test has failed."""
@@ -101,6 +106,21 @@ class ThreeMembers(Service):
 
 
 class ThreeWithOneDead(ThreeMembers):
+    """Each member has a zone of its own, so a whole zone fails."""
+
+    def __init__(self, directory, location, flags):
+        super().__init__(directory, location, flags)
+        for member in self.servers:
+            member.argv += ["--zone", f"zone-of-{member.name}"]
+
+    def check(self, day):
+        expected = {member.kafka: f"zone-of-{member.name}" for member in self.alive}
+        # A broker learns of a member that has just started a moment later.
+        deadline = time.monotonic() + TIMEOUT_S
+        while not (racks := KafkaClient(self, day.user).racks()).items() >= expected.items():
+            assert time.monotonic() < deadline, racks
+            time.sleep(0.2)
+
     def disturb(self, day):
         """Kill the member that leads the topic's first partition. Clients keep its address."""
         log = day.shell.json("channel", "describe", TOPIC)["pchannel"]

@@ -117,6 +117,11 @@ class KafkaClient(Client):
 
         self._ask(work)
 
+    def racks(self):
+        """Return the rack of each broker, by its address."""
+        found = self._ask(lambda admin: admin.describe_cluster(request_timeout=ATTEMPT_S).result())
+        return {f"{node.host}:{node.port}": node.rack for node in found.nodes}
+
     def _options(self):
         options = {"bootstrap.servers": ",".join(self.addresses("kafka")), "log_level": 0}
         protocol = "plaintext"
