@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
 import os
 import re
 import time
@@ -63,6 +64,8 @@ async def run_under_strikes(program, test, strike, directory, notify):
     cluster, output = Cluster(directory), directory / "kgo.log"
     try:
         seeds = ",".join(await start_for_kafka(cluster))
+        logs = json.loads(await cluster.shell("--output", "json", "assignment", "list"))
+        await cluster.shell("channel", "create", "probe", "--partitions", str(len(logs)))
         env = os.environ | {"KGO_SEEDS": seeds, "KGO_TEST_RECORDS": "50000"}
         overdue_s = time.monotonic() + OVERDUE_S
         async with running_async(argv, env=env, stdout=output, stderr=output) as running:
@@ -75,6 +78,9 @@ async def run_under_strikes(program, test, strike, directory, notify):
                     await running.wait()
                     break
                 await strike(cluster, strikes)
+                # This waits until every log has a leader again. On a busy machine, the next strike
+                # would otherwise come first, and some logs would be unavailable for whole sessions.
+                await cluster.shell("consume", "probe")
     finally:
         await asyncio.gather(*(member.stop() for member in cluster.members))
     said = [line.strip() for line in output.read_text().splitlines() if not line.startswith("[")]
