@@ -81,3 +81,13 @@ def test_an_acl_for_an_unknown_user_is_added_with_a_warning(cli):
     assert "no user 'nan'" in cli("acl", "add", "nan", "all", "topic", "*", "--deny").stderr
     assert not cli("acl", "add", "*", "create", "cluster").stderr
     assert len(cli.json("acl", "list")) == 2
+
+
+@pytest.mark.parametrize("first", ["add", "password"])
+def test_the_first_user_is_announced_once(cli, first):
+    def is_announced(command):
+        done = CliRunner().invoke(app, ["--store", cli.store, "user", command, "ann"], input="pw")
+        assert done.exit_code == 0, done.stderr
+        return "first user" in done.stderr
+
+    assert [is_announced(command) for command in (first, "add", "password")] == [True, False, False]

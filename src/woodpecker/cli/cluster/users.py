@@ -92,10 +92,11 @@ def add(
     given = {"read": read, "write": write, "manage": manage, "operate": ["*"] if operate else None}
     grants = [make_grant(right, names) for right, all_ in given.items() for names in all_ or ()]
 
-    async def work(client: Client) -> tuple[str, Rules]:
+    async def work(client: Client) -> tuple[str, Rules, Rules]:
         from woodpecker.app.streaming import access_of
 
         records = access_of(client)
+        before = await records.load()
         key = await records.add_key(
             name, certificate=certificate or "", grants=grants, with_key=certificate is None
         )
@@ -104,9 +105,9 @@ def add(
             client, f"user {name} is added, or has a new key; granted: {rights or 'nothing'}"
         )
         warn_of_readable_secret(client.environment.catalog.store.url)
-        return key, await records.load()
+        return key, before, await records.load()
 
-    key, rules = session.with_client(work)
+    key, before, rules = session.with_client(work)
     user = rules.users[name]
     if key and any(one.salt != user.salt for one in user.passwords):
         typer.echo(
@@ -119,7 +120,7 @@ def add(
         return
     if key:
         print(key)
-    _tell(f"user {name} can now log in{' with this key' if key else ''}", rules)
+    _tell(f"user {name} can now log in{' with this key' if key else ''}", before)
 
 
 def password(
@@ -143,20 +144,21 @@ def password(
         return
     chosen = _read_password()
 
-    async def work(client: Client) -> Rules:
+    async def work(client: Client) -> tuple[Rules, Rules]:
         from woodpecker.app.streaming import access_of
 
+        before = await access_of(client).load()
         rules = await access_of(client).set_password(name, chosen)
         await note(client, f"user {name} has a new password")
         await access_of(client).wait_until_known()
         warn_of_readable_secret(client.environment.catalog.store.url)
-        return rules
+        return before, rules
 
-    rules = session.with_client(work)
+    before, rules = session.with_client(work)
     if session.is_json:
         print_json(_facts(rules.users[name]))
     else:
-        _tell(f"user {name} can now log in with this password", rules)
+        _tell(f"user {name} can now log in with this password", before)
 
 
 def _read_password() -> str:
@@ -176,10 +178,10 @@ def _read_password() -> str:
     return text
 
 
-def _tell(text: str, rules: Rules) -> None:
-    """On stderr: the output is the key."""
+def _tell(text: str, before: Rules) -> None:
+    """Report on stderr, because stdout has only the key."""
     typer.echo(text, err=True)
-    if len(rules.users) == 1:
+    if not before.users:
         typer.echo(
             "this is the first user: from now on, the service refuses clients that have "
             "neither a user's credentials nor the cluster's secret",
