@@ -171,3 +171,31 @@ def test_a_channel_follows_the_default_retention_on_request(cli, channel) -> Non
     while cli.json("cluster", "retention", "--age-s", "0")["pending"]:
         pass
     assert age_s() is None
+
+
+@pytest.mark.parametrize("trimmed", [0, 1])
+def test_a_subscription_that_a_trim_has_passed_in_one_partition(cli, trimmed) -> None:
+    name = f"passed-{trimmed}"
+    cli.ok("channel", "create", name, "--partitions", "2")
+    for number in range(2):
+        cli.ok("produce", f"{name}:{number}", "-m", "read")
+    cli.ok("subscribe", name, "slow", "--max", "2")
+    cli.ok("produce", f"{name}:{trimmed}", "-m", "removed")
+    preview = cli.ok("channel", "trim", name, "--before", "latest", "--dry-run").decode()
+    assert preview.splitlines()[0].endswith("in partition 0 of 2")
+    assert "a second time" in preview
+    cli.ok("channel", "trim", f"{name}:{trimmed}", "--before", "latest")
+    cli.ok("produce", f"{name}:{trimmed}", "-m", "kept")
+
+    found = cli.json("subscription", "describe", name, "slow")
+    assert found["lag"] is None
+    assert [one["partition"] for one in found["partitions"] if not one["lag"]] == [trimmed]
+    shown = cli.ok("subscription", "describe", name, "slow").decode()
+    assert re.search(f"partition {trimmed}: .* trimmed", shown)
+
+    # Both pieces of advice work, and neither repeats the other partition's message.
+    error = cli.fails(12, "subscribe", name, "slow", "--max", "1")
+    partition, seq = re.search(r"in '(\S+)', continue at seq (\d+)", error).groups()
+    assert cli.ok("consume", partition, "--from", seq) == b"kept\n"
+    cli.ok("subscription", "reset", partition, "slow", "earliest")
+    assert cli.json("subscription", "describe", name, "slow")["lag"]["messages"] == 1

@@ -96,10 +96,9 @@ def describe(
         states = [state for state in await channel.subscriptions() if state.name == cursor]
         if states:
             parts = await asyncio.gather(*(_facts(channel, each, count_for_s) for each in states))
+            lag = sum_of(lags) if all(lags := [one["lag"] for one in parts]) else None
             if queues := [state.queue for state in states if state.queue is not None]:
-                lag = sum_of(lags) if all(lags := [one["lag"] for one in parts]) else None
                 return {**parts[0], "lag": lag, "queue": total_of(queues), "partitions": parts}
-            lag = await channel.lag(cursor, count_for_s=count_for_s)
             return {**parts[0], "lag": lag, "partitions": parts}
         raise NotFound(
             f"channel {name!r} has no subscription {cursor!r}: see `woodpecker subscription list {name}`"
@@ -119,6 +118,7 @@ def describe(
             "position": "\n".join(
                 (f"partition {one['partition']}: " if len(found["partitions"]) > 1 else "")
                 + f"acknowledged up to seq {_position(one)}"
+                + ("" if one["lag"] else ", and the next messages are trimmed")
                 for one in found["partitions"]
             ),
             "lag": ", ".join(filter(None, (f"messages: {messages}", size, behind))),

@@ -56,22 +56,24 @@ def trim(
         session.writable()
     start = start_of(before, "--before")
 
-    def run(*, dry_run: bool) -> ChannelTrim:
-        async def work(client: StreamingClient) -> ChannelTrim:
+    def run(*, dry_run: bool) -> tuple[ChannelTrim, int]:
+        async def work(client: StreamingClient) -> tuple[ChannelTrim, int]:
             channel = await client.open_channel(name)
-            return await channel.trim(start, dry_run=dry_run, hold=hold)
+            return await channel.trim(start, dry_run=dry_run, hold=hold), channel.partitions
 
         return with_streaming(session, work)
 
     if not dry_run and not yes and sys.stdin.isatty():
-        found = run(dry_run=True)
+        found, _ = run(dry_run=True)
         typer.confirm(f"Remove {_size(found)} from channel {name}?", abort=True, err=True)
-    report = run(dry_run=dry_run)
+    report, partitions = run(dry_run=dry_run)
     if session.is_json:
         facts = asdict(report)
         print_json({"seq": facts.pop("position")["seq"], **facts})
         return
-    print(f"channel {name} {'would begin' if dry_run else 'begins'} at seq {report.position.seq}")
+    begins = "would begin" if dry_run else "begins"
+    where = f" in partition 0 of {partitions}" if partitions > 1 else ""
+    print(f"channel {name} {begins} at seq {report.position.seq}{where}")
     print(f"{'would remove' if dry_run else 'removed'} {_size(report)}")
     if report.held_by:
         print(f"subscription {report.held_by} holds back the rest")
@@ -79,6 +81,12 @@ def trim(
         print(
             f"subscription {cursor} had not acknowledged all of these messages. To let it "
             f"continue, run `woodpecker subscription reset {name} {cursor} earliest`"
+        )
+    if report.behind and partitions > 1:
+        print(
+            "in partitions where a subscription was ahead of the trim, that delivers messages a "
+            "second time. To avoid it, reset only the partitions that `subscription list` shows as "
+            f"trimmed, each by a name such as {name}:0"
         )
 
 

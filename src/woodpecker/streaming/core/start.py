@@ -115,8 +115,10 @@ def at_level(record: _Record, level: int) -> _Record | Cut:
 def out_of_range(channel: Vchannel, seq: int, earliest: int) -> Refusal:
     """Build the refusal for a reader at ``seq``, whose next message was removed."""
     what = f"the first messages of seq {seq}" if seq == earliest else f"messages from seq {seq} on"
+    # Partition 0 has the name of the whole channel, but the advice applies to it alone.
+    partition = channel.name if ":" in channel.name else f"{channel.name}:0"
     text = (
         f"channel {channel.name!r}: {what} have expired or were trimmed; "
-        f"continue at seq {earliest}, or reset the subscription to 'earliest'"
+        f"in {partition!r}, continue at seq {earliest} or reset the subscription to 'earliest'"
     )
     return Refusal(kind=ErrorCode.OUT_OF_RANGE, message=text, earliest=earliest)
