@@ -40,7 +40,7 @@ from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.quorum.base import Nodes
 
-LOOKS = 8  # manifests read at the same time
+CONCURRENT_READS = 8  # manifests read at the same time
 JOBS = 8  # segments sealed at the same time
 LARGE_JOBS = 2  # how many of those may be large; each has several MiB in flight
 LARGE_BYTES = 4 << 20
@@ -101,7 +101,7 @@ class NodeMaintenance:
         self._large: set[str] = set()  # logs whose running job is large
         self._writing = asyncio.Semaphore(LARGE_JOBS)  # limits uploads that a client waits for
         self._closed: dict[str, _Since] = {}  # the next segment to seal, by log
-        self._left: dict[str, _Since] = {}  # the OPEN segment that should be rolled, by log
+        self._to_roll: dict[str, _Since] = {}  # the OPEN segment that should be rolled, by log
         self._failures: dict[str, int] = {}  # consecutive failed checks and jobs, by log
         self._unknown: set[str] = set()  # logs that have no manifest
         self._outages = 0  # consecutive failed reads of the metadata store
@@ -216,7 +216,7 @@ class NodeMaintenance:
 
     async def _wait(self, now_ms: float) -> None:
         """Wait until a notification arrives, a task ends, a log is due or ``TICK_MS`` passes."""
-        due_ms = self._due.next_ms() if len(self._looking) < LOOKS else None
+        due_ms = self._due.next_ms() if len(self._looking) < CONCURRENT_READS else None
         until_ms = now_ms + TICK_MS
         if due_ms is not None:
             until_ms = min(until_ms, max(due_ms, self._paused_until_ms))
@@ -245,12 +245,12 @@ class NodeMaintenance:
         self._next_sweep_ms = now_ms + pause_ms
         for name in sorted(names):
             self._due.put(name, now_ms + spread_ms * self._env.runtime.random())
-        for remembered in (self._closed, self._left):
+        for remembered in (self._closed, self._to_roll):
             for name in [name for name in remembered if name not in names]:
                 del remembered[name]
 
     def _start_looks(self, now_ms: float) -> None:
-        while now_ms >= self._paused_until_ms and len(self._looking) < LOOKS:
+        while now_ms >= self._paused_until_ms and len(self._looking) < CONCURRENT_READS:
             name = self._due.pop(now_ms)
             if name is None:
                 return
@@ -387,9 +387,9 @@ class NodeMaintenance:
         """Close an OPEN segment that a live writer would have rolled by now."""
         name, segment = manifest.name, manifest.open_segment
         if segment is None or not self._should_move(manifest, segment):
-            self._left.pop(name, None)
+            self._to_roll.pop(name, None)
             return
-        left_ms = self._now_ms() - self._since(self._left, name, segment)
+        left_ms = self._now_ms() - self._since(self._to_roll, name, segment)
         for held in self._holder.held_segments(manifest.log_id):
             if held.segment_id == segment.id and held.size_bytes:
                 me, idle_ms = self._holder.identity, held.idle_ms

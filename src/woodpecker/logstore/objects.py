@@ -12,7 +12,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 
 MAX_OBJECT_BYTES = 8 << 20  # of one answer
 STORAGES_MS = 30_000.0  # the minimum interval between scans of all manifests for a storage
-STORAGES_PAGE = 50  # manifests decoded between two turns of the loop
+MANIFESTS_PER_PAGE = 50  # manifests decoded between two turns of the loop
 
 
 class ObjectProxy:
@@ -72,7 +72,9 @@ class ObjectProxy:
             return False
         self._asked_ms = now_ms
         store, start_after = self._env.catalog.store, ""
-        while page := await store.list(keys.LOGS, start_after=start_after, limit=STORAGES_PAGE):
+        while page := await store.list(
+            keys.LOGS, start_after=start_after, limit=MANIFESTS_PER_PAGE
+        ):
             for record in page:
                 with contextlib.suppress(Corrupt, InvalidRequest):
                     self.learn(records.decode_manifest(record.value, where=record.key))

@@ -270,7 +270,8 @@ class JournalUpkeep:
             for number in [n for n in range(len(index)) if index.file(n) == file]:
                 try:
                     (data,) = await self._reading.load(copy, [number])
-                except (Corrupt, OSError) as error:  # it stays where it is, and the file with it
+                except (Corrupt, OSError) as error:
+                    # The block stays in this file, which therefore cannot be deleted yet.
                     _log.warning("block %d of %s is not moved: %s", number, copy.name, error)
                     continue
                 except Unavailable:

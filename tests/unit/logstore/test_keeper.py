@@ -25,10 +25,10 @@ from woodpecker.errors import Conflict, Fenced, InvalidRequest, NotFound
 from woodpecker.logstore import maintenance as keeper_module
 from woodpecker.logstore import objects
 from woodpecker.logstore.maintenance import (
+    CONCURRENT_READS,
     HURRIED_SWEEP_MS,
     JOBS,
     LARGE_JOBS,
-    LOOKS,
     OUTAGE_LIMIT_MS,
     RETRY_LIMIT_MS,
     SWEEP_MS,
@@ -225,7 +225,7 @@ async def test_an_outage_of_the_metadata_is_outlasted_without_a_storm() -> None:
         cell.metadata.is_away = True
         cell.start()
         await cell.settle(600_000)
-        assert reads(cell) < 3 * LOOKS * (600_000 / OUTAGE_LIMIT_MS * 2 + 10)
+        assert reads(cell) < 3 * CONCURRENT_READS * (600_000 / OUTAGE_LIMIT_MS * 2 + 10)
         cell.metadata.calm()
         await cell.settle(OUTAGE_LIMIT_MS + 5_000)
         assert all(cell.nodes[node].unsealed().segments == 0 for node in NODES)
@@ -501,7 +501,7 @@ async def test_many_idle_logs_cost_a_look_each_now_and_then_and_no_task() -> Non
         assert 2_000 <= first <= 2_200
         await cell.settle(SWEEP_MS * 1.05)
         assert reads(cell) - first <= 2_200
-        assert len(cell.runtime.running()) <= LOOKS + JOBS + 5
+        assert len(cell.runtime.running()) <= CONCURRENT_READS + JOBS + 5
         assert manifest.log_id == log.log_id
 
 
@@ -526,7 +526,7 @@ async def _count_tasks(most: int) -> None:
             names = cell.runtime.running()
             looks = max(looks, sum(name.startswith("keeper look") for name in names))
             jobs = max(jobs, sum(name.startswith("keeper job") for name in names))
-        assert (looks, jobs) == (LOOKS, most)
+        assert (looks, jobs) == (CONCURRENT_READS, most)
         assert cell.nodes["n1"].unsealed().segments == 0
 
 

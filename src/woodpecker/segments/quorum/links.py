@@ -29,7 +29,7 @@ from woodpecker.segments.quorum.base import Nodes
 CONNECT_MS = 3_000
 TELL_MS = 5_000
 STEADY_MS = 1_000.0  # a link that broke sooner counts as a failed try
-AWAY_MS = 2_000.0  # a replica that is unreachable for this long should be replaced
+UNREACHABLE_MS = 2_000.0  # a replica that is unreachable for this long should be replaced
 DOUBT_MS = 30_000.0  # after an unanswered request, other replicas are preferred for this long
 PROBE_MS = 600_000.0  # keep reconnecting to a node for this long after it was last needed
 PRESSED_MS = 2_000.0  # how long a node's report that it refuses blocks stays valid
@@ -51,8 +51,8 @@ class User(Protocol):
     def cut(self) -> None:
         """Called when the link breaks. Requests in flight have failed or will fail."""
 
-    def away(self) -> None:
-        """Called when the link has been down for ``AWAY_MS``."""
+    def unreachable(self) -> None:
+        """Called when the link has been down for ``UNREACHABLE_MS``."""
 
     def gone(self) -> None:
         """Called when the replica's data is permanently lost."""
@@ -66,7 +66,7 @@ class Peer:
 
     Attributes:
         link: the link if it is believed to be open, or else None.
-        away_ms: when the link was lost, on the runtime's clock. Valid only while ``link`` is None.
+        lost_at_ms: when the link was lost, on the runtime's clock. Valid only while ``link`` is None.
         trouble: a message that says why there is no link, or why the last request failed.
         is_gone: the replica's data is permanently lost, so nobody tries to reconnect.
         is_refused: the node rejects our credentials or our version.
@@ -77,7 +77,7 @@ class Peer:
     def __init__(self, links: Links, member: Member) -> None:
         self.member = member
         self.link: Link | None = None
-        self.away_ms = links.runtime.monotonic_ms()
+        self.lost_at_ms = links.runtime.monotonic_ms()
         self.trouble = "no connection yet"
         self.is_gone = False
         self.is_refused = False
@@ -164,15 +164,15 @@ class Peer:
                 self._watching.cancel()  # reconnect without waiting for the close
         self._closing.spawn(link.close(), f"close link to {self.member.node}")
 
-    def is_away(self, now_ms: float) -> bool:
+    def is_unreachable(self, now_ms: float) -> bool:
         """Whether there has been no link for some time."""
-        return self.link is None and now_ms - self.away_ms >= AWAY_MS
+        return self.link is None and now_ms - self.lost_at_ms >= UNREACHABLE_MS
 
     def is_in_doubt(self, now_ms: float) -> bool:
         """Whether to prefer other replicas, as this one is unreachable or recently failed to
         respond.
         """
-        return self.is_gone or self.is_away(now_ms) or now_ms - self._doubt_ms < DOUBT_MS
+        return self.is_gone or self.is_unreachable(now_ms) or now_ms - self._doubt_ms < DOUBT_MS
 
     def look(self, now_ms: float) -> None:
         """Report responses to the directory, and a lasting outage to the users.
@@ -182,10 +182,10 @@ class Peer:
         if self.was_heard:
             self.was_heard = False
             self._links.nodes.answered(self.member.node, pressure=self.pressure)
-        if self._users and not self._was_missed and self.is_away(now_ms):
+        if self._users and not self._was_missed and self.is_unreachable(now_ms):
             self._was_missed = True
             for user in self.users:
-                user.away()
+                user.unreachable()
 
     # --- for everybody ---
 
@@ -328,7 +328,7 @@ class Peer:
 
     def _lose(self, why: str) -> None:
         self.link, self.trouble = None, why
-        self.away_ms = self._links.runtime.monotonic_ms()
+        self.lost_at_ms = self._links.runtime.monotonic_ms()
         self._stalled.clear()
         for user in self.users:
             user.cut()

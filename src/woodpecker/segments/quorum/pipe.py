@@ -218,7 +218,7 @@ class ReplicaPipe:
     def cut(self) -> None:
         self._rewind()
 
-    def away(self) -> None:
+    def unreachable(self) -> None:
         self._owner.suspect()
 
     def gone(self) -> None:

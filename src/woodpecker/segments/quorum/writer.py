@@ -36,7 +36,7 @@ PRESSED_WINDOW_BYTES = 1 << 20  # the same while a replica is above its soft wat
 WINDOW_BLOCKS = 512
 BEHIND_BYTES = 32 << 20  # limit on acknowledged bytes kept for lagging replicas
 SMALL_SEGMENT_BYTES = 64 << 20  # segment size with two replicas, to limit the data at risk
-PRESSED_SEGMENT_BYTES = 8 << 20  # seal this early if a replica is above its soft watermark
+LOW_SPACE_ROLL_BYTES = 8 << 20  # seal this early if a replica is above its soft watermark
 LATE_MS = 3_000.0  # a replica that leaves a block unanswered for this long should be replaced
 
 
@@ -434,7 +434,7 @@ class QuorumSegmentWriter:
         """Whether a replica has been unreachable, or has left a block unanswered, for too long."""
         if pipe.is_lost:
             return False
-        if pipe.peer.is_away(now_ms):
+        if pipe.peer.is_unreachable(now_ms):
             return True
         waiting = self._blocks.get(self.pipeline.acked[pipe.index] + 1)
         return waiting is not None and now_ms - waiting.since_ms >= LATE_MS
@@ -445,7 +445,7 @@ class QuorumSegmentWriter:
         if not self._is_pressed():
             return False
         is_full = any(pipe.peer.is_full() and not pipe.is_lost for pipe in self._pipes)
-        return self._total_bytes >= (1 if is_full else PRESSED_SEGMENT_BYTES)
+        return self._total_bytes >= (1 if is_full else LOW_SPACE_ROLL_BYTES)
 
     @property
     def is_busy(self) -> bool:
