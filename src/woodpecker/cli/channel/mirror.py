@@ -273,5 +273,6 @@ def _print_status(topics: list[TopicStatus], groups: list[GroupStatus]) -> None:
             ],
         )
     for one in topics:
-        if one.state == STOPPED:
+        # Without a lag, the table does not show why a topic is behind.
+        if one.state == STOPPED or (one.problem and one.lag == 0):
             print(f"\n{one.topic}: {one_line(one.problem)}")
