@@ -15,8 +15,10 @@ from tests.stateful.step import Step, one_of
 from tests.stateful.trial import COMPACTION, NAME
 
 import woodpecker as wp
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.requests import ChangeChannel
+from woodpecker.testing.internal.kafka_sim.client import Failed
 
 # ``known_faults.py`` imports this module with a release that has no default retention.
 with suppress(ImportError):
@@ -138,8 +140,20 @@ class TrimAll(Step):
         await _trim(trial, handle, *trial.resolve(self.before), self.hold)
 
 
+async def _require_refusal_by_mirror(trimming):
+    try:
+        require(False, "a mirror accepts a trim", await trimming)
+    except wp.InvalidRequest as error:
+        require("read-only mirror" in str(error), "a mirror's refusal is unclear", error)
+    except Failed as failed:
+        require_equal(failed.error, Error.POLICY_VIOLATION, "a mirror's error code")
+
+
 async def _trim(trial, handle, before, offsets, hold):
     reference = trial.reference
+    if reference.is_mirrored:
+        await _require_refusal_by_mirror(handle.trim(before, hold=hold))
+        return
     holders = reference.stored_subscriptions.values() if hold else ()
     await trial.observe()
     result = await handle.trim(before, hold=hold)
@@ -171,7 +185,11 @@ class DeleteRecords(Step):
     async def run(self, trial):
         partition = trial.reference.partition(self.partition)
         offset = max(0, partition.stable_end - self.keep)
-        start = await trial.kafka.delete_records(partition.number, offset)
+        deleting = trial.kafka.delete_records(partition.number, offset)
+        if trial.reference.is_mirrored:
+            await _require_refusal_by_mirror(deleting)
+            return
+        start = await deleting
         trial.reference.cut(partition, offset, "DeleteRecords")
         require(start >= offset, "DeleteRecords returns too low a start", start)
 

@@ -39,6 +39,7 @@ def test_a_mirror_keeps_its_messages_and_refuses_writers_until_it_is_promoted():
     steps = (
         "Setup(eager_archive=True, retention_age_s=20); Mirror(); Copy(shape='.. x.x. x .'); "
         "Produce(); KafkaTransaction(); Transaction(); CopyOffset(lag=4); Wait(seconds=30); "
+        "TrimAll(); DeleteRecords(); "
         "Restore(); Send(); Poll(); CopyOffset(); Promote(); Copy(); KafkaTransaction(); Read()"
     )
     coverage = Counter()

@@ -352,4 +352,6 @@ def _has_caught_up(position: Position) -> bool:
         position.has_fetched
         and position.first_end <= position.copied
         and position.sent_start >= position.start
+        # An empty partition must be durably marked as seen [C196].
+        and (position.copied > 0 or (position.stored_ms > 0 and not position.writes))
     )

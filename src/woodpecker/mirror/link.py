@@ -18,7 +18,7 @@ from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.mirrors import Mirrors
-from woodpecker.streaming.core.mirror_source import SERVERS, MirrorSource, source_of
+from woodpecker.streaming.core.mirror_source import ADDED, SERVERS, MirrorSource, source_of
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.core.topic_attributes import settings_of
 from woodpecker.streaming.mirror_requests import MirroredPartition
@@ -125,6 +125,8 @@ class Link:
                 copied=state.end if state.promoted_at < 0 else state.promoted_at,
                 epoch=state.leader_epoch,
                 epoch_end=epoch_ends[at],
+                was_seen=state.complete_ms > 0,
+                is_added=ADDED in pairs[one].attributes,
             )
             found.append(Compared(one, pairs[one], state, offsets))
         return found

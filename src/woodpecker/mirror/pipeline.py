@@ -18,6 +18,7 @@ from woodpecker.mirror.core.rules import (
     TOMBSTONES_LOST,
     Freshness,
     identity_problem,
+    must_mark_as_seen,
     resumed_freshness,
 )
 from woodpecker.mirror.link import Compared, Link
@@ -212,8 +213,9 @@ class Pipeline:
         position.freshness = position.freshness.after_fetch(picked.end, position.stable, asked_ms)
         position.start = max(position.start, min(answer.log_start_offset, picked.end))
         is_idle = picked.end == position.sent and position.start <= position.sent_start
-        stores_time = picked.end > position.start and position.freshness.should_store(
-            position.stored_ms, kept_ms, is_idle=is_idle
+        stores_time = must_mark_as_seen(picked.end, position.stored_ms) or (
+            picked.end > position.start
+            and position.freshness.should_store(position.stored_ms, kept_ms, is_idle=is_idle)
         )
         if stores_time:
             position.stored_ms = position.freshness.complete_ms

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
 from woodpecker.mirror.core.batches import pick_committed
-from woodpecker.mirror.core.rules import Selection, copy_problem
+from woodpecker.mirror.core.rules import Comparison, Selection, copy_problem
 from woodpecker.mirror.link import AT_ONCE, Link, topic_problem
 from woodpecker.mirror.source import SourceGroup, SourcePartition, SourceTopic, grouped, require
 from woodpecker.runtime.waves import in_pool
@@ -106,6 +106,9 @@ async def _checked_lag(
             await link.source.offsets(led, LATEST),
         )
         for partition, start, end in zip(led, starts, ends, strict=True):
+            new = Comparison(start=start, stable=end, end=end, copied=0, is_added=here is not None)
+            if problem := copy_problem(new, allow_gaps=allow_gaps):
+                raise InvalidRequest(f"partition {partition.number}: {problem}")
             lag += end - start
             if start < end:
                 await _read_one_batch(link, partition, start)

@@ -10,7 +10,8 @@ from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.mirror.kit import ALL, Pair, a_pair, messages_of
 
-from woodpecker.errors import Conflict
+from woodpecker.errors import Conflict, InvalidRequest, Unavailable
+from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, DescribeGroupsRequest
 from woodpecker.kafka.wire.records_api import FetchRequest
 from woodpecker.mirror import pipeline, promotion
@@ -19,8 +20,8 @@ from woodpecker.mirror.plan import plan_topics
 from woodpecker.testing.virtual import on_virtual_time
 
 
-async def trim(pair, offset):
-    await (await pair.source.context.partitions.open("t", 0)).delete_records(offset)
+async def trim(pair, offset, index=0):
+    await (await pair.source.context.partitions.open("t", index)).delete_records(offset)
 
 
 @on_virtual_time
@@ -174,6 +175,63 @@ async def test_it_passes_over_deleted_messages_only_when_told_to():
         assert [one.state for one in (await pair.status())[0]] == ["stopped"]
         await pair.copy(allow_gaps=True)
         assert await pair.messages("t") == {3: b"3"}
+
+
+@pytest.mark.parametrize("index", [0, 1], ids=["was empty", "was added"])
+@on_virtual_time
+async def test_it_notices_that_the_very_first_messages_of_a_partition_are_gone(index):
+    async def fail_once(_):
+        del pair.mirrors.append
+        await asyncio.sleep(1)
+        raise Unavailable("the bucket is down")
+
+    async with a_pair() as pair:
+        pair.mirrors.append = fail_once
+        await pair.copy()
+        await pair.source.context.topics.grow("t", 2)
+        await pair.there.produce("t", batch(b"0", b"1", b"2"), index)
+        await trim(pair, 2, index)
+        lost = f"partition {index}: the source has deleted offsets 0 to 1"
+        (planned,) = await plan_topics(pair.link, ALL, is_thorough=True)
+        assert lost in planned.problem
+        for attempt in (pair.copy, pair.copy, pair.promote):
+            with pytest.raises(Conflict, match=lost):
+                await attempt()
+        await pair.copy(allow_gaps=True)
+        await pair.promote()
+        assert await messages_of(pair.target, "t", index) == {2: b"2"}
+
+
+@on_virtual_time
+async def test_a_new_mirror_begins_where_its_source_does_and_marks_empty_partitions_once():
+    async with a_pair() as pair:
+        await pair.source.context.topics.grow("t", 2)
+        await pair.there.produce("t", batch(b"0", b"1"), 1)
+        await trim(pair, 1, 1)
+        append, ends = pair.mirrors.append, []
+        pair.mirrors.append = lambda sent: ends.extend(one.end for _, one in sent) or append(sent)
+        for _ in range(2):
+            async with pair.running():
+                await asyncio.sleep(3)
+        assert sorted(ends) == [0, 2]
+        assert [one.ends for one in await pair.promote()] == [[0, 2]]
+
+
+@on_virtual_time
+async def test_a_mirror_cannot_be_trimmed_until_it_is_promoted():
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"0", b"1"))
+        await pair.copy()
+        channel = await pair.target.native.open_channel("t")
+        partition = await pair.target.context.partitions.open("t", 0)
+        with pytest.raises(InvalidRequest, match="trim its source"):
+            await channel.trim("latest")
+        with pytest.raises(KafkaRefusal, match="trim its source"):
+            await partition.delete_records(1)
+        await pair.promote()
+        assert await pair.messages("t") == {0: b"0", 1: b"1"}
+        assert await partition.delete_records(1) == 1
+        assert (await channel.trim("latest")).messages == 1
 
 
 @pytest.mark.deep

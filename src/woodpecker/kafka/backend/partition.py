@@ -28,6 +28,7 @@ from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.admission import trim_refusal
 from woodpecker.streaming.core.isolation import last_stable
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings
@@ -290,6 +291,8 @@ class LedPartition:
     async def _delete_records(self, before: int) -> int:
         end = self._view.end
         await self._leader.prove()
+        if refusal := trim_refusal(self._leader.sequencer.fold, self.vcid):
+            raise refused(refusal)
         before = end if before == -1 else before
         if not 0 <= before <= end:
             raise KafkaRefusal(

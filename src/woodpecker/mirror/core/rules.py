@@ -49,6 +49,8 @@ class Comparison:
         stable: The last stable offset, which is below ``end`` while a transaction is open.
         epoch: The leader epoch of the last copied batch, or -1.
         epoch_end: The newest epoch up to that one which the source has, and where it ends there.
+        was_seen: Whether a copier has stored a time at which the copy was complete.
+        is_added: Whether the partition was added after the mirror was created.
     """
 
     start: int
@@ -57,6 +59,8 @@ class Comparison:
     copied: int
     epoch: int = -1
     epoch_end: tuple[int, int] = (-1, -1)
+    was_seen: bool = False
+    is_added: bool = False
 
     @property
     def lag(self) -> int:
@@ -92,12 +96,19 @@ def copy_problem(found: Comparison, *, allow_gaps: bool = False) -> str:
             f"the source was truncated, and has lost messages below offset {found.copied} that were "
             f"already copied: {OR_FORCE}"
         )
-    if 0 < found.copied < found.start and not allow_gaps:
+    # [C196] Only the first copy of a new mirror may begin wherever its source does.
+    has_begun = found.copied > 0 or found.was_seen or found.is_added
+    if has_begun and found.copied < found.start and not allow_gaps:
         return (
             f"the source has deleted offsets {found.copied} to {found.start - 1} before they were "
             f"copied: {OR_ALLOW_GAPS}"
         )
     return ""
+
+
+def must_mark_as_seen(fetched: int, stored_ms: int) -> bool:
+    """Return whether to store a time because nothing else would show that a copy has begun [C196]."""
+    return fetched == 0 and not stored_ms
 
 
 def promotion_problem(found: Comparison) -> str:

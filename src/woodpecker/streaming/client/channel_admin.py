@@ -105,7 +105,8 @@ class ChannelAdmin(QueueAdmin):
                 than the position of the subscription that is furthest behind.
             count_for_s: Stop counting the removed messages after this time.
         Raises:
-            InvalidRequest: ``before`` is invalid, or you may not both manage and read the channel.
+            InvalidRequest: ``before`` is invalid, the channel is a mirror, or you may not both
+                manage and read it.
             OutOfRange: ``before`` is beyond the end of the channel.
             NotFound: The channel was deleted.
             Unavailable: No leader answered in time.

@@ -104,7 +104,9 @@ class Partitions:
                 exist_ok=True,
                 pchannel=places[index - begin],
                 retention_age_s=topic.retention_age_s,
-                attributes=partition_attributes(topic.attributes),
+                attributes=partition_attributes(
+                    topic.attributes, is_added=index >= topic.partitions
+                ),
             )
             made = await self._make(request, topic.name)
             if made.topic != topic.name:

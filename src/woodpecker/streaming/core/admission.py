@@ -252,11 +252,11 @@ def absent(fold: Fold, vcid: int) -> Refusal:
     return ceded(fold, vcid) or gone(vcid)
 
 
-def read_only(name: str) -> Refusal:
+def read_only(name: str, action: str = "write to") -> Refusal:
     """Return the refusal for a write to a mirror."""
     return Refusal(
         kind=ErrorCode.INVALID,
-        message=f"channel {name!r} is a read-only mirror: write to its source, or make it writable "
+        message=f"channel {name!r} is a read-only mirror: {action} its source, or make it writable "
         "with `woodpecker mirror promote`",
         reason=READ_ONLY,
     )
@@ -267,6 +267,11 @@ def write_refusal(fold: Fold, vcid: int) -> Refusal | None:
     if vcid not in fold.vchannels:
         return absent(fold, vcid)
     return read_only(fold.vchannels[vcid].name) if vcid in fold.mirrors else None
+
+
+def trim_refusal(fold: Fold, vcid: int) -> Refusal | None:
+    """Return a refusal if only copiers may move a channel's start [C194]."""
+    return read_only(fold.vchannels[vcid].name, "trim") if vcid in fold.mirrors else None
 
 
 def too_large(size_bytes: int, largest_bytes: int, settings: StreamSettings) -> Refusal | None:

@@ -17,6 +17,8 @@ SERVERS = "woodpecker.mirror.servers"
 TOPIC_ID = "woodpecker.mirror.topic-id"
 # The record of a partition above 0 keeps this attribute after promotion.
 _BEGAN_MIRRORED = ("woodpecker.mirror.partition", "created as a mirror")
+# This partition is newer than the mirror, so none of its messages may be skipped [C196].
+ADDED = ("woodpecker.mirror.added", "after the mirror was created")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,9 +52,11 @@ def without_source(attributes: Attributes) -> Attributes:
     return tuple(pair for pair in attributes if pair[0] not in (SERVERS, TOPIC_ID))
 
 
-def partition_attributes(of_topic: Attributes) -> Attributes:
+def partition_attributes(of_topic: Attributes, *, is_added: bool) -> Attributes:
     """Return the attributes for a new partition of a topic."""
-    return () if source_of(of_topic) is None else (_BEGAN_MIRRORED,)
+    if source_of(of_topic) is None:
+        return ()
+    return (ADDED, _BEGAN_MIRRORED) if is_added else (_BEGAN_MIRRORED,)
 
 
 def begins_mirrored(attributes: Attributes) -> bool:

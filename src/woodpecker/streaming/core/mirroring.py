@@ -10,8 +10,8 @@ As in ``admission.py``, each decision rests on the fold with all sequenced recor
 - [C192] Promotion names the end that it expects, and no copier may append after it.
 - [C193] A copier commits a group's offset only while nobody else has used the group here, and only
   in place of the offset that it saw before it asked the source.
-- [C194] Age and size remove nothing before promotion (``expiry.limits_of``), because a consumer
-  that moves here may still need all that the source keeps.
+- [C194] Age and size remove nothing before promotion (``expiry.limits_of``), and neither do users
+  (``admission.trim_refusal``), because a consumer that moves here may need all that the source keeps.
 """
 
 from __future__ import annotations

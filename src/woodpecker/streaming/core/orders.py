@@ -12,7 +12,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from woodpecker.streaming.core.admission import Refuse, absent, ceded, gone, open_txn, write_refusal
+from woodpecker.streaming.core.admission import (
+    Refuse,
+    absent,
+    ceded,
+    gone,
+    open_txn,
+    trim_refusal,
+    write_refusal,
+)
 from woodpecker.streaming.core.archive_records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
@@ -159,6 +167,8 @@ def judge_trim(fold: Fold, vcid: int, before: int) -> Write | Written | Refuse:
     known = fold.vchannels.get(vcid)
     if known is None:
         return Refuse(refusal=absent(fold, vcid), rests_on=fold.next_seq)
+    if refusal := trim_refusal(fold, vcid):
+        return Refuse(refusal=refusal, rests_on=fold.next_seq)
     if before <= known.trim_before:
         return _written(fold, Place(seq=-1))
     if before > fold.next_seq:
