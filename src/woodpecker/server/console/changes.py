@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from woodpecker.app.positions import partition_of, place_of, start_of
 from woodpecker.core.ids import check_name
-from woodpecker.errors import Conflict, InvalidRequest, NotFound
+from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
 from woodpecker.server.console.answers import Change
 from woodpecker.server.console.asked import Draining, Resetting, ResettingGroup
 from woodpecker.server.console.backend import READ_ONLY, Backend
@@ -18,6 +18,7 @@ from woodpecker.server.console.commands import run
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
 from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.places import StartInput
 from woodpecker.streaming.client.subscription_admin import SubscriptionState
 from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.values import Position
@@ -76,16 +77,23 @@ async def _place(part: Channel, to: str) -> Position:
 async def _between(
     backend: Backend, part: Channel, state: SubscriptionState, place: Position, until_ms: float
 ) -> int:
-    """Count the messages between two positions, until the time is up."""
+    """Count the messages that remain between two positions, until the time is up."""
     first, end = sorted((state.position, place))
-    count = 0
-    if first < end:
-        async with part.consume_batches(first, end=end, where=state.where) as batches:
+
+    async def count_from(start: StartInput) -> int:
+        count = 0
+        async with part.consume_batches(start, end=end, where=state.where) as batches:
             async for batch in batches:
                 count += len(batch)
                 if backend.runtime.monotonic_ms() > until_ms:
                     break
-    return count
+        return count
+
+    try:
+        return await count_from(first) if first < end else 0
+    except OutOfRange:
+        # Retention or a trim has passed the subscription, which is a common reason to reset it.
+        return await count_from("earliest")
 
 
 async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:

@@ -1,0 +1,54 @@
+"""What the console says about consumers whose next messages have been removed."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager, nullcontext
+from types import SimpleNamespace
+
+import pytest
+from tests.unit.kafka.service_kit import a_service, batch
+from tests.unit.kafka.test_fetch import delete_records
+
+from woodpecker.server.console import changes
+from woodpecker.server.console.asked import Resetting
+from woodpecker.testing.virtual import on_virtual_time
+
+
+@asynccontextmanager
+async def a_trimmed_topic(start):
+    """Partition 0 holds the offsets from ``start`` to 9, and partition 1 holds three messages."""
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", partitions=2)
+        channel = await service.native.open_channel("t")
+        for name in ("ordinary", "shared"):
+            async with channel.subscribe(name, shared=name == "shared"):
+                pass
+        for index, count in ((0, 5), (0, 5), (1, 3)):
+            await client.produce("t", batch(*[b"x"] * count), index)
+        await delete_records(client, 0, start)
+        yield service
+
+
+def backend_of(service):
+    return SimpleNamespace(
+        runtime=service.runtime,
+        service=lambda: nullcontext(service.native),
+        reception=SimpleNamespace(check=lambda *_: None),
+        view=SimpleNamespace(may_change=False),
+    )
+
+
+@pytest.mark.parametrize("start", [2, 6, 10])
+@on_virtual_time
+async def test_the_reset_of_a_subscription_counts_only_messages_that_remain(start):
+    async with a_trimmed_topic(start) as service:
+        for name in ("shared", "ordinary"):
+            for to, skipped in (
+                ("earliest", 0),
+                ("2001-01-01T00:00:00Z", 0),
+                ("latest", 13 - start),
+            ):
+                asked = Resetting(name="t", subscription=name, to=to)
+                found = await changes.reset_subscription(backend_of(service), asked)
+                assert f"redeliver 0 messages and skip {skipped}." in found.effect
