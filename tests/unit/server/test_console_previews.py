@@ -8,9 +8,10 @@ from types import SimpleNamespace
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import delete_records
+from tests.unit.kafka.test_group_admin import admin_of, commit
 
 from woodpecker.server.console import changes
-from woodpecker.server.console.asked import Resetting
+from woodpecker.server.console.asked import Resetting, ResettingGroup
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -52,3 +53,30 @@ async def test_the_reset_of_a_subscription_counts_only_messages_that_remain(star
                 asked = Resetting(name="t", subscription=name, to=to)
                 found = await changes.reset_subscription(backend_of(service), asked)
                 assert f"redeliver 0 messages and skip {skipped}." in found.effect
+
+
+@pytest.mark.parametrize(
+    ("committed", "topic", "to", "again", "skipped"),
+    [
+        (1, "t", "earliest", 0, 0),
+        (1, "t", "latest", 0, 7),
+        (1, "t:0", "8", 0, 2),
+        (8, "t", "2", 2, 2),
+        (99, "t", "earliest", 4, 0),
+    ],
+)
+@on_virtual_time
+async def test_the_reset_of_a_group_counts_only_messages_that_remain(
+    monkeypatch, committed, topic, to, again, skipped
+):
+    async with a_trimmed_topic(6) as service:
+
+        async def connect(_):
+            return admin_of(service)
+
+        monkeypatch.setattr(changes, "admin_of", connect)
+        # The group has no commit in partition 1, so all messages there are unread.
+        await commit(service.connect(), "g", "t", committed)
+        asked = ResettingGroup(name="g", topic=topic, to=to)
+        found = await changes.reset_group(backend_of(service), asked)
+        assert f"redeliver {again} messages and skip {skipped}." in found.effect

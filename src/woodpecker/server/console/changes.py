@@ -115,11 +115,15 @@ async def reset_group(backend: Backend, asked: ResettingGroup) -> Change:
             return await _do(backend, words, asked.name, asked.confirm)
         group = await admin.describe(asked.name)
         wanted = await admin.places(topic, time_ms, offset, partition)
-    now = {
-        (part.topic, part.partition): part.offset for part in group.partitions if part.offset >= 0
-    }
-    steps = [at - now.get(place, at) for place, at in wanted.items()]
-    again, skipped = -sum(min(step, 0) for step in steps), sum(max(step, 0) for step in steps)
+        bounds = await admin.bounds(topic)
+    committed = {part.partition: part.offset for part in group.partitions if part.topic == topic}
+    again = skipped = 0
+    for (_, index), target in wanted.items():
+        first, end = bounds[index]
+        # Only offsets that the partition still holds count. Without a commit, all of them are unread.
+        current = min(max(committed.get(index, first), first), end)
+        again += max(current - max(target, first), 0)
+        skipped += max(target - current, 0)
     effect = _effect(again, skipped)
     if group.clients:
         effect += f" Stop the group's consumers first. It has {len(group.clients)} running."
