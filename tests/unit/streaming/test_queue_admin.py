@@ -129,6 +129,22 @@ async def test_a_trim_can_stop_at_a_queue_and_otherwise_names_it():
         assert (await jobs.lag("resize")).messages == 0
 
 
+@on_virtual_time
+async def test_a_trim_held_by_a_subscription_below_the_start_reports_the_start():
+    async with a_service() as service:
+        jobs = await service.native.create_channel("jobs")
+        async with jobs.subscribe("slow"):
+            pass
+        await send(jobs, b"removed")
+        start = (await jobs.trim("latest")).position
+        await send(jobs, b"kept")
+        for dry_run in (True, False):
+            held = await jobs.trim("latest", hold=True, dry_run=dry_run)
+            assert (held.messages, held.held_by) == (0, "slow")
+            assert held.position >= start
+            assert (await jobs.count(held.position)).messages == 1
+
+
 QUICK = {
     "archive_interval_ms": 5_000,
     "archive_min_age_ms": 5_000,

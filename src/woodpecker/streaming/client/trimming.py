@@ -70,14 +70,15 @@ async def trim(
         held_by = min(lagging, key=lagging.__getitem__)
         place, behind, lagging = replace(lagging[held_by], index=0), [], {}
     gone = await standing.count(BEGINNING, place, ANYTHING, count_for_s)
+    # An earlier trim may have left the start inside that batch, or beyond the holding subscription.
+    kept = max(place, await standing.first_from(BEGINNING)) if found.index or held_by else place
     if not dry_run:
         for one in cursors:
             if one.done < place and one not in behind:
                 await _move(standing, one, place)
         await standing.trim(place.seq)
     return ChannelTrim(
-        # DeleteRecords may have left the start inside that batch.
-        position=max(place, await standing.first_from(BEGINNING)) if found.index else place,
+        position=kept,
         messages=gone.messages,
         bytes=gone.bytes,
         is_exact=gone.is_exact,
