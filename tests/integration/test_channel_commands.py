@@ -199,3 +199,32 @@ def test_a_subscription_that_a_trim_has_passed_in_one_partition(cli, trimmed) ->
     assert cli.ok("consume", partition, "--from", seq) == b"kept\n"
     cli.ok("subscription", "reset", partition, "slow", "earliest")
     assert cli.json("subscription", "describe", name, "slow")["lag"]["messages"] == 1
+
+
+def test_a_trim_advises_no_reset_of_a_queue_or_a_redrive(cli, tmp_path) -> None:
+    cli.ok("channel", "create", "jobs", "--partitions", "2")
+    cli.ok("channel", "create", "dead")
+    work = ("subscribe", "jobs", "q", "--shared", "--dead-letters", "dead", "--max", "1")
+
+    def add_dead_letter(payload):
+        origin = [["woodpecker.dead.channel", "jobs"], ["woodpecker.dead.subscription", "q"]]
+        file = tmp_path / "letter"
+        file.write_text(json.dumps({"payload": payload, "properties": origin}))
+        cli.ok("produce", "dead", str(file), "--format", "jsonl")
+
+    cli.ok("produce", "jobs", "-m", "finished")
+    cli.ok(*work)
+    cli.ok("subscription", "redrive", "jobs", "q")
+    cli.ok("produce", "jobs", "-m", "removed")
+    add_dead_letter("removed")
+
+    for name, cursor in (("jobs", "q"), ("dead", "redrive@q@jobs")):
+        trim = ("channel", "trim", name, "--before", "latest")
+        assert cli.json(*trim, "--dry-run")["behind"] == [cursor]
+        for shown in (cli.ok(*trim, "--dry-run").decode(), cli.ok(*trim).decode()):
+            assert "reset" not in shown
+            assert re.search(f" {cursor} had not .* skips them", shown)
+
+    add_dead_letter("kept")
+    assert cli.json("subscription", "redrive", "jobs", "q")["messages"] == 1
+    assert cli.ok(*work) == b"kept\n"

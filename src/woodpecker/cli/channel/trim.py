@@ -56,17 +56,19 @@ def trim(
         session.writable()
     start = start_of(before, "--before")
 
-    def run(*, dry_run: bool) -> tuple[ChannelTrim, int]:
-        async def work(client: StreamingClient) -> tuple[ChannelTrim, int]:
+    def run(*, dry_run: bool) -> tuple[ChannelTrim, int, set[str]]:
+        async def work(client: StreamingClient) -> tuple[ChannelTrim, int, set[str]]:
             channel = await client.open_channel(name)
-            return await channel.trim(start, dry_run=dry_run, hold=hold), channel.partitions
+            report = await channel.trim(start, dry_run=dry_run, hold=hold)
+            states = await channel.subscriptions() if report.behind else ()
+            return report, channel.partitions, {one.name for one in states if one.queue is not None}
 
         return with_streaming(session, work)
 
     if not dry_run and not yes and sys.stdin.isatty():
-        found, _ = run(dry_run=True)
+        found, _, _ = run(dry_run=True)
         typer.confirm(f"Remove {_size(found)} from channel {name}?", abort=True, err=True)
-    report, partitions = run(dry_run=dry_run)
+    report, partitions, queues = run(dry_run=dry_run)
     if session.is_json:
         facts = asdict(report)
         print_json({"seq": facts.pop("position")["seq"], **facts})
@@ -77,12 +79,33 @@ def trim(
     print(f"{'would remove' if dry_run else 'removed'} {_size(report)}")
     if report.held_by:
         print(f"subscription {report.held_by} holds back the rest")
-    for cursor in report.behind:
+    _print_advice(name, report.behind, queues, partitions)
+
+
+def _print_advice(name: str, behind: tuple[str, ...], queues: set[str], partitions: int) -> None:
+    """Say how each subscription continues. A needless reset would repeat finished work."""
+    from woodpecker.streaming.client.redrive import CURSOR_PREFIX
+
+    stopped = []
+    for cursor in behind:
+        if cursor in queues:
+            print(
+                f"work queue {cursor} had not finished all of these messages. It skips them and "
+                "continues by itself"
+            )
+        elif cursor.startswith(CURSOR_PREFIX):
+            print(
+                f"subscription {cursor} had not sent back all of these dead letters. The next "
+                "`woodpecker subscription redrive` skips them"
+            )
+        else:
+            stopped.append(cursor)
+    for cursor in stopped:
         print(
             f"subscription {cursor} had not acknowledged all of these messages. To let it "
             f"continue, run `woodpecker subscription reset {name} {cursor} earliest`"
         )
-    if report.behind and partitions > 1:
+    if stopped and partitions > 1:
         print(
             "in partitions where a subscription was ahead of the trim, that delivers messages a "
             "second time. To avoid it, reset only the partitions that `subscription list` shows as "

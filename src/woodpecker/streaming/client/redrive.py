@@ -27,6 +27,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import CursorState
 
 STEP_BYTES = 1 << 20  # progress is stored after this much
+CURSOR_PREFIX = "redrive@"
 CURSOR_MAX_CHARS = MAX_NAME_CHARS - 20  # the server puts the channel's number in front
 
 
@@ -46,13 +47,13 @@ class Redrive:
 
 def cursor_for(channel: str, subscription: str) -> str:
     """Return the name of the subscription that remembers which dead letters were sent back."""
-    name = f"redrive@{subscription}@{channel}"
+    name = f"{CURSOR_PREFIX}{subscription}@{channel}"
     with suppress(InvalidRequest):
         if "@" not in subscription and len(name) <= CURSOR_MAX_CHARS:
             return check_name(name, "cursor")
     # The plain name would be too long, invalid or ambiguous.
     digest = sha256(f"{channel} {subscription}".encode()).hexdigest()[:16]
-    return f"redrive@{digest}@{channel}"[:CURSOR_MAX_CHARS]
+    return f"{CURSOR_PREFIX}{digest}@{channel}"[:CURSOR_MAX_CHARS]
 
 
 class Redriving:
