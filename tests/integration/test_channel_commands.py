@@ -10,6 +10,8 @@ import pytest
 from tests.integration.streaming_kit import up
 from tests.unit.cli.kit import Cli
 
+from woodpecker.cli.channel import sizes
+
 
 @pytest.fixture(scope="module")
 def cli(tmp_path_factory):
@@ -88,6 +90,15 @@ def test_messages_are_printed_by_a_template(cli, channel) -> None:
     assert found == b"7 event paid\n"
     found = cli.ok("subscribe", channel, "audit", "--limit", "1", "--template", "%t|%o|%k|%v")
     assert re.fullmatch(rb"20[-\d]+T[\d:.]+Z\|\d+\|\|0\n", found)
+
+
+def test_a_count_that_runs_out_of_time_is_shown_as_a_lower_bound(cli, channel, monkeypatch) -> None:
+    monkeypatch.setattr(sizes, "COUNT_FOR_S", 0)
+    shown = cli.ok("channel", "list", "--prefix", channel, "--sizes")
+    assert re.search(rb"at least \d+ +at least \d+ B +at least 0\.\d", shown)
+    cli.ok("subscribe", channel, "audit", "--max", "9")
+    shown = cli.ok("subscription", "describe", channel, "audit", "--count-for-s", "0")
+    assert b"messages: at least 1, at least 1 B" in shown
 
 
 def test_channels_are_listed_with_their_sizes(cli, channel) -> None:

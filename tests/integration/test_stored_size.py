@@ -32,7 +32,7 @@ def test_the_commands_count_padding_before_and_after_sealing(tmp_path) -> None:
     ):
         for _ in range(100):
             writer.append(bytes(100))
-        assert b"over 0 B" in cli.ok("log", "list", "--sizes")
+        assert b"at least 0 B" in cli.ok("log", "list", "--sizes")
     for place in ("buffer", "objects"):
         held = max(file.stat().st_size for file in (tmp_path / place).rglob("*"))
         assert cli.json("log", "list", "--sizes")[0]["bytes"] == held >= 100 * 4096

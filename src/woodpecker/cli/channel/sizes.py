@@ -104,7 +104,7 @@ async def _counted(client: StreamingClient, facts: dict[str, Any]) -> dict[str, 
 
 
 def _row(facts: dict[str, Any]) -> tuple[str, ...]:
-    over = "" if facts["is_exact"] else "over "
+    bound = "" if facts["is_exact"] else "at least "
     size, rate = bytes_text(facts["bytes"]), f"{facts['messages_s']:.1f}"
     stored = bytes_text(facts["stored_bytes"])
-    return facts["name"], f"{over}{facts['messages']}", over + size, over + rate, stored
+    return facts["name"], f"{bound}{facts['messages']}", bound + size, bound + rate, stored

@@ -315,6 +315,6 @@ def _lag_texts(lag: Any) -> tuple[str, str, str]:  # noqa: ANN401  a Lag, or Non
     """Messages, size, time."""
     if lag is None:
         return "its next messages are trimmed", "", ""
-    more = "" if lag.is_exact else "over "
+    more = "" if lag.is_exact else "at least "
     behind = "" if not lag.messages else f"{lag.seconds:.1f} s"
     return f"{more}{lag.messages}", more + bytes_text(lag.bytes), behind

@@ -114,5 +114,5 @@ def _print_advice(name: str, behind: tuple[str, ...], queues: set[str], partitio
 
 
 def _size(report: ChannelTrim) -> str:
-    more = "" if report.is_exact else "over "
+    more = "" if report.is_exact else "at least "
     return f"{more}{counted(report.messages, 'message')}, {bytes_text(report.bytes)}"

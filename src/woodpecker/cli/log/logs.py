@@ -187,7 +187,7 @@ def _print_sizes(
 def _size_text(found: Description) -> str:
     """The size of an open segment is not recorded, so it is missing from the sum."""
     is_open = any(segment.end is None for segment in found.segments)
-    return f"{'over ' if is_open else ''}{bytes_text(found.bytes)}"
+    return f"{'at least ' if is_open else ''}{bytes_text(found.bytes)}"
 
 
 async def _services(client: Client, names: Iterable[str]) -> dict[str, str]:

@@ -268,7 +268,7 @@ class Tail(Answer):
 
 
 class Lag(Answer):
-    """The backlog of a subscription. If ``is_exact`` is false, counting timed out and the backlog is larger."""
+    """The backlog of a subscription. If ``is_exact`` is false, counting timed out and the backlog may be larger."""
 
     messages: int
     size_bytes: int
