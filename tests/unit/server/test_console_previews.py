@@ -10,6 +10,7 @@ from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.test_fetch import delete_records
 from tests.unit.kafka.test_group_admin import admin_of, commit
 
+from woodpecker.errors import InvalidRequest
 from woodpecker.server.console import changes
 from woodpecker.server.console.asked import Resetting, ResettingGroup
 from woodpecker.testing.virtual import on_virtual_time
@@ -80,3 +81,11 @@ async def test_the_reset_of_a_group_counts_only_messages_that_remain(
         asked = ResettingGroup(name="g", topic=topic, to=to)
         found = await changes.reset_group(backend_of(service), asked)
         assert f"redeliver {again} messages and skip {skipped}." in found.effect
+
+
+@on_virtual_time
+async def test_a_seq_is_refused_for_several_partitions_as_by_the_reset_itself():
+    async with a_trimmed_topic(0) as service:
+        asked = Resetting(name="t", subscription="ordinary", to="1")
+        with pytest.raises(InvalidRequest, match="single partition"):
+            await changes.reset_subscription(backend_of(service), asked)

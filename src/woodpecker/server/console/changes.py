@@ -30,7 +30,7 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
     """Move a subscription to another position, and disconnect its consumer"""
     name, cursor = check_name(asked.name, "channel"), check_name(asked.subscription, "cursor")
     backend.reception.check(Action.USE_GROUP, cursor, VISITOR.get(), name)
-    start_of(asked.to, "to")
+    start = start_of(asked.to, "to")
     words = ["subscription", "reset", name, cursor, asked.to]
     if asked.confirm:
         return await _do(backend, words, cursor, asked.confirm)
@@ -39,6 +39,9 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
         states = [state for state in await channel.subscriptions() if state.name == cursor]
         if not states:
             raise NotFound(f"channel {name!r} has no subscription {cursor!r}")
+        # Like the reset itself, this refuses a seq if the channel has several partitions.
+        if isinstance(start, int | Position):
+            await channel.count(start, count_for_s=0)
         until_ms = backend.runtime.monotonic_ms() + COUNT_MS
         again = skipped = 0
         for state in states:
