@@ -249,6 +249,23 @@ def test_a_subscription_is_reset_once_its_name_is_typed(browser: Browser, servic
         expect(row).to_contain_text("50", timeout=20_000)
 
 
+def test_a_subscription_says_that_a_trim_has_stopped_one_of_its_partitions(
+    browser: Browser, service: Serving
+) -> None:
+    async def work() -> None:
+        async with connect([service.address]) as client:
+            channel = await client.create_channel("passed", partitions=2)
+            async with channel.subscribe("slow"), channel.partition(1).producer() as producer:
+                await producer.send(b"removed")
+            await channel.trim("latest")
+
+    done(work)
+    with watched(browser) as page:
+        page.goto(f"http://{service.http}/#/channels/passed/subscriptions")
+        table = page.get_by_role("region", name="Subscriptions")
+        expect(table).to_contain_text("were trimmed; in 'passed:1'", timeout=20_000)
+
+
 def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters(
     browser: Browser, service: Serving
 ) -> None:

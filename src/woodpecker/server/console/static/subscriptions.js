@@ -47,11 +47,13 @@ function sumRow(parts) {
     partition: null,
     place: parts.length > 1 ? "" : parts[0].place,
     holder: holders.length > 2 ? `${holders.length} clients` : holders.join(", "),
-    lag: lags.length > 0 && {
+    // A partial sum would hide that the subscription has stopped in one partition.
+    trouble: parts.find((each) => !each.lag)?.trouble,
+    lag: lags.length === parts.length && {
       messages: sumOf(lags.map((lag) => lag.messages)),
       size_bytes: sumOf(lags.map((lag) => lag.size_bytes)),
       age_ms: Math.max(...lags.map((lag) => lag.age_ms)),
-      is_exact: parts.every((each) => each.lag?.is_exact),
+      is_exact: lags.every((lag) => lag.is_exact),
     },
   };
 }
