@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import base64
 import json
+import pickle
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.golden.interface import interface
+from tests.golden.pickles import attributes
 
 RECORDS = {
     "73890b9": "interface.json",
     "81fc9c8": "interface-81fc9c8.json",
     "27bd2caa": "interface-27bd2caa.json",
+    "6b252928": "interface-6b252928.json",
 }
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 
@@ -98,11 +102,24 @@ def test_json_fields(released, today) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["http", "grpc"])
-@pytest.mark.parametrize("commit", ["81fc9c8", "27bd2caa"])
+@pytest.mark.parametrize("commit", ["81fc9c8", "27bd2caa", "6b252928"])
 def test_routes_and_messages(commit, protocol, today) -> None:
     before = recorded(commit)[protocol]
     assert len(before) > 40
     assert lost_names(before, today[protocol]) == {}
+
+
+@pytest.mark.parametrize("commit", RECORDS)
+def test_pickles(commit) -> None:
+    values = json.loads(Path(__file__).with_name(f"pickles-{commit}.json").read_text())
+    assert "Position" in values
+    for name, stored in values.items():
+        value = pickle.loads(base64.b64decode(stored["pickle"]))
+        assert type(value).__name__ == name
+        # Reading every attribute also shows that those of later versions have a value.
+        now = attributes(value)
+        plain = {key: text for key, text in stored["attributes"].items() if text[-1] not in ")]"}
+        assert {key: now[key] for key in plain} == plain
 
 
 def test_each_way_to_break_a_call_is_found() -> None:

@@ -1,4 +1,4 @@
-"""All that d34023d9 stored at feature level 5 is there, and can still be used.
+"""All that 6b252928 stored at feature level 5 is there, and can still be used.
 
 Nothing in the store expires during a test. Its retention is a century, and a leader first looks for
 expired group offsets after an hour.
@@ -23,7 +23,7 @@ from tests.stores.service.write_store import CENTURY_MS
 from woodpecker.app.streaming import connect
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 
-ARCHIVE = Path(__file__).with_name("d34023d9.tar.xz")
+ARCHIVE = Path(__file__).with_name("6b252928.tar.xz")
 
 
 @pytest.fixture

@@ -6,9 +6,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
+from woodpecker.streaming.client.pickles import loads_older_pickles
 from woodpecker.streaming.requests import QueueReport
 
 
+@loads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueState:
     """The state of a shared subscription, in one partition or in all of them together.

@@ -14,6 +14,7 @@ from woodpecker.streaming.client.consumer import Asked
 from woodpecker.streaming.client.deliveries import BatchConsumption
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.pickles import loads_older_pickles
 from woodpecker.streaming.client.places import start_at
 from woodpecker.streaming.client.queue_state import QueueState, state_of
 from woodpecker.streaming.core.acks import Acks
@@ -45,6 +46,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 RESET_TRIES = 5
 
 
+@loads_older_pickles
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionState:
     """The state of a subscription in one partition, as returned by ``Channel.subscriptions``.
