@@ -29,8 +29,8 @@ from woodpecker.app.streaming import access_of, connect
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.producer import Producer as NativeProducer
-from woodpecker.streaming.core.access import Grant, Right
+from woodpecker.streaming.client.write.producer import Producer as NativeProducer
+from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.testing.servers.certificates import Certificates, make_certificates
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import Host

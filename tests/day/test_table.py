@@ -12,7 +12,7 @@ from tests.day.covering import covering_set
 from tests.day.scenario import KEYS
 from tests.day.table import CASES, CHOICES, CI_CASES, IMPOSSIBLE, STAND_INS
 
-from woodpecker.streaming.core.partitioning import partition_of
+from woodpecker.streaming.core.channels.partitioning import partition_of
 
 
 def pairs(cases):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from woodpecker.core.scram import StoredKey
-from woodpecker.streaming.core.access import Password, Rules, User
-from woodpecker.streaming.core.acls import Acl, Operation, Resource
+from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
+from woodpecker.streaming.core.access.grants import Password, Rules, User
 
 _KEY = StoredKey(stored=b"s" * 32, server=b"v" * 32)
 _PASSWORD = Password(mechanism="SCRAM-SHA-256", salt=b"salt", iterations=8192, key=_KEY)

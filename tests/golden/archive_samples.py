@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.streaming.codec import records, slices
 from woodpecker.streaming.codec.slices import Entry
-from woodpecker.streaming.core.archive_records import (
+from woodpecker.streaming.core.archive.records import (
     ArchiveObject,
     ChangeArchives,
     Extension,

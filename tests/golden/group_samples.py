@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import StreamColumn
-from woodpecker.streaming.core.group_members import GroupMember, RemoveMember, SetMember
+from woodpecker.streaming.core.groups.members import GroupMember, RemoveMember, SetMember
 
 MEMBER = GroupMember(
     id="J8kzYg",

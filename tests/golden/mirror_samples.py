@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core import batch_meta as kinds
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 
 _OFFSETS = ((20, Committed(offset=5_000_000_001, metadata="m")),)
 

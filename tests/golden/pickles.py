@@ -52,9 +52,12 @@ async def of_channels(client):
 
 
 async def recorded(directory):
-    async with wp.connect(f"file://{directory}") as store, streaming.Standalone(store) as service:
-        async with service.connect() as client:
-            values = [*await of_logs(store), *await of_channels(client)]
+    async with (
+        wp.connect(f"file://{directory}") as store,
+        streaming.Standalone(store) as service,
+        service.connect() as client,
+    ):
+        values = [*await of_logs(store), *await of_channels(client)]
     found = {}
     for value in values:
         # Early releases could not pickle everything, or not load it again.

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from tests.golden import share_samples
 
-from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Create, StreamColumn, Term
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues.records import (
     ConfigureQueue,
     DeleteQueue,
     QueueProgress,
@@ -17,6 +16,7 @@ from woodpecker.streaming.core.queue_records import (
     StartQueue,
 )
 from woodpecker.streaming.core.values import Where
+from woodpecker.streaming.core.write.admission import meta_of
 
 SETTINGS = QueueSettings(
     ack_wait_ms=5_000,

@@ -58,8 +58,8 @@ from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
 from woodpecker.streaming.codec.needs import encode_needs
-from woodpecker.streaming.core.history import Fork
-from woodpecker.streaming.core.needs import Needs
+from woodpecker.streaming.core.backup.history import Fork
+from woodpecker.streaming.core.splits.needs import Needs
 
 LOG_ID = "0123456789abcdef" * 2
 TOKEN = "fedcba9876543210" * 2

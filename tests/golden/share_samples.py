@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import StreamColumn
-from woodpecker.streaming.core.share_groups import (
+from woodpecker.streaming.core.groups.share import (
     CreateShareGroup,
     DeleteShareGroup,
     SetSharedTopic,

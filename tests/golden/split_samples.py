@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.admission import meta_of
-from woodpecker.streaming.core.archive_records import (
+from woodpecker.streaming.core.archive.records import (
     ArchiveObject,
     ChangeArchives,
     Extension,
     Slice,
 )
 from woodpecker.streaming.core.batch_meta import Body, Create, Records, StreamColumn, Term
-from woodpecker.streaming.core.cutting import child_fold
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.split_records import Cede, SharedBytes
-from woodpecker.streaming.core.splits import Attempt, LayoutRecord, Split
+from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.layout import Attempt, LayoutRecord, Split
+from woodpecker.streaming.core.splits.records import Cede, SharedBytes
+from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.write.admission import meta_of
 
 _CHILD = Cession(parent="p0", child="p5000", below=4, slots=(2, 3, 250))
 _GRANDCHILD = Cession(parent="p5000", child="p5002", below=4, slots=(3,))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec import structs
 from tests.golden.archive_samples import SLICE
 
-from woodpecker.streaming.core.archive_records import ChangeArchives, Extension
+from woodpecker.streaming.core.archive.records import ChangeArchives, Extension
 from woodpecker.streaming.core.batch_meta import ExactCut, StreamColumn
 
 CUT = ExactCut(before=21, offset=15, removed_end=(20, 3))

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from tests.golden import mirror_samples
 
-from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Body, Create, ExactCut, StreamColumn, Term
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.subscription_records import (
+from woodpecker.streaming.core.subscriptions.records import (
     Acknowledged,
     DeleteSubscription,
     SetSubscription,
@@ -16,6 +15,7 @@ from woodpecker.streaming.core.subscription_records import (
     SubscriptionsMigrated,
 )
 from woodpecker.streaming.core.values import Where
+from woodpecker.streaming.core.write.admission import meta_of
 
 ROW = SubscriptionRow(
     generation=3,

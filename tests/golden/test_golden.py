@@ -29,9 +29,9 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.needs import decode_needs
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.records import CatalogHead, CatalogPage
-from woodpecker.streaming.core.splits import LayoutRecord
+from woodpecker.streaming.core.splits.layout import LayoutRecord
 
 HERE = Path(__file__).parent
 DECODERS: dict[str, Callable[[bytes], Any]] = {

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core import txn_records as txn
-from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Create, Term, TxnRecords
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.txn import records as txn
+from woodpecker.streaming.core.write.admission import meta_of
 
 _ID, _PRODUCER = {"transactional_id": "pay-é"}, 1 << 62
 _BATCH = {"count": 2, "size_bytes": 90, "newest_ms": 5, "producer": _PRODUCER, "epoch": 3}

@@ -8,8 +8,8 @@ from collections import defaultdict
 from contextlib import asynccontextmanager, suppress
 
 import woodpecker as wp
-from woodpecker.streaming.client.calls import ask_coordinator
-from woodpecker.streaming.client.rebalancing import rebalance
+from woodpecker.streaming.client.cluster.rebalancing import rebalance
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import DescribeCluster
 
 TOPICS = PAYMENTS, STATE, JOBS, EVENTS = "payments", "state", "jobs", "events"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.integration import test_permissions as made
-from tests.integration.access_kit import TOPIC
+from tests.integration.access import test_permissions as made
+from tests.integration.access.access_kit import TOPIC
 from tests.unit.kafka.service_kit import batch, produce_request
 
 from woodpecker.kafka.wire import cluster_api, passwords_api, replicas_api

@@ -7,8 +7,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 import pytest
-from tests.integration.access_kit import TOPIC, Secured
-from tests.integration.test_permissions import error_codes
+from tests.integration.access.access_kit import TOPIC, Secured
+from tests.integration.access.test_permissions import error_codes
 from tests.kafka import acl_table as table
 from tests.kafka.conftest import CACHE
 from tests.kafka.tools import kafka_tools

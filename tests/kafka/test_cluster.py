@@ -9,7 +9,7 @@ import threading
 import pytest
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
-from tests.integration.test_members import Cluster
+from tests.integration.cluster.test_members import Cluster
 
 from woodpecker.testing.servers.process import free_port
 

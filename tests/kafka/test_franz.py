@@ -14,7 +14,7 @@ import re
 import time
 
 import pytest
-from tests.integration.test_members import Cluster
+from tests.integration.cluster.test_members import Cluster
 from tests.kafka.conftest import built_by_go
 from tests.kafka.test_cluster import start_for_kafka
 from tests.processes import running_async

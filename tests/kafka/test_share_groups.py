@@ -16,8 +16,8 @@ from confluent_kafka.admin import (
     NewTopic,
     ResourceType,
 )
+from tests.integration.cluster.test_members import Cluster
 from tests.integration.streaming_kit import run
-from tests.integration.test_members import Cluster
 from tests.kafka.conftest import CACHE, JAVA, built_by_javac
 from tests.kafka.test_cluster import PARTITIONS, TIMEOUT_S, Sending, more, start_for_kafka
 from tests.kafka.test_same_answers import HERE, lines_of

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 from confluent_kafka import Consumer
 from confluent_kafka.admin import AdminClient, NewTopic
-from tests.integration.test_members import Cluster
+from tests.integration.cluster.test_members import Cluster
 from tests.kafka.conftest import CACHE, JAVA
 from tests.kafka.test_cluster import TIMEOUT_S, start_for_kafka
 from tests.kafka.test_same_answers import HERE, lines_of

@@ -10,7 +10,7 @@ import asyncio
 import time
 
 import pytest
-from tests.integration.test_members import Cluster
+from tests.integration.cluster.test_members import Cluster
 from tests.kill.tenants import Ports, Tenant
 
 from woodpecker.testing.servers.certificates import make_certificates

@@ -10,16 +10,16 @@ from hypothesis import strategies as st
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec.marks import decode_part, encode_part
-from woodpecker.streaming.core import marks as rules
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records, StreamColumn
-from woodpecker.streaming.core.marks import (
+from woodpecker.streaming.core.offsets import Offsets, counted
+from woodpecker.streaming.core.read import marks as rules
+from woodpecker.streaming.core.read.marks import (
     Marking,
     Span,
     offset_from,
     place_of_offset,
     place_of_time,
 )
-from woodpecker.streaming.core.offsets import Offsets, counted
 
 VCIDS = (1, 2, 3)
 Batch = tuple[int, int, int]  # vcid, records, newest time

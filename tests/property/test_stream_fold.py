@@ -9,10 +9,10 @@ from tests.unit.streaming.core.stories import Act, Message, acts, dumb_read, pla
 
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.column import decode_column, encode_column
-from woodpecker.streaming.core.assembly import Assembly, read_from
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.read.assembly import Assembly, read_from
 from woodpecker.streaming.core.values import Position
 
 MANY = settings(max_examples=300, deadline=None)

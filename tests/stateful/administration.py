@@ -16,13 +16,13 @@ from tests.stateful.trial import COMPACTION, NAME
 
 import woodpecker as wp
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import ChangeChannel
 from woodpecker.testing.internal.kafka_sim.client import Failed
 
 # ``known_faults.py`` imports this module with a release that has no default retention.
 with suppress(ImportError):
-    from woodpecker.streaming.retention_requests import SetDefaultRetention
+    from woodpecker.streaming.requests.retention import SetDefaultRetention
 
 MAX_PARTITIONS = 4
 

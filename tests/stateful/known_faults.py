@@ -13,6 +13,7 @@ import logging
 import re
 import sys
 
+import tests.stateful.former_names  # noqa: F401  it must be imported first
 from tests.stateful.search import draw, run, shrink
 
 MAX_SEEDS = 10_000

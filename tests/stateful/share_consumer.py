@@ -10,7 +10,7 @@ from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_groups_api import ShareHeartbeatRequest
-from woodpecker.streaming.core.queue_rules import RECLAIM_MS
+from woodpecker.streaming.core.queues.rules import RECLAIM_MS
 from woodpecker.testing.internal.kafka_sim.client import GROUP, SimClient
 from woodpecker.testing.internal.kafka_sim.ledger import Ledger, Partition, Topic
 from woodpecker.testing.internal.kafka_sim.readers import batches_in

@@ -15,8 +15,8 @@ from woodpecker.testing.internal.stream_sim.town import SlotDialer
 
 # ``known_faults.py`` imports this module with a release that cannot split, and draws no such step.
 with suppress(ImportError):
-    from woodpecker.streaming import split_requests
-    from woodpecker.streaming.core.slots import slot_of
+    from woodpecker.streaming.core.splits.slots import slot_of
+    from woodpecker.streaming.requests import splits as split_requests
 
 
 def _leader_of(trial, vcid):

@@ -20,7 +20,7 @@ from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.archive import is_archived, needed_from
+from woodpecker.streaming.core.archive.rules import is_archived, needed_from
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.features import raise_level

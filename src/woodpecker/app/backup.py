@@ -41,19 +41,9 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
-from woodpecker.streaming.core.backup_ends import may_have_committed
-from woodpecker.streaming.core.election import NOBODY
-from woodpecker.streaming.core.features import SPLITS
-from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.history import term_after_restore
-from woodpecker.streaming.core.records import (
-    Assignment,
-    CheckpointRef,
-    CheckpointsRecord,
-    Counters,
-    Life,
-)
-from woodpecker.streaming.core.restoring import (
+from woodpecker.streaming.core.backup.ends import may_have_committed
+from woodpecker.streaming.core.backup.history import term_after_restore
+from woodpecker.streaming.core.backup.restoring import (
     Borrowed,
     Contents,
     borrowed_by,
@@ -61,7 +51,17 @@ from woodpecker.streaming.core.restoring import (
     missing_in_ancestors,
     missing_objects,
 )
-from woodpecker.streaming.core.splits import FIRST_CHILD, LayoutRecord, holders_of, log_of
+from woodpecker.streaming.core.cluster.election import NOBODY
+from woodpecker.streaming.core.features import SPLITS
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.records import (
+    Assignment,
+    CheckpointRef,
+    CheckpointsRecord,
+    Counters,
+    Life,
+)
+from woodpecker.streaming.core.splits.layout import FIRST_CHILD, LayoutRecord, holders_of, log_of
 from woodpecker.streaming.metadata.catalog import stored_channels
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords

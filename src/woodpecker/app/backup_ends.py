@@ -1,6 +1,6 @@
 """Chooses where a backup ends the log of each pchannel, before it copies any.
 
-``streaming/core/backup_ends.py`` has the rules. This only reads, so no server takes part or waits.
+``streaming/core/backup/ends.py`` has the rules. This only reads, so no server takes part or waits.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from woodpecker.errors import Corrupt, NotFound, Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core.backup_ends import Step, extended, stage_of
+from woodpecker.streaming.core.backup.ends import Step, extended, stage_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
-from woodpecker.streaming.core.txn_records import IdRecord
+from woodpecker.streaming.core.txn.records import IdRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.log_batch import pieces_of
 from woodpecker.streaming.node.upkeep.checkpoints import Progress, fold_rest, read_checkpoint

@@ -20,7 +20,7 @@ from woodpecker.errors import Overloaded
 from woodpecker.host.children import WOODPECKER
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.producer import Producer
+from woodpecker.streaming.client.write.producer import Producer
 
 
 class Carrier(Protocol):

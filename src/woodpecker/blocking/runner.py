@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.portal import Portal
-from woodpecker.streaming.client.runner import THREAD_NAME, Job, Runner, call_job
+from woodpecker.streaming.client.queues.runner import THREAD_NAME, Job, Runner, call_job
 
 NEEDS_ASYNCIO = (
     "the blocking run() cannot await a job: pass a plain function, or connect with "

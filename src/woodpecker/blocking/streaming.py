@@ -32,9 +32,6 @@ from woodpecker.runtime.portal import Portal
 from woodpecker.streaming import standalone as standalone_module
 from woodpecker.streaming.client import channel as channel_module
 from woodpecker.streaming.client import client as client_module
-from woodpecker.streaming.client import producer as producer_module
-from woodpecker.streaming.client import shared
-from woodpecker.streaming.client import subscriptions as subscription_module
 from woodpecker.streaming.client.messages import (
     Message,
     Payload,
@@ -42,10 +39,13 @@ from woodpecker.streaming.client.messages import (
     Text,
     TickSignal,
 )
-from woodpecker.streaming.client.places import StartInput, StopInput
 from woodpecker.streaming.client.policy import Compaction
-from woodpecker.streaming.client.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, check_job
-from woodpecker.streaming.client.worker import SharedMessage
+from woodpecker.streaming.client.queues import shared
+from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, check_job
+from woodpecker.streaming.client.queues.worker import SharedMessage
+from woodpecker.streaming.client.read.places import StartInput, StopInput
+from woodpecker.streaming.client.subscriptions import subscription as subscription_module
+from woodpecker.streaming.client.write import producer as producer_module
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 __all__ = [

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from woodpecker.core.manifest import Options
 from woodpecker.core.options import BOUNDS, Bound
-from woodpecker.streaming.core.bill import LONGEST_SPACING_MS
+from woodpecker.streaming.core.cluster.bill import LONGEST_SPACING_MS
 from woodpecker.streaming.settings import DEFAULTS as STREAM_DEFAULTS
 
 PREFIX = "WOODPECKER_"

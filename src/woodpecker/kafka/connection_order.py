@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from hashlib import blake2b
 
-from woodpecker.streaming.core.txn_coordinator import Holder, is_abandoned
+from woodpecker.streaming.core.txn.coordinator import Holder, is_abandoned
 
 KEPT_MAX = 200_000
 

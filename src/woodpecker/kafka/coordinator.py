@@ -36,7 +36,7 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet
-from woodpecker.streaming.core.group_members import MemberRecord, RemoveMember, member_records
+from woodpecker.streaming.core.groups.members import MemberRecord, RemoveMember, member_records
 
 FIRST_WAIT_MS = 3000
 SWEEP_COUNT = 1000

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from woodpecker.kafka.ports import Topic
 from woodpecker.kafka.topic_settings import SETTINGS, Setting, Type, caveats
 from woodpecker.kafka.wire.topics_api import SettingResponse
-from woodpecker.streaming.core.topic_attributes import RETENTION
+from woodpecker.streaming.core.channels.topic_attributes import RETENTION
 
 # Kafka's numbers for where a value comes from.
 OF_TOPIC, OF_CLUSTER, OF_BROKER, DEFAULT, OF_GROUP = 1, 3, 4, 5, 8

@@ -21,17 +21,17 @@ from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
-from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
-from woodpecker.streaming.core.groups import Committed, Generation, Group
-from woodpecker.streaming.core.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
-from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.groups.members import ConsumerGroup, MemberRecord
+from woodpecker.streaming.core.groups.records import Committed, Generation, Group
+from woodpecker.streaming.core.groups.share import ShareGroup, ShareRecord
+from woodpecker.streaming.core.queues.records import Disposition
+from woodpecker.streaming.core.queues.spans import Range
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord
-from woodpecker.streaming.core.spans import Range
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
-from woodpecker.streaming.core.txn_coordinator import Holder
-from woodpecker.streaming.core.txn_participant import Verified
-from woodpecker.streaming.core.txn_records import Participant
+from woodpecker.streaming.core.txn.coordinator import Holder
+from woodpecker.streaming.core.txn.participant import Verified
+from woodpecker.streaming.core.txn.records import Participant
+from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
 from woodpecker.streaming.requests import ShareGroupSettings
 
 __all__ = [

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from itertools import cycle, islice
 
 from woodpecker.kafka.context import BrokerAddress
-from woodpecker.streaming.core.topic_attributes import Attributes
+from woodpecker.streaming.core.channels.topic_attributes import Attributes
 
 # This is no topic setting, because tools remove the settings that they have not declared.
 FACTOR = "kafka-replication-factor"

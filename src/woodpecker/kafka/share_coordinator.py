@@ -14,9 +14,9 @@ from woodpecker.kafka.ports import KafkaRefusal, Queues, ShareLog
 from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
-from woodpecker.streaming.core.groups import Group as StoredGroup
-from woodpecker.streaming.core.share_groups import SetSharedTopic, SharedTopic, ShareGroup
+from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic
+from woodpecker.streaming.core.groups.records import Group as StoredGroup
+from woodpecker.streaming.core.groups.share import SetSharedTopic, SharedTopic, ShareGroup
 
 # Somebody may delete a queue natively, so the coordinator opens the queues again now and then.
 REOPEN_MS = 60_000

@@ -8,8 +8,8 @@ from itertools import groupby
 from woodpecker.kafka.ports import KafkaRefusal, SharedPartition
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.queue_records import Disposition
-from woodpecker.streaming.core.spans import Range
+from woodpecker.streaming.core.queues.records import Disposition
+from woodpecker.streaming.core.queues.spans import Range
 
 EPOCH_MAX = 0x7FFFFFFF
 # A gap is an offset for which the client found no record, so it is finished too.

@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import Effect, Setting, Type
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core import inheritance
-from woodpecker.streaming.core.queue_records import DELIVERIES_MAX, LOCK_MAX_MS
+from woodpecker.streaming.core.channels import inheritance
+from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS
 
 OFFSET_RESET = inheritance.OFFSET_RESET
 LOCK_MS = "share.record.lock.duration.ms"

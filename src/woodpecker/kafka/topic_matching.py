@@ -12,7 +12,7 @@ from woodpecker.kafka.ports import KafkaRefusal, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.group_members import MatchedTopic
+from woodpecker.streaming.core.groups.members import MatchedTopic
 
 # The more a lookup has cost, the longer its result is kept. It examines existing topics in memory,
 # and a pattern examines them all. A name that does not exist can cost a read of the store.

@@ -1,7 +1,7 @@
 """Kafka's topic settings: which values each accepts, and what effect it has in Woodpecker.
 
 Everything here is pure. The manual is tested against the table ``SETTINGS``, and
-``streaming/core/topic_attributes.py`` stores the values.
+``streaming/core/channels/topic_attributes.py`` stores the values.
 """
 
 from __future__ import annotations
@@ -15,9 +15,7 @@ from enum import IntEnum, StrEnum
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.kafka.ports import BatchRules, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.kafka_admission import AHEAD_MS
-from woodpecker.streaming.core.records import VchannelRecord
-from woodpecker.streaming.core.topic_attributes import (
+from woodpecker.streaming.core.channels.topic_attributes import (
     ACTIVE_PREFIX,
     LONG_MAX,
     POLICY,
@@ -28,7 +26,7 @@ from woodpecker.streaming.core.topic_attributes import (
     policy_words,
     settings_of,
 )
-from woodpecker.streaming.core.topic_policy import (
+from woodpecker.streaming.core.channels.topic_policy import (
     DELETE_RETENTION,
     DIRTY_RATIO,
     MAX_LAG,
@@ -37,6 +35,8 @@ from woodpecker.streaming.core.topic_policy import (
     RETENTION_BYTES,
     lag_problem,
 )
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS
 from woodpecker.streaming.requests import Channel
 
 MAX_BYTES = "max.message.bytes"

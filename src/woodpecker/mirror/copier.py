@@ -18,8 +18,8 @@ from woodpecker.mirror.link import AT_ONCE, STOPPED, TRANSIENT, Link, topic_prob
 from woodpecker.mirror.pipeline import Pipeline, Position
 from woodpecker.mirror.source import SourceGroup, SourcePartition, SourceTopic, grouped
 from woodpecker.runtime.waves import in_pool, together
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.mirror_source import source_of
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
 
 TICK_MS = 50

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 from woodpecker.mirror.link import Link
 from woodpecker.mirror.source import SourceGroup
-from woodpecker.streaming.client.mirrors import GroupCopy
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.client.cluster.mirrors import GroupCopy
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.requests import Channel
 
 Key = tuple[str, int]

@@ -17,12 +17,12 @@ from woodpecker.mirror.source import Source, SourcePartition, SourceTopic, group
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import together
-from woodpecker.streaming.client.mirrors import Mirrors
-from woodpecker.streaming.core.mirror_source import ADDED, SERVERS, MirrorSource, source_of
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.channels.topic_attributes import settings_of
+from woodpecker.streaming.core.mirror.source import ADDED, SERVERS, MirrorSource, source_of
 from woodpecker.streaming.core.records import MOST_PARTITIONS
-from woodpecker.streaming.core.topic_attributes import settings_of
-from woodpecker.streaming.mirror_requests import MirroredPartition
 from woodpecker.streaming.requests import Channel
+from woodpecker.streaming.requests.mirror import MirroredPartition
 
 T = TypeVar("T")
 

@@ -23,10 +23,10 @@ from woodpecker.mirror.core.rules import (
 )
 from woodpecker.mirror.link import Compared, Link
 from woodpecker.mirror.source import SourcePartition, error_of
-from woodpecker.streaming.client.failures import as_error
+from woodpecker.streaming.client.connection.failures import as_error
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.mirror_requests import CopiedRange
 from woodpecker.streaming.requests import Channel
+from woodpecker.streaming.requests.mirror import CopiedRange
 
 # No Fetch begins while this much is being written. Encoding a request copies it several times.
 WINDOW_BYTES = 24 << 20

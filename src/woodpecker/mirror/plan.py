@@ -12,7 +12,7 @@ from woodpecker.mirror.core.rules import Comparison, Selection, copy_problem
 from woodpecker.mirror.link import AT_ONCE, Link, topic_problem
 from woodpecker.mirror.source import SourceGroup, SourcePartition, SourceTopic, grouped, require
 from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.core.mirror_source import source_of
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import Channel
 
 CREATE, RESUME, PROMOTED = "create", "resume", "promoted"

@@ -12,10 +12,10 @@ from woodpecker.mirror.link import AT_ONCE, STOPPED, Compared, Link
 from woodpecker.mirror.source import SourceGroup
 from woodpecker.mirror.status import ComparedTopic, compare_topics
 from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.client.mirrors import Mirrors
-from woodpecker.streaming.core.mirror_source import source_of
-from woodpecker.streaming.mirror_requests import CopiedRange
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
+from woodpecker.streaming.requests.mirror import CopiedRange
 
 SHOWN_PROBLEMS = 3
 

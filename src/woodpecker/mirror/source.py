@@ -17,7 +17,7 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.mirror.core.settings import CopiedSettings, copied_settings
 from woodpecker.runtime.waves import together
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 
 T = TypeVar("T")
 

@@ -9,8 +9,8 @@ from woodpecker.mirror.core.rules import START_AGAIN, Selection, copy_problem, p
 from woodpecker.mirror.link import AT_ONCE, Compared, Link, topic_problem
 from woodpecker.mirror.source import SourceGroup, SourcePartition, SourceTopic
 from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.client.mirrors import Mirrors
-from woodpecker.streaming.core.mirror_source import source_of
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import Channel
 
 CAUGHT_UP, BEHIND, STOPPED, UNKNOWN, MOVED = "caught up", "behind", "stopped", "unknown", "moved"

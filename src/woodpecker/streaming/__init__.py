@@ -13,17 +13,17 @@ if TYPE_CHECKING:
     from woodpecker.app.streaming import connect
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
-    from woodpecker.streaming.client.deliveries import BatchConsumption, Consumption
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
     from woodpecker.streaming.client.policy import Compaction
-    from woodpecker.streaming.client.producer import Producer, Transaction
-    from woodpecker.streaming.client.queue_state import QueueState
-    from woodpecker.streaming.client.redrive import Redrive
-    from woodpecker.streaming.client.shared import SharedSubscription
-    from woodpecker.streaming.client.subscription_admin import Lag, SubscriptionState
-    from woodpecker.streaming.client.subscriptions import Subscription
+    from woodpecker.streaming.client.queues.redrive import Redrive
+    from woodpecker.streaming.client.queues.shared import SharedSubscription
+    from woodpecker.streaming.client.queues.state import QueueState
+    from woodpecker.streaming.client.queues.worker import SharedMessage
+    from woodpecker.streaming.client.read.deliveries import BatchConsumption, Consumption
+    from woodpecker.streaming.client.subscriptions.admin import Lag, SubscriptionState
+    from woodpecker.streaming.client.subscriptions.subscription import Subscription
     from woodpecker.streaming.client.trimming import ChannelTrim
-    from woodpecker.streaming.client.worker import SharedMessage
+    from woodpecker.streaming.client.write.producer import Producer, Transaction
     from woodpecker.streaming.core.values import Position, Where
     from woodpecker.streaming.standalone import Standalone
 
@@ -53,26 +53,26 @@ __all__ = [
 ]
 
 _HOMES = {
-    "BatchConsumption": "woodpecker.streaming.client.deliveries",
+    "BatchConsumption": "woodpecker.streaming.client.read.deliveries",
     "Channel": "woodpecker.streaming.client.channel",
     "ChannelTrim": "woodpecker.streaming.client.trimming",
     "Compaction": "woodpecker.streaming.client.policy",
-    "Consumption": "woodpecker.streaming.client.deliveries",
-    "Lag": "woodpecker.streaming.client.subscription_admin",
+    "Consumption": "woodpecker.streaming.client.read.deliveries",
+    "Lag": "woodpecker.streaming.client.subscriptions.admin",
     "Message": "woodpecker.streaming.client.messages",
     "Position": "woodpecker.streaming.core.values",
-    "Producer": "woodpecker.streaming.client.producer",
-    "QueueState": "woodpecker.streaming.client.queue_state",
-    "Redrive": "woodpecker.streaming.client.redrive",
-    "SharedMessage": "woodpecker.streaming.client.worker",
-    "SharedSubscription": "woodpecker.streaming.client.shared",
+    "Producer": "woodpecker.streaming.client.write.producer",
+    "QueueState": "woodpecker.streaming.client.queues.state",
+    "Redrive": "woodpecker.streaming.client.queues.redrive",
+    "SharedMessage": "woodpecker.streaming.client.queues.worker",
+    "SharedSubscription": "woodpecker.streaming.client.queues.shared",
     "Standalone": "woodpecker.streaming.standalone",
     "StreamingClient": "woodpecker.streaming.client.client",
-    "Subscription": "woodpecker.streaming.client.subscriptions",
-    "SubscriptionState": "woodpecker.streaming.client.subscription_admin",
+    "Subscription": "woodpecker.streaming.client.subscriptions.subscription",
+    "SubscriptionState": "woodpecker.streaming.client.subscriptions.admin",
     "Tick": "woodpecker.streaming.client.messages",
     "TickSignal": "woodpecker.streaming.client.messages",
-    "Transaction": "woodpecker.streaming.client.producer",
+    "Transaction": "woodpecker.streaming.client.write.producer",
     "Where": "woodpecker.streaming.core.values",
     "connect": "woodpecker.app.streaming",
 }

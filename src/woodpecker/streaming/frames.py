@@ -11,10 +11,10 @@ from dataclasses import dataclass
 
 from msgspec import Struct
 
-from woodpecker.streaming.core.bill import Bill, Pacing
-from woodpecker.streaming.core.quotas import Use
+from woodpecker.streaming.core.access.quotas import Use
+from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
     ANYTHING,
     NO_STOP,
@@ -297,7 +297,7 @@ class ConsumerRefused:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PchannelStatus:
-    """What a node does with one pchannel. ``state``: core/owner.py's names."""
+    """What a node does with one pchannel. ``state``: core/cluster/owner.py's names."""
 
     pchannel: str
     term: int
@@ -383,7 +383,7 @@ class MapVersion:
 class MapChange:
     """Coordinator: the map, whole (``since`` None) or what changed since that version.
 
-    ``digest``: of the whole map at ``version`` (core/assignment_map.py); a mismatch asks for the whole again.
+    ``digest``: of the whole map at ``version`` (core/cluster/assignment_map.py); a mismatch asks for the whole again.
     ``grown`` has the vcids of the channels that have gained partitions since that version.
     ``cessions`` has all splits, in a whole map and whenever there is a new one. The digest ignores them.
     """

@@ -14,13 +14,13 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.client.dead_letters import DeadLetterOutlet
-from woodpecker.streaming.client.routing import Routing
+from woodpecker.streaming.client.connection.routing import Routing
+from woodpecker.streaming.client.queues.dead_letters import DeadLetterOutlet
 from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.features import INDEXED_SEGMENTS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import find_level

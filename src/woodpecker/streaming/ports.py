@@ -9,15 +9,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
-from woodpecker.streaming import (
-    frames,
-    mirror_requests,
-    requests,
-    retention_requests,
-    split_requests,
-    work_frames,
-)
+from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import mirror as mirror_requests
+from woodpecker.streaming.requests import retention as retention_requests
+from woodpecker.streaming.requests import splits as split_requests
 
 Out_contra = TypeVar("Out_contra", contravariant=True)
 In_co = TypeVar("In_co", covariant=True)

@@ -1,4 +1,4 @@
-"""Checks whether members are reachable. The rule that uses this is in ``core/reachability.py``."""
+"""Checks whether members are reachable. The rule that uses this is in ``core/cluster/reachability.py``."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import ANYTHING, Start, Where
 from woodpecker.streaming.frames import Close, Closed, Messages, Moved

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.stores.offsets.contents import contents_of, ports_of, send
 
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 
 STORES = sorted(Path(__file__).parent.glob("*.tar.xz"))
 

@@ -20,7 +20,7 @@ from contents import Ports, contents_of, ports_of, send
 import woodpecker as wp
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.groups import Committed, Generation, Member
+from woodpecker.streaming.core.groups.records import Committed, Generation, Member
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords

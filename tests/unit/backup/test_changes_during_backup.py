@@ -7,10 +7,10 @@ import pytest
 from tests.unit.backup.kit import back_up, read, restored, send, take
 from tests.unit.kafka.service_kit import a_store, service_on
 
-from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.changing import Changes
-from woodpecker.streaming.core import dead_letters
+from woodpecker.streaming.core.queues import dead_letters
 from woodpecker.streaming.requests import AddPchannels
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -12,8 +12,8 @@ from woodpecker.errors import NotFound
 from woodpecker.streaming.coordinator.channels import ChannelManager
 from woodpecker.streaming.core.batch_meta import Create
 from woodpecker.streaming.core.fold import Fold, Vchannel
-from woodpecker.streaming.core.orders import Write, judge_create
 from woodpecker.streaming.core.tables import channels
+from woodpecker.streaming.core.write.orders import Write, judge_create
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -19,7 +19,7 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import CHECKPOINTS, FEATURES, KAFKA_BROKERS, PCHANNELS
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.records import Features, KafkaBroker, KafkaBrokers
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.metadata.store import StreamRecords

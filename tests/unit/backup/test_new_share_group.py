@@ -9,7 +9,7 @@ from tests.unit.kafka.share_kit import Sharer, configure, progress
 
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES
 from woodpecker.streaming.core.features import LEVEL
-from woodpecker.streaming.core.groups import home_of
+from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.records import Counters, Features
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time

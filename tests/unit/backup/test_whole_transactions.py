@@ -17,7 +17,7 @@ from tests.unit.kafka.txn_kit import Cluster, a_cluster, a_producer, name_at, st
 import woodpecker as wp
 from woodpecker.app import backup, backup_ends
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.backup_ends import Stage, Step, extended
+from woodpecker.streaming.core.backup.ends import Stage, Step, extended
 from woodpecker.streaming.node.txn import participant
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -11,7 +11,7 @@ import woodpecker as wp
 from woodpecker.cli.cluster import stream_nodes
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import NODES
-from woodpecker.streaming.core.node_state import node_state
+from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 

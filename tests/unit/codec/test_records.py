@@ -28,14 +28,14 @@ from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import forks, needs
 from woodpecker.streaming.codec import records as stream_records
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     CheckpointsRecord,
     TopicDefaults,
 )
-from woodpecker.streaming.core.splits import LayoutRecord
+from woodpecker.streaming.core.splits.layout import LayoutRecord
 
 DECODERS: dict[str, Callable[..., Any]] = {
     "manifest": records.decode_manifest,

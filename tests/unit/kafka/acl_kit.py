@@ -8,7 +8,7 @@ from woodpecker.kafka.api.passwords import MECHANISMS
 from woodpecker.kafka.wire.acls_api import CreateAclsRequest
 from woodpecker.kafka.wire.passwords_api import PasswordUpsertion
 from woodpecker.kafka.wire.session_api import SaslAuthenticateRequest, SaslHandshakeRequest
-from woodpecker.streaming.core.acls import CLUSTER_NAME, Acl, Operation, Resource
+from woodpecker.streaming.core.access.acls import CLUSTER_NAME, Acl, Operation, Resource
 
 SHA_256, SHA_512 = MECHANISMS
 

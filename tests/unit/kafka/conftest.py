@@ -11,7 +11,7 @@ from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, patch
 from tests.unit.kafka.service_kit import a_service, batch
 
 from woodpecker.streaming.core.batch_meta import TxnRecords
-from woodpecker.streaming.core.txn_participant import marker_for
+from woodpecker.streaming.core.txn.participant import marker_for
 
 
 class Transactions:

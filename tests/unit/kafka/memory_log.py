@@ -19,7 +19,7 @@ from woodpecker.kafka.ports import (
     Topic,
 )
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.groups import Group, committed, forgotten, rebalanced
+from woodpecker.streaming.core.groups.records import Group, committed, forgotten, rebalanced
 from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 

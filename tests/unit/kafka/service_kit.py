@@ -25,8 +25,8 @@ from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Quota
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords

@@ -18,9 +18,9 @@ from woodpecker.kafka.wire.passwords_api import (
     PasswordDeletion,
 )
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.access.users import make_grant
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.users import make_grant
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from woodpecker.kafka.groups.assignors import assign, assignor_of
-from woodpecker.streaming.core.group_members import GroupMember
+from woodpecker.streaming.core.groups.members import GroupMember
 
 
 def member(name, topics, **more):

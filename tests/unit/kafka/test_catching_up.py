@@ -13,7 +13,7 @@ from woodpecker.bench.distant.model import run_model
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.kafka.backend import views
 from woodpecker.streaming.codec.records import VCHANNELS
-from woodpecker.streaming.core.tail_buffer import TailBuffer
+from woodpecker.streaming.core.read.tail_buffer import TailBuffer
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read import runs
 from woodpecker.testing.virtual import on_virtual_time
@@ -27,7 +27,7 @@ def small_runs(monkeypatch):
     """Give a small log the proportions of a large one."""
     monkeypatch.setattr(runs, "RUN_BYTES", 128 << 10)
     monkeypatch.setattr(runs, "CACHE_BYTES", 3 << 20)
-    monkeypatch.setattr("woodpecker.streaming.core.marks.APART_BYTES", 64 << 10)
+    monkeypatch.setattr("woodpecker.streaming.core.read.marks.APART_BYTES", 64 << 10)
 
 
 async def fill(service, partitions=PARTITIONS):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pickle
 
 from woodpecker.kafka.connection_order import ConnectionOrder
-from woodpecker.streaming.core.txn_coordinator import Holder
+from woodpecker.streaming.core.txn.coordinator import Holder
 
 
 def test_long_names_take_no_more_memory_than_short_ones():

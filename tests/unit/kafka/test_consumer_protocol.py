@@ -19,7 +19,7 @@ from woodpecker.kafka.groups.subscriptions import topics_in
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import groups_api, topics_api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core import groups as stored
+from woodpecker.streaming.core.groups import records as stored
 from woodpecker.testing.virtual import on_virtual_time
 
 

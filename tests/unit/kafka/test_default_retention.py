@@ -14,7 +14,7 @@ from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import FEATURES, TOPIC_DEFAULTS
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.records import Features, TopicDefaults
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.metadata.store import StreamRecords

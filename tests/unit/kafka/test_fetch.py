@@ -27,7 +27,7 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.kafka.wire.tables import decode
 from woodpecker.kafka.wire.topics_api import DeleteTopicsRequest
-from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import users
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.node.read import moving_starts
 from woodpecker.testing.virtual import on_virtual_time

@@ -18,7 +18,7 @@ from tests.unit.kafka.test_fetch import (
 from woodpecker.kafka import fetch_session
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ForgottenTopic
-from woodpecker.streaming.core import users
+from woodpecker.streaming.core.access import users
 from woodpecker.testing.virtual import on_virtual_time
 
 

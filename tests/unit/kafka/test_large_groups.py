@@ -13,7 +13,7 @@ from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.column import decode_column, encode_column
 from woodpecker.streaming.core.batch_meta import Rebalance, StreamColumn
-from woodpecker.streaming.core.groups import Generation, Member
+from woodpecker.streaming.core.groups.records import Generation, Member
 from woodpecker.testing.virtual import on_virtual_time
 
 CLIENT = "billing-service-{:08}-0000-0000-0000-000000000000-StreamThread-1-consumer"

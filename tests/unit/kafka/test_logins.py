@@ -13,8 +13,8 @@ from woodpecker.kafka.wire.apis import SASL_AUTHENTICATE, SASL_HANDSHAKE
 from woodpecker.kafka.wire.frames import SIZE, write_request
 from woodpecker.kafka.wire.session_api import SaslAuthenticateRequest, SaslHandshakeRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Rules
 
 KEY = key_text(bytes(KEY_BYTES))
 METADATA = 3

@@ -35,10 +35,10 @@ SCALED_DOWN = {
     "kafka.topic_names.SPARE_NAMES": 4,
     "segments.object.tail.KEPT_BYTES": 2_000,
     "streaming.auth.authorizer._KNOWN_DECISIONS": 4,
-    "streaming.core.catalog.SPARE_CHANGES": 4,
-    "streaming.core.groups.KEPT_US": 10 * MINUTE_US,
+    "streaming.core.channels.catalog.SPARE_CHANGES": 4,
+    "streaming.core.groups.records.KEPT_US": 10 * MINUTE_US,
     "streaming.core.tables.channels.MOST_DELETED": 4,
-    "streaming.core.txn_coordinator.KEPT_US": MINUTE_US,
+    "streaming.core.txn.coordinator.KEPT_US": MINUTE_US,
     "streaming.metadata.catalog.SAVE_AFTER_CHANGES": 4,
     "streaming.node.leader.TableLimits": partial(TableLimits, session_forget_us=MINUTE_US),
 }

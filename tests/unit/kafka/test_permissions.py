@@ -11,8 +11,8 @@ from tests.unit.kafka.test_group_admin import commit, join_as_consumer
 from woodpecker.kafka.wire import topics_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.auth.authorizer import Principal
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Who
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.testing.virtual import on_virtual_time
 

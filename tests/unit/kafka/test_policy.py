@@ -13,11 +13,11 @@ from woodpecker.kafka.topic_settings import caveats_of, inactive_settings
 from woodpecker.kafka.wire import topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import Compaction, Message
-from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
 from woodpecker.streaming.coordinator import changing
 from woodpecker.streaming.coordinator.changing import Changes
-from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

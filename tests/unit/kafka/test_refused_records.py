@@ -12,10 +12,10 @@ from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.kafka.backend.refusals import refused
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.txn_records import TxnForget
+from woodpecker.streaming.core.txn.records import TxnForget
 from woodpecker.streaming.node import sequencer
 from woodpecker.testing.virtual import on_virtual_time
 

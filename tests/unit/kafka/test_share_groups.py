@@ -20,7 +20,7 @@ from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import ACCEPT
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core import share_groups
+from woodpecker.streaming.core.groups import share as share_groups
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time

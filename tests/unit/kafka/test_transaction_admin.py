@@ -16,8 +16,8 @@ from woodpecker.kafka.wire import transaction_admin_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.observability.names import Counter, Gauge
 from woodpecker.streaming.auth.authorizer import Principal
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Rules, Who
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Rules, Who
 from woodpecker.testing.virtual import on_virtual_time
 
 IDLE = name_at(2, "idle")

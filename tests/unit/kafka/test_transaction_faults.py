@@ -24,8 +24,9 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core import groups, users
-from woodpecker.streaming.core.access import Quota
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Quota
+from woodpecker.streaming.core.groups import records as groups
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import raise_level

@@ -19,7 +19,7 @@ from tests.unit.kafka.txn_kit import (
 from woodpecker.kafka.wire import groups_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import requests
-from woodpecker.streaming.core import txn_coordinator
+from woodpecker.streaming.core.txn import coordinator as txn_coordinator
 from woodpecker.testing.virtual import on_virtual_time
 
 UNSTABLE = "UNSTABLE_OFFSET_COMMIT"

@@ -28,7 +28,7 @@ from woodpecker.metadata.memory import MemoryRecords
 from woodpecker.storage.memory import MemoryBucket
 from woodpecker.streaming import requests, standalone
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.core.groups import home_of
+from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.metadata.store import StreamRecords

@@ -17,7 +17,7 @@ from woodpecker.mirror.link import Link
 from woodpecker.mirror.source import Source
 from woodpecker.mirror.status import status_of
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.client.mirrors import Mirrors
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
 
 ALL = Selection()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.integration.access_kit import commit, join_request, offsets
+from tests.integration.access.access_kit import commit, join_request, offsets
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.mirror.kit import ALL, Pair, a_pair, messages_of

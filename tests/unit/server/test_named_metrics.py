@@ -19,17 +19,17 @@ from woodpecker.server.named_metrics import NamedCollector
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.routing import Routing
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.records import partition_name
-from woodpecker.streaming.core.slots import slot_of
+from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.meters.board import OTHERS, choose
 from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.node import partition_ends
 from woodpecker.streaming.requests import Move
-from woodpecker.streaming.split_requests import Portion, SplitLog
+from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time

@@ -19,7 +19,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles.handover import SUCCESSOR_MS, hand_over
 from woodpecker.server.roles.kafka_brokers import BrokerList
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.client.moves import MOVE_MS
+from woodpecker.streaming.client.connection.moves import MOVE_MS
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS

@@ -9,7 +9,7 @@ from tests.unit.storage.virtual_bucket import URL
 
 from woodpecker.app import client as app
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.streaming.core.archive import PREFIX as ARCHIVE
+from woodpecker.streaming.core.archive.rules import PREFIX as ARCHIVE
 from woodpecker.streaming.standalone import settings_for
 
 PAYLOADS = [b"entry %d" % number for number in range(3)]

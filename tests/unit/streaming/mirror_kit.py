@@ -8,11 +8,11 @@ from crc32c import crc32c
 
 from woodpecker.codec.kafka_compression import compressing
 from woodpecker.codec.kafka_records import HEAD, Record, pack
-from woodpecker.streaming.client.mirrors import Mirrors
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.mirror_source import MirrorSource
-from woodpecker.streaming.mirror_requests import CopiedRange
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.mirror.source import MirrorSource
 from woodpecker.streaming.requests import CreateChannel
+from woodpecker.streaming.requests.mirror import CopiedRange
 
 SOURCE = MirrorSource(servers="kafka-1:9092", topic_id="the topic's id")
 LEADER_EPOCH = 500

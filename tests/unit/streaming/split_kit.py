@@ -14,13 +14,13 @@ from dataclasses import replace
 
 from tests.stateful.cluster import without_threads_and_sockets
 
-from woodpecker.streaming.client.calls import ask_coordinator
-from woodpecker.streaming.client.rebalancing import rebalance
-from woodpecker.streaming.core.slots import slot_of
+from woodpecker.streaming.client.cluster.rebalancing import rebalance
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, ListChannels
-from woodpecker.streaming.split_requests import Portion, SplitLog
+from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.testing.internal.stream_sim.plan import Plan
 from woodpecker.testing.internal.stream_sim.town import Town, serve

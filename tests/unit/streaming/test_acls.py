@@ -9,10 +9,10 @@ from tests.unit.kafka.acl_kit import acls
 from tests.unit.streaming.test_colon_names import grants, send, service
 
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.streaming.client.calls import ask_coordinator
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Rules, Who
-from woodpecker.streaming.core.permissions import Action, Permissions
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Rules, Who
+from woodpecker.streaming.core.access.permissions import Action, Permissions
 from woodpecker.streaming.requests import ListChannels
 from woodpecker.testing.virtual import on_virtual_time
 

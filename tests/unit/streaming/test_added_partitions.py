@@ -15,8 +15,8 @@ from tests.unit.streaming.test_colon_names import service
 import woodpecker as wp
 from woodpecker.errors import AlreadyExists, Fenced, InvalidRequest
 from woodpecker.streaming import Where
-from woodpecker.streaming.client.calls import ask_owner
-from woodpecker.streaming.client.places import parse_start
+from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.read.places import parse_start
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

@@ -10,9 +10,9 @@ import pytest
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import cost_per_month, send_steadily, three_members
 from woodpecker.bench.distant.model import run_model
-from woodpecker.streaming.client.calls import ask_coordinator
-from woodpecker.streaming.client.rebalancing import rebalance
-from woodpecker.streaming.core.bill import LONGEST_SPACING_MS, share, spacing_ms
+from woodpecker.streaming.client.cluster.rebalancing import rebalance
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.core.cluster.bill import LONGEST_SPACING_MS, share, spacing_ms
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
 

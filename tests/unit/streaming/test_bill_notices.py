@@ -14,8 +14,8 @@ from woodpecker.bench.distant.model import run_model
 from woodpecker.server.console.attention import needs_of
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.server.tally import Tally
-from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.settings import DEFAULTS

@@ -13,8 +13,8 @@ from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Rules, User, Who
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Rules, User, Who
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork

@@ -16,11 +16,11 @@ import woodpecker as wp
 from woodpecker.app.streaming import access_of
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.observability.base import SILENT
-from woodpecker.streaming.client import redrive
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Quota
-from woodpecker.streaming.core.partitioning import partition_of
+from woodpecker.streaming.client.queues import redrive
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Quota
+from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.requests import Move
 from woodpecker.streaming.standalone import SETTINGS

@@ -17,7 +17,7 @@ from woodpecker.errors import Conflict, Fenced
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
-from woodpecker.streaming.mirror_requests import CopiedRange, DescribeMirrored
+from woodpecker.streaming.requests.mirror import CopiedRange, DescribeMirrored
 
 
 async def a_topic(cluster):

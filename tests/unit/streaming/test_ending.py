@@ -12,7 +12,7 @@ from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.coordinator.discovering import Publisher
-from woodpecker.streaming.core.events import Event
+from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import Close, DiscoverHello
 from woodpecker.streaming.node.read.lineage import Lineage

@@ -1,7 +1,7 @@
 """A split log forwards for clients that know nothing of splits.
 
 The channels "root", "child" and "grandchild" begin in p0, and end in the logs that they are named
-after. tests/integration/test_released_splits.py runs the real released client.
+after. tests/integration/releases/test_released_splits.py runs the real released client.
 """
 
 from __future__ import annotations
@@ -20,11 +20,11 @@ from tests.unit.streaming.test_colon_names import read, send
 from woodpecker.errors import Fenced, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.auth.authorizer import INSIDE, Principal
-from woodpecker.streaming.client.calls import ask_owner
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Who
+from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
-from woodpecker.streaming.core.txn_participant import closed_number
+from woodpecker.streaming.core.txn.participant import closed_number
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
 from woodpecker.testing.internal.stream_sim.town import SlotDialer

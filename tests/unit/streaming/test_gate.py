@@ -10,8 +10,8 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming import ports, requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.auth.requests import JUDGED_THERE, ask_as
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import MEMBER, Rules, Who
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import MEMBER, Rules, Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

@@ -15,9 +15,9 @@ from woodpecker.codec import kafka_records
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, InvalidRequest, Unavailable
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.core import features
-from woodpecker.streaming.core.mirror_source import SERVERS, TOPIC_ID, source_of
+from woodpecker.streaming.core.mirror.source import SERVERS, TOPIC_ID, source_of
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.mirror_requests import CopiedRange, MirroredPartition
+from woodpecker.streaming.requests.mirror import CopiedRange, MirroredPartition
 from woodpecker.testing.virtual import on_virtual_time
 
 FAR = 5_000_000_000

@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.unit.kafka.service_kit import a_service, a_store
 
 from woodpecker.app.streaming import access_of
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.testing.virtual import on_virtual_time
 

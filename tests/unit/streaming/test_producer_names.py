@@ -12,8 +12,8 @@ from tests.unit.streaming.client.test_storms import CLIENT, NAMES
 from tests.unit.streaming.test_colon_names import read, service
 
 from woodpecker.errors import Fenced
-from woodpecker.streaming.client.calls import ask_owner
-from woodpecker.streaming.client.session import ProducerSession
+from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.write.session import ProducerSession
 from woodpecker.streaming.core import features
 from woodpecker.streaming.requests import DescribeTransaction
 from woodpecker.testing.virtual import on_virtual_time

@@ -14,7 +14,7 @@ from tests.unit.streaming.test_dead_letters import reject, send, two_members, wh
 import woodpecker as wp
 from woodpecker.observability.prometheus import PrometheusObserver
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.requests import CreateQueue
 from woodpecker.testing.virtual import on_virtual_time
 

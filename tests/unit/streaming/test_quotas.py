@@ -9,8 +9,8 @@ import pytest
 from tests.unit.streaming.test_colon_names import read, send, service
 
 from woodpecker.errors import InvalidRequest, Overloaded
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Quota
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Quota
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.node.quotas import Quotas
 from woodpecker.testing.virtual import on_virtual_time

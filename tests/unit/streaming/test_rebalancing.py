@@ -15,7 +15,7 @@ from woodpecker.streaming.codec.records import FEATURES, LAYOUT
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.requests import ChangeChannel, CreateChannel, DescribeCluster, Freeze
-from woodpecker.streaming.split_requests import Rebalance
+from woodpecker.streaming.requests.splits import Rebalance
 
 
 async def grown(cluster, partitions=6):

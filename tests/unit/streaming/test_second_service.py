@@ -10,7 +10,7 @@ from tests.unit.kafka.service_kit import a_store
 
 import woodpecker as wp
 from woodpecker.streaming import Standalone, standalone
-from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster

@@ -20,8 +20,8 @@ from woodpecker.client.continuation import create_continuation
 from woodpecker.codec import keys
 from woodpecker.core import space
 from woodpecker.streaming.codec.records import PCHANNELS
-from woodpecker.streaming.core import splits
-from woodpecker.streaming.core.needs import Needs
+from woodpecker.streaming.core.splits import layout as splits
+from woodpecker.streaming.core.splits.needs import Needs
 from woodpecker.streaming.metadata.layout import change_layout
 from woodpecker.streaming.node.upkeep import reports
 

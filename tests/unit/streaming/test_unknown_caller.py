@@ -11,8 +11,8 @@ import pytest
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.transport.services import Services, StreamKind
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 

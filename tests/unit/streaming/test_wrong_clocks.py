@@ -9,8 +9,8 @@ from dataclasses import replace
 from tests.unit.streaming.node.kit import Cluster
 
 from woodpecker.server.console.attention import needs_of
-from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.settings import DEFAULTS

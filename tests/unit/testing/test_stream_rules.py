@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.splits import Split
+from woodpecker.streaming.core.splits.layout import Split
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_sim import rules
 from woodpecker.testing.internal.stream_sim.books import (

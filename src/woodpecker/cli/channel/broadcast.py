@@ -13,7 +13,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import BroadcastInfo, Request
 
 Key = Annotated[

@@ -28,9 +28,9 @@ from woodpecker.core.text import decode_text, lines_of_text, one_line
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.client.channel import Channel as ClientChannel
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import Channel, CursorState
 
 ChannelName = Annotated[
@@ -212,7 +212,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topic_settings import caveats_of
         from woodpecker.streaming.client.policy import compaction_of
-        from woodpecker.streaming.core.mirror_source import source_of
+        from woodpecker.streaming.core.mirror.source import source_of
         from woodpecker.streaming.requests import ListCursors
 
         info = await admin.channel(name)
@@ -243,7 +243,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
 
 
 def _print_description(name: str, found: dict[str, Any]) -> None:
-    from woodpecker.streaming.core.topic_attributes import ACTIVE_PREFIX
+    from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX
 
     del found["epoch"]  # for Kafka's clients only
     attributes, cursors, point = found.pop("attributes"), found.pop("cursors"), found["read_point"]

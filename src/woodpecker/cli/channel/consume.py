@@ -254,7 +254,7 @@ def subscribe(
     subscription, and its filter cannot be changed later.
     """
     from woodpecker.cli.channel.message_output import ConsumeOptions, copy_subscribed
-    from woodpecker.streaming.client.shared_opening import SharedOptions
+    from woodpecker.streaming.client.queues.opening import SharedOptions
 
     session: Session = ctx.obj
     request = ConsumeOptions(

@@ -26,8 +26,8 @@ from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.streaming.client.channel import Channel, consume_until
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message, Tick
-from woodpecker.streaming.client.places import parse_stop
-from woodpecker.streaming.client.shared_opening import SharedOptions
+from woodpecker.streaming.client.queues.opening import SharedOptions
+from woodpecker.streaming.client.read.places import parse_stop
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 PATIENCE_MS = 2_000.0

@@ -20,7 +20,7 @@ from woodpecker.mirror.core.rules import Selection
 if TYPE_CHECKING:
     from woodpecker.mirror.promotion import Promoted
     from woodpecker.mirror.status import GroupStatus, TopicStatus
-    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import Channel
 
 PATTERNS = "Names or patterns such as 'orders*'."

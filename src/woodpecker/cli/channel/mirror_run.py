@@ -30,7 +30,7 @@ from woodpecker.mirror.plan import (
 )
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.client.admin import AdminClient
+from woodpecker.streaming.client.cluster.admin import AdminClient
 
 FIRST_PROGRESS_MS, PROGRESS_MS = 1_000, 5_000
 

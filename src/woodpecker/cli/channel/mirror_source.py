@@ -22,7 +22,7 @@ from woodpecker.mirror.link import Link
 from woodpecker.mirror.source import Source
 from woodpecker.rpc.credentials import parse_address
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.client.mirrors import Mirrors
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
 
 
 def find_source(typed: str | None, file: Path | None, stored: str = "") -> tuple[str, ClientConfig]:

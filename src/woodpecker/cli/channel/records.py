@@ -19,7 +19,7 @@ import msgspec
 from woodpecker.cli.common.documents import decode, text_pairs
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.messages import Message, TickSignal
-from woodpecker.streaming.client.worker import SharedMessage
+from woodpecker.streaming.client.queues.worker import SharedMessage
 
 _KEYS = {
     "partition", "offset", "seq", "index", "tick", "ephemeral", "type", "key", "key_base64", "properties",

@@ -20,9 +20,9 @@ from woodpecker.client.entry import Entry
 from woodpecker.errors import Overloaded, WoodpeckerError
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.producer import Producer, Transaction
-from woodpecker.streaming.core.producer_names import name_of
+from woodpecker.streaming.client.write.producer import Producer, Transaction
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.producer_names import name_of
 
 CHUNK_BYTES = 256 << 10
 LARGE_BYTES = 1 << 20  # above it a message is waited for by itself

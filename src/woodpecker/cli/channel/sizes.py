@@ -15,8 +15,8 @@ from woodpecker.errors import NotFound
 from woodpecker.runtime.waves import in_waves
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import Channel, ReadPoint
 
 COUNT_FOR_S = 0.5  # each of two counts of a channel

@@ -18,9 +18,9 @@ from woodpecker.core.text import one_line
 if TYPE_CHECKING:
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
-    from woodpecker.streaming.client.queue_state import QueueState
-    from woodpecker.streaming.client.redrive import Redrive
-    from woodpecker.streaming.client.subscription_admin import SubscriptionState
+    from woodpecker.streaming.client.queues.redrive import Redrive
+    from woodpecker.streaming.client.queues.state import QueueState
+    from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
     from woodpecker.streaming.core.values import Position
 
 CursorName = Annotated[
@@ -89,8 +89,8 @@ def describe(
 
     async def work(client: StreamingClient) -> dict[str, Any]:
         from woodpecker.errors import NotFound
-        from woodpecker.streaming.client.queue_state import total_of
-        from woodpecker.streaming.client.subscription_admin import sum_of
+        from woodpecker.streaming.client.queues.state import total_of
+        from woodpecker.streaming.client.subscriptions.admin import sum_of
 
         channel = await client.open_channel(name)
         states = [state for state in await channel.subscriptions() if state.name == cursor]

@@ -84,7 +84,7 @@ def trim(
 
 def _print_advice(name: str, behind: tuple[str, ...], queues: set[str], partitions: int) -> None:
     """Say how each subscription continues. A needless reset would repeat finished work."""
-    from woodpecker.streaming.client.redrive import CURSOR_PREFIX
+    from woodpecker.streaming.client.queues.redrive import CURSOR_PREFIX
 
     stopped = []
     for cursor in behind:

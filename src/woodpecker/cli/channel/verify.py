@@ -42,7 +42,7 @@ def verify(ctx: typer.Context, name: ChannelName) -> None:
 
 async def _verify(client: Client, name: str) -> dict[str, Any]:
     from woodpecker.streaming.codec.records import PCHANNELS
-    from woodpecker.streaming.core.splits import holders_of
+    from woodpecker.streaming.core.splits.layout import holders_of
     from woodpecker.streaming.metadata.layout import load_layout
     from woodpecker.streaming.metadata.store import StreamRecords
     from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified

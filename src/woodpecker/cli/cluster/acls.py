@@ -13,7 +13,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.core.acls import Acl
+    from woodpecker.streaming.core.access.acls import Acl
 
 UserName = Annotated[str, typer.Argument(metavar="USER", help="A user, or * for all users.")]
 OperationName = Annotated[
@@ -55,8 +55,8 @@ def add(
 
     For example: woodpecker acl add alice read topic 'orders.*'
     """
-    from woodpecker.streaming.core import users
-    from woodpecker.streaming.core.permissions import check_effect
+    from woodpecker.streaming.core.access import users
+    from woodpecker.streaming.core.access.permissions import check_effect
 
     acl = _acl(user, operation, resource, name, host, is_deny=deny)
     check_effect(acl)
@@ -82,7 +82,7 @@ def remove(
 
     Give it exactly as it was added.
     """
-    from woodpecker.streaming.core import users
+    from woodpecker.streaming.core.access import users
 
     acl = _acl(user, operation, resource, name, host, is_deny=deny)
     session: Session = ctx.obj
@@ -122,7 +122,13 @@ def list_acls(
 
 
 def _acl(user: str, operation: str, resource: str, name: str, host: str, *, is_deny: bool) -> Acl:
-    from woodpecker.streaming.core.acls import CLUSTER_NAME, Acl, Operation, Resource, check_acl
+    from woodpecker.streaming.core.access.acls import (
+        CLUSTER_NAME,
+        Acl,
+        Operation,
+        Resource,
+        check_acl,
+    )
 
     operation, resource = operation.lower(), resource.lower()
     if operation not in tuple(Operation):

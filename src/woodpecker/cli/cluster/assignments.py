@@ -12,10 +12,10 @@ from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
-from woodpecker.streaming.core.node_state import node_state
+from woodpecker.streaming.core.cluster.node_state import node_state
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import ClusterState, PchannelInfo, Request, TransactionState
 
 Pchannel = Annotated[

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     from woodpecker.client.client import Client
-    from woodpecker.streaming.core.events import Event
+    from woodpecker.streaming.core.access.events import Event
 
 LOOK_MS = 1_000.0
 COMMANDS = "commands"  # the log of those who change users
@@ -78,7 +78,7 @@ def line(event: Event) -> str:
 async def events(client: Client, start: datetime, *, follow: bool) -> AsyncIterator[Event]:
     """Of all who write the trail, in the order of time; while following, as they are found."""
     from woodpecker.streaming.auth.audit import PREFIX
-    from woodpecker.streaming.core.events import read
+    from woodpecker.streaming.core.access.events import read
 
     runtime, places = client.environment.runtime, dict[str, int]()
     while True:
@@ -102,7 +102,7 @@ async def events(client: Client, start: datetime, *, follow: bool) -> AsyncItera
 async def note(client: Client, what: str) -> None:
     """Who runs this command has done that."""
     from woodpecker.streaming.auth.audit import open_audit_log
-    from woodpecker.streaming.core.events import Event, written
+    from woodpecker.streaming.core.access.events import Event, written
 
     try:
         who = f"{getpass.getuser()}@{socket.gethostname()}"

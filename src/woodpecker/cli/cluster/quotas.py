@@ -15,7 +15,7 @@ from woodpecker.cli.log.plan import parse_size
 from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.core.access import Quota, Rules
+    from woodpecker.streaming.core.access.grants import Quota, Rules
 
 MOST_BYTES = 10**18
 Names = Annotated[
@@ -58,7 +58,7 @@ def set_quota(
 
     Limits that you do not give are removed from the quota.
     """
-    from woodpecker.streaming.core.access import Quota
+    from woodpecker.streaming.core.access.grants import Quota
 
     quota = Quota(
         bytes_s=_limit(rate, "--rate"),
@@ -85,7 +85,7 @@ def _limit(text: str | None, flag: str) -> int:
 
 def remove(ctx: typer.Context, names: Names) -> None:
     """Remove a quota."""
-    from woodpecker.streaming.core.access import Quota
+    from woodpecker.streaming.core.access.grants import Quota
 
     hint = "`woodpecker quota list` shows them"
     _change(ctx, names, Quota(), f"the quota of {names} is removed", hint)
@@ -136,7 +136,7 @@ def _change(ctx: typer.Context, names: str, quota: Quota, text: str, hint: str) 
 
     Raises: NotFound, with ``hint``, if there is neither an old quota nor a new limit.
     """
-    from woodpecker.streaming.core import users
+    from woodpecker.streaming.core.access import users
 
     replaced = users.NO_QUOTA
 

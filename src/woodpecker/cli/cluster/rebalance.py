@@ -12,8 +12,8 @@ from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.cli.common.tables import table_lines
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.client.admin import AdminClient
-    from woodpecker.streaming.split_requests import RebalancePlan, RebalanceStep
+    from woodpecker.streaming.client.cluster.admin import AdminClient
+    from woodpecker.streaming.requests.splits import RebalancePlan, RebalanceStep
 
 ABOUT_SPLITS = (
     "A split is permanent, and pauses the log's producers for a few seconds.",
@@ -38,7 +38,7 @@ def rebalance(
     Run this after adding members or workers. It moves and splits logs under load, and copies no
     messages. A split is permanent. It is safe to interrupt or repeat this command.
     """
-    from woodpecker.streaming.split_requests import Rebalance
+    from woodpecker.streaming.requests.splits import Rebalance
 
     session: Session = ctx.obj
     if not dry_run:

@@ -13,8 +13,8 @@ from woodpecker.cli.common.times import amount
 from woodpecker.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from woodpecker.streaming.client.admin import AdminClient
-    from woodpecker.streaming.retention_requests import DefaultRetention
+    from woodpecker.streaming.client.cluster.admin import AdminClient
+    from woodpecker.streaming.requests.retention import DefaultRetention
 
 MAX_AGE_S = ((1 << 63) - 1) // 1000
 UNIT_NEEDED_BELOW_S = 3_600
@@ -71,9 +71,9 @@ def retention(
 
 
 async def _work(admin: AdminClient, age_s: int | None, names: list[str]) -> DefaultRetention:
-    from woodpecker.streaming.core.default_retention import inherited_ms
+    from woodpecker.streaming.core.channels.default_retention import inherited_ms
     from woodpecker.streaming.requests import ChangeChannel
-    from woodpecker.streaming.retention_requests import GetDefaultRetention, SetDefaultRetention
+    from woodpecker.streaming.requests.retention import GetDefaultRetention, SetDefaultRetention
 
     # A misspelt name should fail before anything has changed.
     for name in names:

@@ -26,14 +26,14 @@ from woodpecker.core.costs import is_billed
 from woodpecker.core.durability import promise
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
-from woodpecker.streaming.core.workers import member_of
+from woodpecker.streaming.core.cluster.workers import member_of
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.core.manifest import Segment
     from woodpecker.core.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
-    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.requests import ClusterState
 

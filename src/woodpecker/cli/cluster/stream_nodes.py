@@ -9,13 +9,13 @@ from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
-from woodpecker.streaming.core.node_state import node_state
-from woodpecker.streaming.core.workers import following_member
+from woodpecker.streaming.core.cluster.node_state import node_state
+from woodpecker.streaming.core.cluster.workers import following_member
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.session import Session
     from woodpecker.client.client import Client
-    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.frames import NodeStatus
     from woodpecker.streaming.ports import Dialer
@@ -102,7 +102,7 @@ async def _facts(record: NodeRecord, dialer: Dialer | None) -> dict[str, Any]:
 
 def held(pchannels: list[dict[str, Any]]) -> int:
     """How many it has: it also tells of pchannels that it has given up."""
-    from woodpecker.streaming.core.assignment import HOLDING
+    from woodpecker.streaming.core.cluster.assignment import HOLDING
 
     return sum(each["state"] in HOLDING for each in pchannels)
 

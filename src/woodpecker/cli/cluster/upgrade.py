@@ -13,7 +13,7 @@ from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
-    from woodpecker.streaming.client.admin import AdminClient
+    from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.metadata.store import StreamRecords
 
 Settings = dict[str, dict[str, str]]  # by topic

@@ -18,7 +18,7 @@ from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
-    from woodpecker.streaming.core.access import Grant, Rules, User
+    from woodpecker.streaming.core.access.grants import Grant, Rules, User
 
 PASSWORD_MAX_BYTES = 1024
 
@@ -86,7 +86,7 @@ def add(
 
     The key is printed only once.
     """
-    from woodpecker.streaming.core.users import make_grant
+    from woodpecker.streaming.core.access.users import make_grant
 
     session: Session = ctx.obj
     given = {"read": read, "write": write, "manage": manage, "operate": ["*"] if operate else None}
@@ -132,7 +132,7 @@ def password(
 
     It asks for the password on a terminal, and otherwise reads it from standard input.
     """
-    from woodpecker.streaming.core import users
+    from woodpecker.streaming.core.access import users
 
     session: Session = ctx.obj
     if removes:
@@ -243,7 +243,7 @@ def remove(
 
     Clients that use the removed credentials are disconnected within seconds.
     """
-    from woodpecker.streaming.core import users
+    from woodpecker.streaming.core.access import users
 
     def decide(before: Rules) -> Rules:
         if key is None:
@@ -259,7 +259,7 @@ def grant(ctx: typer.Context, name: UserName, right: RightName, names: Names = N
 
     For example: woodpecker user grant alice write 'team-a.*'
     """
-    from woodpecker.streaming.core import users
+    from woodpecker.streaming.core.access import users
 
     grants = _grants(right, names)
     text = _said(name, "may", grants)
@@ -271,7 +271,7 @@ def revoke(ctx: typer.Context, name: UserName, right: RightName, names: Names = 
 
     Name the channels exactly as they were granted.
     """
-    from woodpecker.streaming.core import users
+    from woodpecker.streaming.core.access import users
 
     grants = _grants(right, names)
     text = _said(name, "may no longer", grants)
@@ -298,8 +298,8 @@ def renew_secret(ctx: typer.Context) -> None:
 
 
 def _grants(right: str, names: Sequence[str] | None) -> list[Grant]:
-    from woodpecker.streaming.core.access import Right
-    from woodpecker.streaming.core.users import make_grant
+    from woodpecker.streaming.core.access.grants import Right
+    from woodpecker.streaming.core.access.users import make_grant
 
     if not names and right != Right.OPERATE:
         raise InvalidRequest(f"{right}: name the channels, or give '*' for all of them")

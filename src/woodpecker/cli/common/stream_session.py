@@ -13,9 +13,9 @@ from woodpecker.cli.common.session import Session, run
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.rpc.credentials import Access
-    from woodpecker.streaming.client.admin import AdminClient
     from woodpecker.streaming.client.client import StreamingClient
-    from woodpecker.streaming.client.routing import Routing
+    from woodpecker.streaming.client.cluster.admin import AdminClient
+    from woodpecker.streaming.client.connection.routing import Routing
 
 T = TypeVar("T")
 
@@ -77,7 +77,7 @@ async def work_with_admin(
     runtime = SystemRuntime()
     dialer = make_dialer(runtime, access)
     try:
-        from woodpecker.streaming.client.admin import AdminClient
+        from woodpecker.streaming.client.cluster.admin import AdminClient
 
         admin = AdminClient(dialer, addresses, runtime, ASK_TIMEOUT_S)
         try:
@@ -100,7 +100,7 @@ async def _telling(work: Awaitable[T], routing: Routing, *, is_named: bool) -> T
     """
     from woodpecker.errors import Unavailable
     from woodpecker.runtime.runtime import SystemRuntime
-    from woodpecker.streaming.client.calls import ADVICE
+    from woodpecker.streaming.client.connection.calls import ADVICE
 
     runtime = SystemRuntime()
     begun_ms = runtime.monotonic_ms()

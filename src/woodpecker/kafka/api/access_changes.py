@@ -9,7 +9,7 @@ from woodpecker.kafka.connection import Later
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
 
 
 async def change_rules(context: RequestContext, decide: Callable[[Rules], Rules]) -> Rules:

@@ -16,9 +16,8 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import acls_api as wire
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Right, Rules
-from woodpecker.streaming.core.acls import (
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.acls import (
     CLUSTER_NAME,
     WILDCARD,
     Acl,
@@ -26,7 +25,8 @@ from woodpecker.streaming.core.acls import (
     Resource,
     check_acl,
 )
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.grants import Right, Rules
+from woodpecker.streaming.core.access.permissions import Action
 
 UNKNOWN, ANY = 0, 1
 DENY, ALLOW = 2, 3

@@ -11,7 +11,7 @@ from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import SETTINGS, Effect, Setting, Type
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import SettingResponse
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 DEFAULT_PARTITIONS = 1
 LOG_RETENTION = "log.retention.ms"

@@ -18,7 +18,7 @@ from woodpecker.kafka.wire.cluster_api import (
     LogDirTopic,
 )
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 BROKERS = 1  # the type of endpoint that is not a KRaft controller
 LOG_DIR = "/woodpecker"

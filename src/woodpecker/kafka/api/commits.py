@@ -21,8 +21,8 @@ from woodpecker.kafka.wire.groups_api import (
     TopicErrors,
 )
 from woodpecker.kafka.wire.transactions_api import TxnCommittedPartition, TxnCommittedTopic
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.groups import Group as StoredGroup
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.groups.records import Group as StoredGroup
 
 METADATA_MAX_BYTES = 4096
 AUDITED_MAX_COUNT = 10_000  # for each connection

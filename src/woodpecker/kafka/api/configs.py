@@ -33,7 +33,7 @@ from woodpecker.kafka.wire.topics_api import (
     SettingSynonym,
 )
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 SET, DELETE, APPEND, SUBTRACT = range(4)  # operations

@@ -34,9 +34,9 @@ from woodpecker.kafka.wire.consumer_groups_api import (
     TopicPartitions,
 )
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
-from woodpecker.streaming.core.group_members import AWAY, GroupMember, MatchedTopic, Partition
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.groups.members import AWAY, GroupMember, MatchedTopic, Partition
 
 SUBSCRIBED_MAX_COUNT = 10_000
 # Together these fit into every record of a member.

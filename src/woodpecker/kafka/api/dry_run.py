@@ -7,7 +7,7 @@ import asyncio
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.quotas import channels_problem, limited
+from woodpecker.streaming.core.access.quotas import channels_problem, limited
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 
 

@@ -31,7 +31,7 @@ from woodpecker.kafka.wire.records_api import (
     FetchTopicResponse,
 )
 from woodpecker.kafka.wire.tables import encode
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 ANSWER_MAX_BYTES = 50 << 20
 WAIT_MAX_MS = 60_000

@@ -17,8 +17,8 @@ from woodpecker.kafka.groups.subscriptions import CONSUMER, topics_of
 from woodpecker.kafka.groups.values import LiveGroup, LiveMember
 from woodpecker.kafka.ports import KafkaRefusal, Topics
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.groups import Group as StoredGroup
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.groups.records import Group as StoredGroup
 
 
 def all_topics(context: RequestContext) -> Topics:

@@ -32,8 +32,8 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
 )
-from woodpecker.streaming.core.groups import Group
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.groups.records import Group
 
 CLASSIC = "classic"
 

@@ -26,8 +26,8 @@ from woodpecker.kafka.wire.session_api import (
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.acls import Resource
-from woodpecker.streaming.core.permissions import NEEDS, Action, Permissions
+from woodpecker.streaming.core.access.acls import Resource
+from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
 
 if TYPE_CHECKING:
     from woodpecker.kafka.context import RequestContext

@@ -28,7 +28,7 @@ from woodpecker.kafka.wire.groups_api import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 GROUP, TRANSACTION = 0, 1
 # FindCoordinator waits for a moving coordinator, because some clients would pass the error on to

@@ -23,8 +23,8 @@ from woodpecker.kafka.wire.groups_api import (
 )
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.groups.records import Committed
 
 GROUPS_AT_ONCE = 64
 MANY_GROUPS_VERSION = 8

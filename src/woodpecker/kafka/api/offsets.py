@@ -27,7 +27,7 @@ from woodpecker.kafka.wire.records_api import (
     ListOffsetsTopicResponse,
 )
 from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 LATEST, EARLIEST, MAX_TIMESTAMP = -1, -2, -3
 # Partitions that are looked up together share a proof of ownership, and a write of their starts.

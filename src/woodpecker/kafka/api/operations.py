@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from woodpecker.kafka.api.login import permissions_of
 from woodpecker.kafka.context import RequestContext
-from woodpecker.streaming.core.acls import CLUSTER_NAME, Operation, Resource
-from woodpecker.streaming.core.permissions import NEEDS, Action
+from woodpecker.streaming.core.access.acls import CLUSTER_NAME, Operation, Resource
+from woodpecker.streaming.core.access.permissions import NEEDS, Action
 
 OPERATION_CODES = {
     Operation.ALL: 2,

@@ -17,9 +17,9 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire import passwords_api as wire
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Rules
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.access.permissions import Action
 
 MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 _CODES = {name: code for code, name in MECHANISMS.items()}

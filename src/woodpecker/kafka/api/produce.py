@@ -48,11 +48,11 @@ from woodpecker.kafka.wire.records_api import (
     ProduceTopicResponse,
     RecordError,
 )
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.offsets import comes_after
-from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.txn_coordinator import Holder
-from woodpecker.streaming.core.txn_participant import Verified
+from woodpecker.streaming.core.txn.coordinator import Holder
+from woodpecker.streaming.core.txn.participant import Verified
 
 # Both values of acks mean the same here, because every acknowledged batch is durable.
 DURABLE = (-1, 1)

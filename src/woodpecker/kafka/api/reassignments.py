@@ -30,7 +30,7 @@ from woodpecker.kafka.wire.replicas_api import (
     TopicElections,
 )
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 PREFERRED = 0  # a type of election
 CANNOT_MOVE = (

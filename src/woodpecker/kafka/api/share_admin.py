@@ -16,8 +16,8 @@ from woodpecker.kafka.wire import share_groups_api as api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.runtime.waves import in_pool
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.share_groups import DeleteShareGroup
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.groups.share import DeleteShareGroup
 
 TOPICS_AT_ONCE = 64
 

@@ -11,7 +11,7 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.share import as_consumers
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 
 async def group_settings(context: RequestContext, name: str, action: Action) -> dict[str, str]:

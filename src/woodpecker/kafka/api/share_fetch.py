@@ -17,7 +17,7 @@ from woodpecker.kafka.share_session import Key, dispositions_of
 from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 PARTITIONS_MAX = 100_000  # in one session
 # Clients repeat a fetch at once if a partition has an error, so such a response is delayed a little.

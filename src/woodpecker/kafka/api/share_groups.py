@@ -34,11 +34,11 @@ from woodpecker.kafka.wire.share_groups_api import (
     ShareHeartbeatRequest,
     ShareHeartbeatResponse,
 )
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import QUEUES
-from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.queue_records import NAME_MAX_BYTES
-from woodpecker.streaming.core.share_groups import CreateShareGroup, room_problem
+from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic
+from woodpecker.streaming.core.groups.share import CreateShareGroup, room_problem
+from woodpecker.streaming.core.queues.records import NAME_MAX_BYTES
 
 SUBSCRIBED_MAX_COUNT = 10_000
 ID_MAX_CHARS = 1000

@@ -40,7 +40,7 @@ from woodpecker.kafka.wire.topics_api import (
     NewTopicSetting,
 )
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.

@@ -15,8 +15,8 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState, Transactions
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.access import possible_topic
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.grants import possible_topic
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 
 # The states by phase, and by whether the outcome is a commit.

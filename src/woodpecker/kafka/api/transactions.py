@@ -16,16 +16,16 @@ from woodpecker.kafka.wire import transactions_api as wire
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import InitProducerIdRequest, InitProducerIdResponse
 from woodpecker.runtime.waves import in_waves
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.txn_coordinator import (
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.txn.coordinator import (
     ID_MAX_BYTES,
     NEEDS_UPGRADE,
     TIMEOUT_MAX_MS,
     Holder,
 )
-from woodpecker.streaming.core.txn_records import Participant
+from woodpecker.streaming.core.txn.records import Participant
 
 # From these versions on, a client knows the error PRODUCER_FENCED.
 INIT_FENCED_VERSION, FENCED_VERSION = 4, 2

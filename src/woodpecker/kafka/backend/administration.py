@@ -8,10 +8,10 @@ from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.replicas import FACTOR
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.expiry import occupied_bytes
+from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import ChangeChannel
-from woodpecker.streaming.retention_requests import (
+from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
 )

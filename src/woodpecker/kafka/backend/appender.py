@@ -14,13 +14,13 @@ from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.admission import SPARED_SHARE, Pressure, Refuse
 from woodpecker.streaming.core.batch_meta import Records, TxnRecords
-from woodpecker.streaming.core.kafka_admission import Again, validate_records
-from woodpecker.streaming.core.rates import Mode
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.txn_coordinator import Holder
-from woodpecker.streaming.core.txn_participant import number_of_write
+from woodpecker.streaming.core.txn.coordinator import Holder
+from woodpecker.streaming.core.txn.participant import number_of_write
+from woodpecker.streaming.core.write.admission import SPARED_SHARE, Pressure, Refuse
+from woodpecker.streaming.core.write.kafka_admission import Again, validate_records
+from woodpecker.streaming.core.write.rates import Mode
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
 from woodpecker.streaming.node.sequencer import ClockReading

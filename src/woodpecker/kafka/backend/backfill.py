@@ -16,8 +16,8 @@ from msgspec import structs
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import delay_ms
-from woodpecker.streaming.core.marks import APART_BYTES, Marking, Part
 from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.core.read.marks import APART_BYTES, Marking, Part
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import pieces_of
 

@@ -17,8 +17,8 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL, QUEUES
-from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord
-from woodpecker.streaming.core.groups import (
+from woodpecker.streaming.core.groups.members import ConsumerGroup, MemberRecord
+from woodpecker.streaming.core.groups.records import (
     OFFSET_BYTES,
     Committed,
     Generation,
@@ -29,9 +29,9 @@ from woodpecker.streaming.core.groups import (
     home_of,
     size_of_offset,
 )
+from woodpecker.streaming.core.groups.share import ShareGroup, ShareRecord
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord
-from woodpecker.streaming.core.txn_records import in_parts
+from woodpecker.streaming.core.txn.records import in_parts
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords

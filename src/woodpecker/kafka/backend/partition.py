@@ -28,10 +28,10 @@ from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.admission import trim_refusal
-from woodpecker.streaming.core.isolation import last_stable
+from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, active_settings
 from woodpecker.streaming.core.offsets import Offsets, newest_of
-from woodpecker.streaming.core.topic_attributes import LONG_MAX, active_settings
+from woodpecker.streaming.core.read.isolation import last_stable
+from woodpecker.streaming.core.write.admission import trim_refusal
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import apply_age, delete_below, exact_start
 from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader

@@ -24,11 +24,11 @@ from woodpecker.kafka.share_settings import (
 )
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.requests import (

@@ -5,17 +5,17 @@ from __future__ import annotations
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.admission import READ_ONLY
-from woodpecker.streaming.core.kafka_admission import BAD_TIME, TOO_LARGE
-from woodpecker.streaming.core.quotas import QUOTA
+from woodpecker.streaming.core.access.quotas import QUOTA
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.txn_coordinator import (
+from woodpecker.streaming.core.txn.coordinator import (
     BAD_STATE,
     CONCURRENT,
     MUST_ABORT,
     UNKNOWN_PRODUCER,
 )
-from woodpecker.streaming.core.txn_participant import UNVERIFIED
+from woodpecker.streaming.core.txn.participant import UNVERIFIED
+from woodpecker.streaming.core.write.admission import READ_ONLY
+from woodpecker.streaming.core.write.kafka_admission import BAD_TIME, TOO_LARGE
 from woodpecker.streaming.node.refusals import refusal_from
 
 _REASONS = {

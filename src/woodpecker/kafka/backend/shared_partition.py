@@ -14,9 +14,9 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.queue_records import Disposition
-from woodpecker.streaming.core.queue_rules import Blame, Loss
-from woodpecker.streaming.core.spans import Range, merged
+from woodpecker.streaming.core.queues.records import Disposition
+from woodpecker.streaming.core.queues.rules import Blame, Loss
+from woodpecker.streaming.core.queues.spans import Range, merged
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.chunks import Handout
 from woodpecker.streaming.node.queues.queue import Queue

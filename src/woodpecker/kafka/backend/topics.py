@@ -19,11 +19,10 @@ from woodpecker.kafka.replicas import FACTOR, factor_of
 from woodpecker.kafka.topic_settings import OWN_LOG, attributes_of
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.client.calls import ask_coordinator, ask_owner
+from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.core.default_retention import inherited_ms
-from woodpecker.streaming.core.records import partition_name
-from woodpecker.streaming.core.topic_attributes import (
+from woodpecker.streaming.core.channels.default_retention import inherited_ms
+from woodpecker.streaming.core.channels.topic_attributes import (
     RETENTION,
     active_settings,
     age_of,
@@ -31,7 +30,8 @@ from woodpecker.streaming.core.topic_attributes import (
     repaired,
     settings_of,
 )
-from woodpecker.streaming.core.topic_policy import POLICY_SETTINGS
+from woodpecker.streaming.core.channels.topic_policy import POLICY_SETTINGS
+from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.metadata.catalog_copy import CatalogCopy
 from woodpecker.streaming.requests import (
     CatalogChanges,

@@ -12,13 +12,13 @@ from woodpecker.kafka.ports import Guard, KafkaRefusal, ProducerState
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.offsets import SEQUENCES
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
-from woodpecker.streaming.core.txn_coordinator import Holder
-from woodpecker.streaming.core.txn_participant import Verified, needs_check
-from woodpecker.streaming.core.txn_records import Participant
+from woodpecker.streaming.core.txn.coordinator import Holder
+from woodpecker.streaming.core.txn.participant import Verified, needs_check
+from woodpecker.streaming.core.txn.records import Participant
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.node.txn import participant

@@ -7,9 +7,9 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 
 from woodpecker.streaming.core.batch_meta import Cut, Delete, Keep, Trim
-from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
-from woodpecker.streaming.core.tail_buffer import Slot
+from woodpecker.streaming.core.read.marks import Place
+from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 

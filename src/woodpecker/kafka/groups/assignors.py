@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from woodpecker.kafka.groups.locality import LeaderZones, Locality
-from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic, Partition
+from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic, Partition
 
 UNIFORM, RANGE = "uniform", "range"
 

@@ -22,7 +22,7 @@ from woodpecker.kafka.groups.assignors import Target, assign
 from woodpecker.kafka.groups.locality import LeaderZones, newer_zones
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Leave, Tick
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.group_members import (
+from woodpecker.streaming.core.groups.members import (
     AWAY,
     ConsumerGroup,
     GroupMember,

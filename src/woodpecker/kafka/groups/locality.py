@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
 
-from woodpecker.streaming.core.group_members import Partition
+from woodpecker.streaming.core.groups.members import Partition
 
 
 @dataclass(frozen=True, slots=True)

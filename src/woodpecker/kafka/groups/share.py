@@ -13,10 +13,10 @@ from woodpecker.kafka.groups.consumer import JOIN, Consumers
 from woodpecker.kafka.groups.subscriptions import as_classic
 from woodpecker.kafka.groups.values import LiveGroup
 from woodpecker.kafka.share_settings import EARLIEST
-from woodpecker.streaming.core.group_members import GroupMember, MatchedTopic, Partition
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.groups import Group as StoredGroup
-from woodpecker.streaming.core.share_groups import ShareGroup
+from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic, Partition
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.groups.records import Group as StoredGroup
+from woodpecker.streaming.core.groups.share import ShareGroup
 
 SHARE = "share"  # the type and the protocol type of such a group
 ASSIGNOR = "simple"  # Kafka's name for its only assignor

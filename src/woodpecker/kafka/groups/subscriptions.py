@@ -17,7 +17,7 @@ from woodpecker.kafka.wire.tables import (
     encode,
     message,
 )
-from woodpecker.streaming.core.group_members import GroupMember, Partition
+from woodpecker.streaming.core.groups.members import GroupMember, Partition
 
 CONSUMER = "consumer"  # the protocol type of consumers; Kafka Connect, for example, has another
 

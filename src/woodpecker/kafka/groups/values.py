@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core import groups as durable
+from woodpecker.streaming.core.groups import records as durable
 
 SESSION_MIN_MS, SESSION_MAX_MS = 6_000, 1_800_000
 REBALANCE_MIN_MS = 1_000

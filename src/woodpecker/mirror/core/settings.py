@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from woodpecker.kafka.topic_settings import AFTER_MS, BEFORE_MS, OWN_LOG, SETTINGS, Effect, caveats
 from woodpecker.kafka.wire.topics_api import SettingResponse
-from woodpecker.streaming.core.topic_attributes import POLICY, policy_words
-from woodpecker.streaming.core.topic_policy import DELETE_RETENTION
+from woodpecker.streaming.core.channels.topic_attributes import POLICY, policy_words
+from woodpecker.streaming.core.channels.topic_policy import DELETE_RETENTION
 
 OF_TOPIC = 1  # the source of a value that was set on the topic itself
 # Kafka 3.6 replaced this with one limit for each direction.

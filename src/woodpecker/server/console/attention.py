@@ -8,7 +8,7 @@ from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
-from woodpecker.streaming.core.workers import member_of
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 PROBLEM, NOTICE = "problem", "notice"

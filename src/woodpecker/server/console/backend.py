@@ -17,8 +17,8 @@ from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.history import Recorder
 from woodpecker.server.console.login import AccessPolicy, Authenticator
-from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.requests import ClusterState, DescribeCluster, Request
 
 CLUSTER_MS = 1_000.0

@@ -18,9 +18,9 @@ from woodpecker.server.console.commands import run
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
 from woodpecker.streaming.client.channel import Channel
-from woodpecker.streaming.client.places import StartInput
-from woodpecker.streaming.client.subscription_admin import SubscriptionState
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.client.read.places import StartInput
+from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import Position
 
 COUNT_MS = 2_000.0  # for what a reset repeats or skips

@@ -16,12 +16,12 @@ from woodpecker.server.console.messages import place_text
 from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
 from woodpecker.streaming.auth.requests import without_settings
 from woodpecker.streaming.client.channel import Channel
-from woodpecker.streaming.client.queue_state import QueueState, total_of
-from woodpecker.streaming.core.default_retention import inherited_ms
-from woodpecker.streaming.core.mirror_source import source_of
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.topic_attributes import RETENTION, settings_of
-from woodpecker.streaming.core.topic_policy import policy_of
+from woodpecker.streaming.client.queues.state import QueueState, total_of
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.default_retention import inherited_ms
+from woodpecker.streaming.core.channels.topic_attributes import RETENTION, settings_of
+from woodpecker.streaming.core.channels.topic_policy import policy_of
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import ListChannels, Locate

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from woodpecker.server.console.answers import Need
-from woodpecker.streaming.core.bill import LONGEST_SPACING_MS, Pacing
-from woodpecker.streaming.core.workers import member_of
+from woodpecker.streaming.core.cluster.bill import LONGEST_SPACING_MS, Pacing
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.requests import ClusterState
 
 # The cost is measured over a few seconds, so it varies around a limit that is kept.

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 LIFE_MS = 12 * 3_600_000.0

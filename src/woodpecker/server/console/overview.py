@@ -20,7 +20,7 @@ from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import is_served, needs_of, survival_of, why_not
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.history import SAMPLE_MS, History
-from woodpecker.streaming.core.node_state import node_state
+from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.requests import (
     ClusterState,
     DescribeCluster,

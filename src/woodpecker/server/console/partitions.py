@@ -14,8 +14,8 @@ from woodpecker.server.console.asked import OfPartitions
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.messages import place_text
-from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.requests import GetReadPoint, ReadPoint
 
 AT_ONCE = 32

@@ -28,7 +28,7 @@ from woodpecker.server.console import (
 )
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.login import VISITOR
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 
 ROOT = "/api/v1"
 BODY = "body"

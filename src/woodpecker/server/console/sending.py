@@ -8,7 +8,7 @@ from woodpecker.server.console.asked import Sending
 from woodpecker.server.console.backend import READ_ONLY, Backend
 from woodpecker.server.console.messages import place_text
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.core.partitioning import partition_of
+from woodpecker.streaming.core.channels.partitioning import partition_of
 
 
 class Sent(Answer):

@@ -33,8 +33,8 @@ from woodpecker.server.console.messages import LiveTail
 from woodpecker.server.console.overview import record_history
 from woodpecker.server.console.routes import BODY, ROOT, ROUTES, STREAM_TYPE, Route, document
 from woodpecker.server.http import Page, Request, Stream
-from woodpecker.streaming.core.access import possible_topic
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.grants import possible_topic
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.requests import Locate
 
 ANSWER_S = 30.0

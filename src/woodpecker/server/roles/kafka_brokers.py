@@ -11,12 +11,12 @@ from dataclasses import replace
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.context import BrokerAddress
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.moves import Moves
 from woodpecker.streaming.codec.records import KAFKA_BROKERS
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers
-from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import DescribeCluster

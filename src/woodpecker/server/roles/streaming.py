@@ -41,8 +41,8 @@ from woodpecker.server.roles.streaming_settings import (
     with_test_settings,
 )
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
+from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.coordinator.context import never
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.store import StreamRecords

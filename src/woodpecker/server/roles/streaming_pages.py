@@ -15,7 +15,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
 from woodpecker.streaming.coordinator.membership import Membership
-from woodpecker.streaming.core.fleet import NodeHealth
+from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.member import Member
 

@@ -25,8 +25,8 @@ from woodpecker.server.roles.kafka import KafkaRole
 from woodpecker.server.roles.streaming import StreamingRole
 from woodpecker.server.roles.streaming_settings import KafkaSettings, ProcessSettings
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.core.cluster.workers import worker_name
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.workers import worker_name
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.metadata.node_session import forget_workers
 from woodpecker.streaming.metadata.store import StreamRecords

@@ -19,7 +19,7 @@ from woodpecker.observability.refusals import Seldom
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.events import Event, written
+from woodpecker.streaming.core.access.events import Event, written
 
 PREFIX = "audit."
 KEPT_S = 90 * 24 * 3600

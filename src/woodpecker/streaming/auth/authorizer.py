@@ -1,6 +1,6 @@
 """Authentication and authorization for every listener of a streaming process.
 
-The decisions are made in ``core/permissions.py``. The rules are kept in the metadata store
+The decisions are made in ``core/access/permissions.py``. The rules are kept in the metadata store
 (``streaming/metadata/access.py``) and reloaded every few seconds. While the store is unreachable,
 the rules that were last read stay in force.
 """
@@ -33,7 +33,9 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
 from woodpecker.streaming.auth.denials import explain
-from woodpecker.streaming.core.access import (
+from woodpecker.streaming.core.access.acls import Resource
+from woodpecker.streaming.core.access.events import Event
+from woodpecker.streaming.core.access.grants import (
     ANYBODY,
     CLUSTER_USER,
     MEMBER,
@@ -42,9 +44,7 @@ from woodpecker.streaming.core.access import (
     Who,
     known_by_certificate,
 )
-from woodpecker.streaming.core.acls import Resource
-from woodpecker.streaming.core.events import Event
-from woodpecker.streaming.core.permissions import NEEDS, Action, Permissions
+from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 BEARER, BASIC = "Bearer ", "Basic "

@@ -8,8 +8,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 from weakref import WeakValueDictionary
 
-from woodpecker.streaming.core.access import Rules
-from woodpecker.streaming.core.quotas import channels_problem, limited
+from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.access.quotas import channels_problem, limited
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.requests import (
     ChangeChannel,

@@ -6,9 +6,9 @@ import shlex
 
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.core.access import Right, Who
-from woodpecker.streaming.core.acls import Resource
-from woodpecker.streaming.core.permissions import NEEDS, Action, Permissions
+from woodpecker.streaming.core.access.acls import Resource
+from woodpecker.streaming.core.access.grants import Right, Who
+from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
 
 
 def explain(permissions: Permissions, who: Who, action: Action, name: str) -> str:

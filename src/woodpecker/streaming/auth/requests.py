@@ -16,20 +16,20 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, unread
 from woodpecker.streaming.auth.channel_quotas import Ask
 from woodpecker.streaming.auth.denials import explain
-from woodpecker.streaming.core.access import Grant, Right
-from woodpecker.streaming.core.mirror_source import MIRROR_PREFIX
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.grants import Grant, Right
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
+from woodpecker.streaming.core.channels.topic_policy import policy_of
+from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
-from woodpecker.streaming.core.topic_policy import policy_of
-from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.retention_requests import (
+from woodpecker.streaming.requests.mirror import PromoteMirror
+from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
 )
-from woodpecker.streaming.split_requests import Rebalance
+from woodpecker.streaming.requests.splits import Rebalance
 
 _OF_OPERATORS = (
     requests.DescribeCluster,

@@ -3,4 +3,5 @@
 import sys
 
 # A pickle names the module that had its class at the time. The parent package has all public classes.
-sys.modules[f"{__name__}.standing"] = sys.modules["woodpecker.streaming"]
+for _former in ("queue_state", "redrive", "standing", "subscription_admin", "worker"):
+    sys.modules[f"{__name__}.{_former}"] = sys.modules["woodpecker.streaming"]

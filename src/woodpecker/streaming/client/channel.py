@@ -17,30 +17,34 @@ from woodpecker.arrow import (
 )
 from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.client.calls import ask_owner
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
-from woodpecker.streaming.client.consumer import Asked
-from woodpecker.streaming.client.deliveries import BatchConsumption, ChannelDeliveries, Consumption
+from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.lanes import Lanes
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.messages import Message, TickSignal, as_where
-from woodpecker.streaming.client.partitioned import (
-    PartitionedProducer,
+from woodpecker.streaming.client.policy import Compaction, compaction_of
+from woodpecker.streaming.client.queues.opening import SharedOptions
+from woodpecker.streaming.client.queues.shared import SharedSubscription
+from woodpecker.streaming.client.read.consumer import Asked
+from woodpecker.streaming.client.read.deliveries import (
+    BatchConsumption,
+    ChannelDeliveries,
+    Consumption,
 )
-from woodpecker.streaming.client.places import (
+from woodpecker.streaming.client.read.places import (
     StartInput,
     StopInput,
     parse_lasting_start,
     parse_start,
     parse_stop,
 )
-from woodpecker.streaming.client.policy import Compaction, compaction_of
-from woodpecker.streaming.client.producer import Producer
-from woodpecker.streaming.client.shared import SharedSubscription
-from woodpecker.streaming.client.shared_opening import SharedOptions
-from woodpecker.streaming.client.subscriptions import Subscription
-from woodpecker.streaming.core.topic_policy import policy_of
+from woodpecker.streaming.client.subscriptions.subscription import Subscription
+from woodpecker.streaming.client.write.partitioned import (
+    PartitionedProducer,
+)
+from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.requests import GetReadPoint
@@ -253,7 +257,7 @@ class Channel(ChannelAdmin):
         """
         require_pyarrow()
         from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
-        from woodpecker.streaming.client import arrow_source  # noqa: PLC0415  and so does this
+        from woodpecker.streaming.client.read import arrow_source  # noqa: PLC0415
 
         form = payloads.Form(
             payload=payload,

@@ -6,12 +6,12 @@ from dataclasses import replace
 from functools import partial
 
 from woodpecker.runtime.waves import together
+from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
-from woodpecker.streaming.client.lanes import Lanes
 from woodpecker.streaming.client.layout import Layout
-from woodpecker.streaming.client.places import StartInput, parse_lasting_start
-from woodpecker.streaming.client.queue_admin import QueueAdmin
-from woodpecker.streaming.client.subscription_admin import (
+from woodpecker.streaming.client.queues.admin import QueueAdmin
+from woodpecker.streaming.client.read.places import StartInput, parse_lasting_start
+from woodpecker.streaming.client.subscriptions.admin import (
     Lag,
     SubscriptionAdmin,
     SubscriptionState,

@@ -10,10 +10,11 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.client.calls import ask_coordinator
 from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
-from woodpecker.streaming.client.lanes import Lanes
 from woodpecker.streaming.client.layout import Layouts
 from woodpecker.streaming.client.locating import FIRST_PARTITION, locate, partitions_of
 from woodpecker.streaming.client.messages import Payload, as_bytes
@@ -24,7 +25,6 @@ from woodpecker.streaming.client.policy import (
     checked_amount,
     settings_in,
 )
-from woodpecker.streaming.client.routing import Routing
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import (

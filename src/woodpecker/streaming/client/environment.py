@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.senders import Senders
-from woodpecker.streaming.client.routing import Routing
+from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.settings import StreamSettings
 

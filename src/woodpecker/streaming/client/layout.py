@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.client.calls import ask_coordinator, ask_if_reachable
+from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_if_reachable
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
 from woodpecker.streaming.core.values import NO_STOP, EndForm, Start, StartForm, Stop

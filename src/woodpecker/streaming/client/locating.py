@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.core.ids import check_name
 from woodpecker.errors import NotFound
-from woodpecker.streaming.client.calls import ask_coordinator
+from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.requests import Channel as ChannelInfo

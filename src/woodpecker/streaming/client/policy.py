@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.core import topic_policy
-from woodpecker.streaming.core.topic_attributes import LONG_MAX, PREFIX, Attributes
+from woodpecker.streaming.core.channels import topic_policy
+from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, PREFIX, Attributes
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
 

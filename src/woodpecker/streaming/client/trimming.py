@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import Fenced, NotFound, OutOfRange
-from woodpecker.streaming.client.subscription_admin import SubscriptionAdmin
+from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState
 

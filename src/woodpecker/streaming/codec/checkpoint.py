@@ -21,20 +21,20 @@ from xxhash import xxh3_128
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
 from woodpecker.streaming.codec.rows import from_wire, to_wire
-from woodpecker.streaming.core.archive_records import ArchiveObject, Policy
+from woodpecker.streaming.core.archive.kept import Marks
+from woodpecker.streaming.core.archive.records import ArchiveObject, Policy
 from woodpecker.streaming.core.batch_meta import TableLimits
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.group_members import ConsumerGroup
-from woodpecker.streaming.core.kept import Marks
-from woodpecker.streaming.core.queue_records import QueueRow
-from woodpecker.streaming.core.share_groups import ShareGroup
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.subscription_records import SubscriptionRow
+from woodpecker.streaming.core.groups.members import ConsumerGroup
+from woodpecker.streaming.core.groups.share import ShareGroup
+from woodpecker.streaming.core.queues.records import QueueRow
+from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.subscriptions.records import SubscriptionRow
 from woodpecker.streaming.core.tables.archive import Archive
 from woodpecker.streaming.core.tables.mirrors import LastCopy
 from woodpecker.streaming.core.tables.participants import AbortedTxn, ClosedTxn, OpenTxn
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
-from woodpecker.streaming.core.txn_records import PendingOffset, Target
+from woodpecker.streaming.core.txn.records import PendingOffset, Target
 
 MAGIC = b"WPSC"
 FORMAT = 5

@@ -17,17 +17,15 @@ import msgspec
 
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import rows
-from woodpecker.streaming.core import (
-    archive_records,
-    batch_meta,
-    group_members,
-    queue_records,
-    share_groups,
-    split_records,
-    subscription_records,
-    txn_records,
-)
+from woodpecker.streaming.core import batch_meta
+from woodpecker.streaming.core.archive import records as archive_records
 from woodpecker.streaming.core.batch_meta import Body, StreamColumn
+from woodpecker.streaming.core.groups import members as group_members
+from woodpecker.streaming.core.groups import share as share_groups
+from woodpecker.streaming.core.queues import records as queue_records
+from woodpecker.streaming.core.splits import records as split_records
+from woodpecker.streaming.core.subscriptions import records as subscription_records
+from woodpecker.streaming.core.txn import records as txn_records
 from woodpecker.streaming.core.values import Properties
 
 FORMAT = 1
@@ -283,7 +281,7 @@ def encode_column(column: StreamColumn) -> bytes:
         wire = wire[:-1]
     try:
         data = _encode(wire)
-        if kind.body is not batch_meta.Data:  # those were judged (core/admission.py)
+        if kind.body is not batch_meta.Data:  # those were judged (core/write/admission.py)
             kind.decode(data)  # encoding looks at no bounds, and what nobody can read ends the log
     except (OverflowError, UnicodeEncodeError, msgspec.MsgspecError) as error:
         raise InvalidRequest(f"stream column: {error}") from error

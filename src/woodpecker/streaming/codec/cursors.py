@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from woodpecker.errors import Corrupt
-from woodpecker.streaming.core.cursors import CursorRecord
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.values import Position, Where
 
 FORMAT = 1

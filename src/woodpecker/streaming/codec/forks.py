@@ -6,7 +6,7 @@ from msgspec.json import Decoder
 
 from woodpecker.codec import envelope
 from woodpecker.codec.block import Buffer
-from woodpecker.streaming.core.history import Fork
+from woodpecker.streaming.core.backup.history import Fork
 
 KIND = "fork"
 MAX_BYTES = 256 << 20

@@ -14,7 +14,7 @@ from xxhash import xxh3_128
 
 from woodpecker.codec.compression import ZSTD, compress, decompress
 from woodpecker.errors import Corrupt, InvalidRequest
-from woodpecker.streaming.core.marks import Marks, Part
+from woodpecker.streaming.core.read.marks import Marks, Part
 
 MAGIC = b"WPSO"
 FORMAT = 1

@@ -6,7 +6,7 @@ from msgspec.json import Decoder
 
 from woodpecker.codec import envelope
 from woodpecker.codec.block import Buffer
-from woodpecker.streaming.core.needs import Needs
+from woodpecker.streaming.core.splits.needs import Needs
 
 KIND = "needs"
 MAX_BYTES = 256 << 20

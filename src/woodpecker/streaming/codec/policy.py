@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.core.archive_records import Policy
+from woodpecker.streaming.core.archive.records import Policy
 
 
 def encode_policy(policy: Policy) -> bytes:

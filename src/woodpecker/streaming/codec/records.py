@@ -15,7 +15,7 @@ from msgspec.json import Decoder
 from woodpecker.codec import envelope
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.records import (
     BroadcastKey,
     BroadcastRecord,
@@ -32,7 +32,7 @@ from woodpecker.streaming.core.records import (
     TopicDefaults,
     VchannelRecord,
 )
-from woodpecker.streaming.core.splits import LayoutRecord
+from woodpecker.streaming.core.splits.layout import LayoutRecord
 
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
 ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive

@@ -8,8 +8,9 @@ from typing import Any
 
 import msgspec
 
-from woodpecker.streaming.core import groups, offsets, values
-from woodpecker.streaming.core.archive_records import ArchiveObject, Extension, Replacement, Slice
+from woodpecker.streaming.core import offsets, values
+from woodpecker.streaming.core.archive.records import ArchiveObject, Extension, Replacement, Slice
+from woodpecker.streaming.core.groups import records as groups
 from woodpecker.streaming.core.tables import broadcasts, channels, producers, transactions
 from woodpecker.streaming.core.tables.archive import Archive
 

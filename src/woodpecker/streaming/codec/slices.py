@@ -20,7 +20,7 @@ from xxhash import xxh3_64_intdigest
 
 from woodpecker.codec.compression import NONE, Buffer, compress, decompress
 from woodpecker.errors import Corrupt, InvalidRequest
-from woodpecker.streaming.core.archive_records import Slice
+from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.values import Properties
 
 MAGIC = b"WPSL"

@@ -1,4 +1,4 @@
-"""Assigns every pchannel to a node, by driving the state machine in ``core/assignment.py``."""
+"""Assigns every pchannel to a node, by driving the state machine in ``core/cluster/assignment.py``."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.pchannels import Pchannels
-from woodpecker.streaming.core import assignment
-from woodpecker.streaming.core.assignment import (
+from woodpecker.streaming.core.cluster import assignment
+from woodpecker.streaming.core.cluster.assignment import (
     Ask,
     Memory,
     NodeLife,
@@ -29,7 +29,7 @@ from woodpecker.streaming.core.assignment import (
     Wait,
     Write,
 )
-from woodpecker.streaming.core.owner import State
+from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import PchannelStatus, Report
 from woodpecker.streaming.metadata.store import Seen, Stored

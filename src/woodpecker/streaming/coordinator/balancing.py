@@ -8,14 +8,14 @@ from contextlib import contextmanager
 
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
-from woodpecker.streaming.core import balance
-from woodpecker.streaming.core.assignment import NodeLife, is_admitting
-from woodpecker.streaming.core.balance import Move, PchannelLoad
-from woodpecker.streaming.core.fleet import NodeHealth
-from woodpecker.streaming.core.rebalancing import weights
+from woodpecker.streaming.core.cluster import balance
+from woodpecker.streaming.core.cluster.assignment import NodeLife, is_admitting
+from woodpecker.streaming.core.cluster.balance import Move, PchannelLoad
+from woodpecker.streaming.core.cluster.fleet import NodeHealth
+from woodpecker.streaming.core.cluster.rebalancing import weights
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.workers import member_of
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.frames import PchannelStatus
 
 MOVES_AT_ONCE = 3

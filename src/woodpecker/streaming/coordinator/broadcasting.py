@@ -19,12 +19,11 @@ from woodpecker.streaming.codec.records import BROADCAST_KEYS, COUNTERS, VCHANNE
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.core import broadcasts
-from woodpecker.streaming.core.access import Rules, quotas_of
-from woodpecker.streaming.core.admission import read_only
-from woodpecker.streaming.core.broadcasts import Deposed, Locks
-from woodpecker.streaming.core.mirror_source import source_of
-from woodpecker.streaming.core.quotas import CHECK_QUOTA, QUOTA
+from woodpecker.streaming.core.access.grants import Rules, quotas_of
+from woodpecker.streaming.core.access.quotas import CHECK_QUOTA, QUOTA
+from woodpecker.streaming.core.channels import broadcasts
+from woodpecker.streaming.core.channels.broadcasts import Deposed, Locks
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.records import (
     BroadcastKey,
     BroadcastRecord,
@@ -37,6 +36,7 @@ from woodpecker.streaming.core.records import (
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Position
+from woodpecker.streaming.core.write.admission import read_only
 from woodpecker.streaming.requests import (
     AppendControl,
     Broadcast,

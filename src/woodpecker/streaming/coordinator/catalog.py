@@ -16,7 +16,7 @@ from woodpecker.runtime.shared import SharedCall
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.records import COORDINATOR, VCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
-from woodpecker.streaming.core.catalog import CatalogVersion, ChangeList
+from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList
 from woodpecker.streaming.core.features import CATALOG_SNAPSHOT
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.metadata.catalog import RECORDS_AT_ONCE, Snapshot, fence, listed_channels

@@ -24,18 +24,18 @@ from woodpecker.streaming.coordinator.mirrors import check_same_source, promote_
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
-from woodpecker.streaming.core import default_retention, reconciling, topic_attributes
-from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
+from woodpecker.streaming.core.channels import default_retention, reconciling, topic_attributes
+from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_cover, scoped
+from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
+from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.core.features import ARCHIVE
-from woodpecker.streaming.core.inheritance import MOST_SINGLES, needs_cover, scoped
-from woodpecker.streaming.core.mirror_source import begins_mirrored, source_of, without_source
-from woodpecker.streaming.core.reconciling import Retention, retention_of
+from woodpecker.streaming.core.mirror.source import begins_mirrored, source_of, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
+from woodpecker.streaming.requests.mirror import PromoteMirror
 
 TURN_WAIT_S = 1.0
 

@@ -29,21 +29,20 @@ from woodpecker.streaming.coordinator.policies import (
     first_attributes,
     send_policy,
 )
-from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
-from woodpecker.streaming.core.catalog import placeholder
-from woodpecker.streaming.core.default_retention import following, without_mark
-from woodpecker.streaming.core.inheritance import needs_cover
-from woodpecker.streaming.core.mirror_source import begins_mirrored
+from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
+from woodpecker.streaming.core.channels.catalog import placeholder
+from woodpecker.streaming.core.channels.default_retention import following, without_mark
+from woodpecker.streaming.core.channels.inheritance import needs_cover
+from woodpecker.streaming.core.channels.topic_attributes import needs_repair, repaired
+from woodpecker.streaming.core.channels.topic_policy import policy_of
+from woodpecker.streaming.core.mirror.source import begins_mirrored
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.slots import Holders
-from woodpecker.streaming.core.topic_attributes import needs_repair, repaired
-from woodpecker.streaming.core.topic_policy import policy_of
+from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.metadata.catalog_copy import as_channel
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
-from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.requests import (
     AppendControl,
     ChangeChannel,
@@ -59,6 +58,7 @@ from woodpecker.streaming.requests import (
     Request,
     ScopeSubscription,
 )
+from woodpecker.streaming.requests.mirror import PromoteMirror
 
 VCID_BLOCK = 1_000
 LIST_LIMIT = 10_000

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.reachability import ReachabilityProbe

@@ -9,13 +9,13 @@ from dataclasses import replace
 from woodpecker.streaming.codec.records import TOPIC_DEFAULTS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.policies import Request
-from woodpecker.streaming.core.default_retention import FOREVER, inherited_ms, is_outdated
+from woodpecker.streaming.core.channels.default_retention import FOREVER, inherited_ms, is_outdated
 from woodpecker.streaming.core.features import DEFAULT_RETENTION, FIRST
 from woodpecker.streaming.core.records import Life, TopicDefaults, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.retention_requests import (
+from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
     SetDefaultRetention,

@@ -13,9 +13,9 @@ from collections.abc import Callable
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.assignment_map import EMPTY_MAP, AssignmentMap
+from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.frames import (
     Close,
     DiscoverDown,

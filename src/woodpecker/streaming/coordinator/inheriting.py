@@ -1,6 +1,6 @@
 """Copies a channel's subscriptions and queues to its added partitions.
 
-``core/inheritance.py`` has the rules.
+``core/channels/inheritance.py`` has the rules.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
-from woodpecker.streaming.core import inheritance
-from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.channels import inheritance
+from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.records import VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Start, StartForm, Where

@@ -1,4 +1,4 @@
-"""Collects the coordinator's observations of the nodes. ``core/fleet.py`` interprets them."""
+"""Collects the coordinator's observations of the nodes. ``core/cluster/fleet.py`` interprets them."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.core import fleet
-from woodpecker.streaming.core.assignment import HOLDING, NodeLife, OwnerObservation
-from woodpecker.streaming.core.bill import Bill, Pacing, combined
-from woodpecker.streaming.core.fleet import HEARD_MS, Fleet, NodeHealth
-from woodpecker.streaming.core.quotas import Use, together
-from woodpecker.streaming.core.reachability import SILENT_MS, is_lost
+from woodpecker.streaming.core.access.quotas import Use, together
+from woodpecker.streaming.core.cluster import fleet
+from woodpecker.streaming.core.cluster.assignment import HOLDING, NodeLife, OwnerObservation
+from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
+from woodpecker.streaming.core.cluster.fleet import HEARD_MS, Fleet, NodeHealth
+from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
+from woodpecker.streaming.core.cluster.workers import following_member
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.workers import following_member
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus, WatchStatus
 from woodpecker.streaming.metadata.node_session import forget_node
 

@@ -8,14 +8,14 @@ from dataclasses import replace
 
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.coordinator.owners import Owners
+from woodpecker.streaming.core.channels.topic_attributes import Attributes
 from woodpecker.streaming.core.features import MIRRORS
-from woodpecker.streaming.core.mirror_source import TOPIC_ID, begins_mirrored
+from woodpecker.streaming.core.mirror.source import TOPIC_ID, begins_mirrored
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.topic_attributes import Attributes
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.mirror_requests import PromotePartitions
+from woodpecker.streaming.requests.mirror import PromotePartitions
 
 
 async def check_mirror_level(records: StreamRecords, attributes: Attributes) -> None:

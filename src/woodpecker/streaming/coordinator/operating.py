@@ -11,11 +11,11 @@ from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
-from woodpecker.streaming.core.assignment import HOLDING
-from woodpecker.streaming.core.fleet import Node, NodeHealth
+from woodpecker.streaming.core.cluster.assignment import HOLDING
+from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import NodeRecord, Owner, PchannelRecord, Policy
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.workers import member_of
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests import (
     ClusterState,

@@ -9,7 +9,7 @@ from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.slots import Holders
+from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.requests import Request
 
 PATIENCE_MS = 8_000  # below the 10 s after which whoever asks the coordinator would not hear why

@@ -16,7 +16,7 @@ from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
-from woodpecker.streaming.core.mirror_source import partition_attributes
+from woodpecker.streaming.core.mirror.source import partition_attributes
 from woodpecker.streaming.core.records import MOST_PARTITIONS, Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import CreateChannel

@@ -15,8 +15,8 @@ from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.records import Counters, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.slots import NO_SPLITS, Holders
-from woodpecker.streaming.core.splits import Split, holders_of, log_of
+from woodpecker.streaming.core.splits.layout import Split, holders_of, log_of
+from woodpecker.streaming.core.splits.slots import NO_SPLITS, Holders
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import Stored
 

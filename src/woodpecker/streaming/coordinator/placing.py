@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.coordinator.owners import NOBODY, PATIENCE_MS
 from woodpecker.streaming.coordinator.pchannels import Pchannels
-from woodpecker.streaming.core.balance import alternate_zones
+from woodpecker.streaming.core.cluster.balance import alternate_zones
 from woodpecker.streaming.core.records import PchannelRecord, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 

@@ -10,12 +10,9 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec.policy import encode_policy
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE
-from woodpecker.streaming.core.archive_records import Policy
-from woodpecker.streaming.core.features import ARCHIVE
-from woodpecker.streaming.core.records import VchannelRecord
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.topic_attributes import PREFIX, Attributes
-from woodpecker.streaming.core.topic_policy import (
+from woodpecker.streaming.core.archive.records import Policy
+from woodpecker.streaming.core.channels.topic_attributes import PREFIX, Attributes
+from woodpecker.streaming.core.channels.topic_policy import (
     MAX_LAG,
     MIN_LAG,
     Options,
@@ -23,6 +20,9 @@ from woodpecker.streaming.core.topic_policy import (
     marked,
     settings_for,
 )
+from woodpecker.streaming.core.features import ARCHIVE
+from woodpecker.streaming.core.records import VchannelRecord
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, CreateChannel

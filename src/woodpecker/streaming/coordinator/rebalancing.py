@@ -1,4 +1,4 @@
-"""Carries out the plans of ``core/rebalancing.py``, and recommends one when it would help."""
+"""Carries out the plans of ``core/cluster/rebalancing.py``, and recommends one when it would help."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.pchannels import Pchannels
-from woodpecker.streaming.core import rebalancing
+from woodpecker.streaming.core.cluster import rebalancing
+from woodpecker.streaming.core.cluster.rebalancing import LogLoad
 from woodpecker.streaming.core.features import SPLITS
-from woodpecker.streaming.core.rebalancing import LogLoad
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.splits import MOST_SPLITS
+from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.split_requests import (
+from woodpecker.streaming.requests.splits import (
     Portion,
     Rebalance,
     RebalancePlan,

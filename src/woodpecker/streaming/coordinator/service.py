@@ -29,10 +29,10 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.coordinator.context import CoordinatorContext, MakeLog, Refuses, never
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
-from woodpecker.streaming.core import election
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.cluster import election
+from woodpecker.streaming.core.cluster.reachability import SILENT_MS
 from woodpecker.streaming.core.features import LEVEL
-from woodpecker.streaming.core.reachability import SILENT_MS
 from woodpecker.streaming.core.records import CoordinatorRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import DiscoverDown, DiscoverUp

@@ -24,19 +24,19 @@ from woodpecker.streaming.coordinator.operating import Operations
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
-from woodpecker.streaming.core.fleet import NodeHealth
+from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
-from woodpecker.streaming.core.slots import Holders
+from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Stored
-from woodpecker.streaming.mirror_requests import PromoteMirror
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.retention_requests import (
+from woodpecker.streaming.requests.mirror import PromoteMirror
+from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
 )
-from woodpecker.streaming.split_requests import Rebalance
+from woodpecker.streaming.requests.splits import Rebalance
 
 GAUGES_MS = 5_000.0
 BROADCAST_STATES = ("waiting", "pending", "parked")

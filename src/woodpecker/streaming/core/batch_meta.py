@@ -10,14 +10,14 @@ from dataclasses import dataclass
 
 from msgspec import Struct
 
-from woodpecker.streaming.core.archive_records import ChangeArchives, SetPolicy
-from woodpecker.streaming.core.group_members import MemberRecord
-from woodpecker.streaming.core.groups import Committed, Generation
-from woodpecker.streaming.core.queue_records import QueueRecord
-from woodpecker.streaming.core.share_groups import ShareRecord
-from woodpecker.streaming.core.split_records import Cede, SharedBytes
-from woodpecker.streaming.core.subscription_records import SubscriptionRecord
-from woodpecker.streaming.core.txn_records import TxnRecord
+from woodpecker.streaming.core.archive.records import ChangeArchives, SetPolicy
+from woodpecker.streaming.core.groups.members import MemberRecord
+from woodpecker.streaming.core.groups.records import Committed, Generation
+from woodpecker.streaming.core.groups.share import ShareRecord
+from woodpecker.streaming.core.queues.records import QueueRecord
+from woodpecker.streaming.core.splits.records import Cede, SharedBytes
+from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
+from woodpecker.streaming.core.txn.records import TxnRecord
 
 NO_TXN = -1
 NO_OFFSET = -1
@@ -195,7 +195,7 @@ class Forget(Struct, frozen=True, kw_only=True):
 
 
 class CreateMirror(Create, frozen=True, kw_only=True):
-    """Creates a channel that only copiers may write to (``core/mirroring.py``)."""
+    """Creates a channel that only copiers may write to (``core/mirror/rules.py``)."""
 
 
 class MirroredRecords(Records, frozen=True, kw_only=True):

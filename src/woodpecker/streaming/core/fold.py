@@ -18,17 +18,16 @@ from typing import Any
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import batch_meta as kinds
-from woodpecker.streaming.core import txn_records
-from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, SetPolicy
+from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
 from woodpecker.streaming.core.features import ARCHIVE, SUBSCRIPTIONS_IN_LOG
-from woodpecker.streaming.core.group_members import MemberRecord
+from woodpecker.streaming.core.groups.members import MemberRecord
+from woodpecker.streaming.core.groups.share import ShareRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
-from woodpecker.streaming.core.queue_records import QueueRecord
-from woodpecker.streaming.core.share_groups import ShareRecord
-from woodpecker.streaming.core.slots import Cession, child_for
-from woodpecker.streaming.core.split_records import Cede, SharedBytes
-from woodpecker.streaming.core.subscription_records import SubscriptionRecord
+from woodpecker.streaming.core.queues.records import QueueRecord
+from woodpecker.streaming.core.splits.records import Cede, SharedBytes
+from woodpecker.streaming.core.splits.slots import Cession, child_for
+from woodpecker.streaming.core.subscriptions.records import SubscriptionRecord
 from woodpecker.streaming.core.tables.archive import (
     ArchiveTable,
     ObjectTable,
@@ -63,6 +62,7 @@ from woodpecker.streaming.core.tables.starts import StartTable
 from woodpecker.streaming.core.tables.subscriptions import SubscriptionTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
+from woodpecker.streaming.core.txn import records as txn_records
 
 __all__ = ["Fold", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
 
@@ -349,7 +349,7 @@ class Fold:
                 self.offsets.cut(vcid, dropped[-1].end_offset)
 
     def _change_archives(self, record: ChangeArchives, tick: int) -> None:
-        """Apply changes that the rules of ``core/archive.py`` have admitted."""
+        """Apply changes that the rules of ``core/archive/rules.py`` have admitted."""
         new = {one.token: one for one in record.objects}
         for extension in record.extensions:
             self.archive_objects.add_slices(extension.slices, new, tick)

@@ -20,7 +20,7 @@ from __future__ import annotations
 from msgspec import Struct, structs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Gap, Records
-from woodpecker.streaming.core.txn_records import Marker
+from woodpecker.streaming.core.txn.records import Marker
 
 COUNTING = 2  # the feature level at which counting begins
 # A session recognizes repeats of its newest batches, as many as a client can have in flight.

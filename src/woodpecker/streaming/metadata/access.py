@@ -13,8 +13,8 @@ from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS, NODES
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Grant, Rules
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Grant, Rules
 from woodpecker.streaming.core.features import ACLS_AND_PASSWORDS
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords

@@ -1,4 +1,4 @@
-"""Reads and writes the snapshot of all channel records. ``core/catalog.py`` has the rules.
+"""Reads and writes the snapshot of all channel records. ``core/channels/catalog.py`` has the rules.
 
 The snapshot consists of pages, and of a head that says which version of each page is valid. It is
 only a shortcut: if any part is missing or damaged, the records are listed instead.
@@ -26,7 +26,7 @@ from woodpecker.streaming.codec.records import (
     name_of,
     size_of,
 )
-from woodpecker.streaming.core import catalog
+from woodpecker.streaming.core.channels import catalog
 from woodpecker.streaming.core.records import CatalogHead, CatalogPage, Life, VchannelRecord
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 

@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
-from woodpecker.streaming.core.catalog import CatalogVersion, can_apply, is_complete
+from woodpecker.streaming.core.channels.catalog import CatalogVersion, can_apply, is_complete
+from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.records import VchannelRecord
-from woodpecker.streaming.core.topic_policy import policy_of
 from woodpecker.streaming.requests import CatalogChanges, Channel, SyncCatalog
 
 FEW_CHANGES = 64

@@ -1,11 +1,11 @@
-"""Reads and changes the record of a service's splits. ``core/splits.py`` has its rules."""
+"""Reads and changes the record of a service's splits. ``core/splits/layout.py`` has its rules."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from woodpecker.streaming.codec.records import LAYOUT
-from woodpecker.streaming.core.splits import LayoutRecord
+from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 from woodpecker.errors import Conflict
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.core.cluster.workers import INFIX, split_name
 from woodpecker.streaming.core.records import NodeRecord
-from woodpecker.streaming.core.workers import INFIX, split_name
 from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms

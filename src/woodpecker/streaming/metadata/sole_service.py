@@ -19,7 +19,7 @@ from woodpecker.errors import Conflict
 from woodpecker.host.life_lock import LifeLock
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, NODES, Key
-from woodpecker.streaming.core import election
+from woodpecker.streaming.core.cluster import election
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.metadata.node_session import forget_node, forget_workers
 from woodpecker.streaming.metadata.store import Seen, StreamRecords

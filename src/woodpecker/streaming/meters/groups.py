@@ -12,7 +12,7 @@ from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.client.calls import ask_owner
+from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.expiry import occupied_bytes
+from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.meters.board import OTHERS, Board, Labels, Turns, shown_as
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.partition_ends import topic_of

@@ -1,4 +1,4 @@
-"""Measures what a node's requests cost, and spaces its logs' blocks by ``core/bill.py``."""
+"""Measures what a node's requests cost, and spaces its logs' blocks by ``core/cluster/bill.py``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from woodpecker.client.writer import pacer_of
 from woodpecker.core.costs import MONTH_S, RequestPrices
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.bill import Bill, Pacing, share, spacing_ms
+from woodpecker.streaming.core.cluster.bill import Bill, Pacing, share, spacing_ms
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.settings import StreamSettings
 

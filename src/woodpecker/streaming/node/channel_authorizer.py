@@ -14,10 +14,10 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import members_only
-from woodpecker.streaming.core.admission import gone
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.work_frames import OpenShared

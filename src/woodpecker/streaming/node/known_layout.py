@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.slots import NO_SPLITS
-from woodpecker.streaming.core.splits import LayoutRecord, holders_of
+from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of
+from woodpecker.streaming.core.splits.slots import NO_SPLITS
 
 
 class KnownLayout:

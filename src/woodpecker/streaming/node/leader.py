@@ -18,7 +18,7 @@ from woodpecker.observability.names import Counter
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.core.admission import Pressure
+from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     BatchMeta,
@@ -33,14 +33,14 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.history import History
-from woodpecker.streaming.core.rates import Mode, RateState
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.split_records import Cede
-from woodpecker.streaming.core.splits import LayoutRecord
-from woodpecker.streaming.core.ticks import IdleSteps, Ticks, start_of_term
+from woodpecker.streaming.core.splits.layout import LayoutRecord
+from woodpecker.streaming.core.splits.records import Cede
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.admission import Pressure
+from woodpecker.streaming.core.write.rates import Mode, RateState
+from woodpecker.streaming.core.write.ticks import IdleSteps, Ticks, start_of_term
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.pace import ArchiveBudget

@@ -1,4 +1,4 @@
-"""Drives the state machine in ``core/owner.py``, which opens and closes a pchannel on this node."""
+"""Drives the state machine in ``core/cluster/owner.py``, which opens and closes a pchannel on this node."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from woodpecker.observability import names
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import PCHANNELS
-from woodpecker.streaming.core import owner as machine
+from woodpecker.streaming.core.backup.history import History
+from woodpecker.streaming.core.cluster import owner as machine
+from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, Event, SplitState, State
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.history import History
-from woodpecker.streaming.core.owner import STOPPED_FOR_SPLIT, Event, SplitState, State
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.splits import splits_of
-from woodpecker.streaming.core.ticks import minutes_ahead
+from woodpecker.streaming.core.splits.layout import splits_of
+from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.write.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
@@ -45,7 +45,7 @@ from woodpecker.streaming.node.upkeep.forks import load_history, save_fork
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.node.upkeep.restore import Restoring
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
-from woodpecker.streaming.split_requests import Portion
+from woodpecker.streaming.requests.splits import Portion
 
 RETRY_MS = 500.0
 KEPT_WRITE_FAULTS = 3
@@ -77,7 +77,7 @@ _RESTING = (State.IDLE, State.CLOSED, State.FAILED)
 class PchannelOwner:
     """Opens and closes one pchannel on this node to match the newest Assign or Release request.
 
-    The state machine in ``core/owner.py`` decides what to do. One task carries out its effects in
+    The state machine in ``core/cluster/owner.py`` decides what to do. One task carries out its effects in
     order, and a Stop effect cancels the effect in progress. While the pchannel is open, a
     ``PchannelLeader`` serves it.
 

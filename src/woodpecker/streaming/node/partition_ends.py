@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.access import possible_topic
+from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.requests import ListEnds, PartitionEnds
 

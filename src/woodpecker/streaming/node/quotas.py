@@ -1,4 +1,4 @@
-"""Quota accounting and enforcement on one node. ``core/quotas.py`` has the rules."""
+"""Quota accounting and enforcement on one node. ``core/access/quotas.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -10,11 +10,8 @@ from msgspec import structs
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.core.access import Quota, Rules, possible_topic, quotas_of
-from woodpecker.streaming.core.admission import Pressure
-from woodpecker.streaming.core.expiry import stored_bytes
-from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.quotas import (
+from woodpecker.streaming.core.access.grants import Quota, Rules, possible_topic, quotas_of
+from woodpecker.streaming.core.access.quotas import (
     NOTHING,
     SETTLED_MS,
     YIELD_MS,
@@ -27,7 +24,10 @@ from woodpecker.streaming.core.quotas import (
     rate_problem,
     share,
 )
+from woodpecker.streaming.core.archive.expiry import stored_bytes
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.write.admission import Pressure
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import find_topic
 

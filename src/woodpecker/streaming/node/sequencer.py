@@ -13,12 +13,12 @@ from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.column import encode_column
-from woodpecker.streaming.core.admission import Admit, data_meta, meta_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Data, Limit, Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.core.values import Properties
+from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of
+from woodpecker.streaming.core.write.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, type_of
 

@@ -17,15 +17,14 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.requests import members_only
+from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.features import FIRST, LEVEL
-from woodpecker.streaming.core.owner import State
 from woodpecker.streaming.core.records import NodeRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.slots import Holders
+from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.mirror_requests import CommitMirrored, PartitionRequest
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -74,8 +73,9 @@ from woodpecker.streaming.requests import (
     Request,
     TxnRequest,
 )
+from woodpecker.streaming.requests.mirror import CommitMirrored, PartitionRequest
+from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
-from woodpecker.streaming.split_requests import SplitLog
 
 Reply = TypeVar("Reply")
 

@@ -8,8 +8,8 @@ from typing import Protocol
 from woodpecker import Log
 from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body
-from woodpecker.streaming.core.history import History
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.ages import Ages

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.features import QUEUES
+from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.share_groups import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.requests import ConfigureShareGroup, ShareGroupSettings

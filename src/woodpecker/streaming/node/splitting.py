@@ -1,4 +1,4 @@
-"""Splits a leader's log, and cleans up after an attempt that failed. See ``core/splits.py``."""
+"""Splits a leader's log, and cleans up after an attempt that failed. See ``core/splits/layout.py``."""
 
 from __future__ import annotations
 
@@ -17,16 +17,16 @@ from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core import splits
-from woodpecker.streaming.core.cutting import child_fold, split_refusal
+from woodpecker.streaming.core.cluster.owner import SplitState
 from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.needs import needs_of
-from woodpecker.streaming.core.owner import SplitState
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.slots import SLOTS, Cession
-from woodpecker.streaming.core.splits import LayoutRecord, Split
+from woodpecker.streaming.core.splits import layout as splits
+from woodpecker.streaming.core.splits.cutting import child_fold, split_refusal
+from woodpecker.streaming.core.splits.layout import LayoutRecord, Split
+from woodpecker.streaming.core.splits.needs import needs_of
+from woodpecker.streaming.core.splits.slots import SLOTS, Cession
 from woodpecker.streaming.metadata.layout import change_layout, load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
@@ -36,7 +36,7 @@ from woodpecker.streaming.node.upkeep.checkpoints import name_of, put_checkpoint
 from woodpecker.streaming.node.upkeep.forks import put_fork
 from woodpecker.streaming.node.upkeep.retention import layout_of
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
-from woodpecker.streaming.split_requests import Portion
+from woodpecker.streaming.requests.splits import Portion
 
 PREPARE_TIMEOUT_S = 60.0
 PAUSE_TIMEOUT_S = 10.0

@@ -10,7 +10,8 @@ from __future__ import annotations
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.policy import decode_policy
-from woodpecker.streaming.core.admission import Refuse
+from woodpecker.streaming.core.access.quotas import CHECK_QUOTA
+from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.batch_meta import (
     BatchMeta,
     Broadcast,
@@ -19,9 +20,12 @@ from woodpecker.streaming.core.batch_meta import (
     Keep,
     Trim,
 )
-from woodpecker.streaming.core.expiry import occupied_bytes
 from woodpecker.streaming.core.features import ARCHIVE, MIRRORS
-from woodpecker.streaming.core.orders import (
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.tables.producers import Verdict
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.admission import Refuse
+from woodpecker.streaming.core.write.orders import (
     Write,
     Written,
     describe,
@@ -32,10 +36,6 @@ from woodpecker.streaming.core.orders import (
     judge_policy,
     judge_trim,
 )
-from woodpecker.streaming.core.quotas import CHECK_QUOTA
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.tables.producers import Verdict
-from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import trim
 from woodpecker.streaming.node.read.starts import channel_of, stable_position

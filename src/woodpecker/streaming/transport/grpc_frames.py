@@ -19,19 +19,15 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from woodpecker.core.moved import mover
-from woodpecker.streaming import (
-    frames,
-    mirror_requests,
-    requests,
-    retention_requests,
-    split_requests,
-    work_frames,
-)
+from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.core import refusals, values
-from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import mirror as mirror_requests
+from woodpecker.streaming.requests import retention as retention_requests
+from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.transport.grpc_bounds import Parser
 from woodpecker.streaming.transport.services import StreamKind
 from woodpecker.streaming.v1 import (

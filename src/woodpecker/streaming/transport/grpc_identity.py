@@ -14,7 +14,7 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import BEARER, ON_BEHALF, Principal, passes_of, token_of
-from woodpecker.streaming.core.access import MEMBER, Who
+from woodpecker.streaming.core.access.grants import MEMBER, Who
 from woodpecker.streaming.transport.grpc_access import FOR, HEADER, INNER, SPEAKS
 
 _log = logging.getLogger("woodpecker.access")

@@ -21,7 +21,7 @@ from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
-from woodpecker.streaming.core.access import Rules
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.streaming import mirror_requests as mirrors
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.requests import Channel, Done, Request
+from woodpecker.streaming.requests import mirror as mirrors
 
 _STATES = mirrors.MirroredPartitions(
     partitions=(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from woodpecker.streaming.requests import Done, Request
-from woodpecker.streaming.split_requests import (
+from woodpecker.streaming.requests.splits import (
     Portion,
     ProcessShare,
     Rebalance,

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.bill import Bill, Pacing
-from woodpecker.streaming.core.quotas import Use
+from woodpecker.streaming.core.access.quotas import Use
+from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
     EndForm,
     Position,
@@ -19,7 +19,7 @@ from woodpecker.streaming.core.values import (
     Where,
 )
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.retention_requests import (
+from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
     SetDefaultRetention,

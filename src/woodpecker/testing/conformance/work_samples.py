@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from woodpecker.streaming import frames, work_frames
-from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import ANYTHING, Start, StartForm, Where
 from woodpecker.streaming.requests import Request

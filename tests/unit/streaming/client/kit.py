@@ -15,9 +15,9 @@ from typing import Any
 
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.core.assignment_map import EMPTY_MAP
+from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.slots import Cession, Holders
+from woodpecker.streaming.core.splits.slots import Cession, Holders
 from woodpecker.streaming.core.values import EndForm, Position, StartForm
 from woodpecker.streaming.frames import Batch, BatchRefused, MapEntry, MapVersion, Messages
 from woodpecker.streaming.settings import StreamSettings

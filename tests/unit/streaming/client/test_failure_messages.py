@@ -4,7 +4,7 @@ import pytest
 from grpc import StatusCode
 from grpc.aio import AioRpcError, Metadata
 
-from woodpecker.streaming.client.failures import unknown, unwritten
+from woodpecker.streaming.client.connection.failures import unknown, unwritten
 from woodpecker.streaming.transport.grpc_status import refusal_of
 
 

@@ -8,7 +8,8 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.client.in_flight import (
+from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.write.in_flight import (
     CUT_BYTES,
     IN_FLIGHT,
     BatchVerdict,
@@ -16,7 +17,6 @@ from woodpecker.streaming.client.in_flight import (
     InFlightWindow,
     judge,
 )
-from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 

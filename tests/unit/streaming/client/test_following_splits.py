@@ -8,8 +8,8 @@ import pytest
 from tests.unit.streaming.client.kit import NODES, PCHANNEL, serving
 
 from woodpecker.errors import NotWritten, Unavailable
-from woodpecker.streaming.client.moves import Moves
-from woodpecker.streaming.core.assignment_map import EMPTY_MAP
+from woodpecker.streaming.client.connection.moves import Moves
+from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP
 from woodpecker.streaming.frames import Attach, KeepAlive
 from woodpecker.testing.virtual import on_virtual_time
 

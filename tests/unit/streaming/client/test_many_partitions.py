@@ -6,7 +6,7 @@ import asyncio
 
 from tests.unit.kafka.service_kit import a_service
 
-from woodpecker.streaming.client.consumer import Consumer
+from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.testing.virtual import on_virtual_time
 
 PARTITIONS = 64

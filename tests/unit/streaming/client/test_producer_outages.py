@@ -12,7 +12,7 @@ from tests.unit.streaming.client.test_shared import a_town
 from tests.unit.streaming.client.test_storms import CLIENT, NAMES
 
 from woodpecker.errors import Closed, NotWritten, OutcomeUnknown
-from woodpecker.streaming.client import session
+from woodpecker.streaming.client.write import session
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -17,8 +17,8 @@ from woodpecker.errors import (
     Unavailable,
 )
 from woodpecker.streaming import StreamingClient
-from woodpecker.streaming.client.routing import Route, Routing, pause_ms
-from woodpecker.streaming.core.assignment_map import EMPTY_MAP
+from woodpecker.streaming.client.connection.routing import Route, Routing, pause_ms
+from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.frames import MapChange, MapEntry, MapVersion, Report
 from woodpecker.streaming.requests import (

@@ -17,8 +17,9 @@ from tests.unit.streaming.test_quotas import limited
 import woodpecker as wp
 from woodpecker.errors import Closed, InvalidRequest, NotFound, OutcomeUnknown, Overloaded
 from woodpecker.streaming import StreamingClient, Where
-from woodpecker.streaming.client.worker import Worker
-from woodpecker.streaming.core import queue_rules, users
+from woodpecker.streaming.client.queues.worker import Worker
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.queues import rules as queue_rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.queues.work_stream import ranges_of
 from woodpecker.streaming.node.service import StreamingNode

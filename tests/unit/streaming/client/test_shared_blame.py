@@ -12,7 +12,7 @@ from tests.unit.streaming.client.test_shared import a_channel, a_town, drain, fi
 from tests.unit.streaming.client.test_storms import CLIENT, NAMES
 
 import woodpecker as wp
-from woodpecker.streaming.client.worker import Worker
+from woodpecker.streaming.client.queues.worker import Worker
 from woodpecker.streaming.work_frames import Join, Settle
 from woodpecker.testing.virtual import on_virtual_time
 

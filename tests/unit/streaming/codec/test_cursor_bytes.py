@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
-from woodpecker.streaming.core.cursors import CursorRecord
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.values import Position, Where
 
 RECORD = CursorRecord(

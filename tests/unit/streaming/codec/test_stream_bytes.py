@@ -34,8 +34,7 @@ from woodpecker.streaming.codec.column import (
     entry_headers,
     split_headers,
 )
-from woodpecker.streaming.core import txn_records as txn
-from woodpecker.streaming.core.archive_records import ChangeArchives, Extension, Policy, SetPolicy
+from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     Body,
@@ -63,7 +62,8 @@ from woodpecker.streaming.core.batch_meta import (
     TxnRecords,
 )
 from woodpecker.streaming.core.fold import Fold, Vchannel
-from woodpecker.streaming.core.groups import Committed, Generation, Member
+from woodpecker.streaming.core.groups.records import Committed, Generation, Member
+from woodpecker.streaming.core.txn import records as txn
 
 BODIES: list[Body] = [
     Data(producer="p", epoch=3, sequence=9, size_bytes=100, type="t"),

@@ -21,8 +21,8 @@ from woodpecker.streaming.codec.records import (
     VCHANNELS,
 )
 from woodpecker.streaming.coordinator.catalog import LIST_AGAIN_MS, ChannelCatalog
-from woodpecker.streaming.core import catalog as rules
-from woodpecker.streaming.core.election import elected
+from woodpecker.streaming.core.channels import catalog as rules
+from woodpecker.streaming.core.cluster.election import elected
 from woodpecker.streaming.core.records import Features, Life, VchannelRecord
 from woodpecker.streaming.metadata import catalog as snapshot
 from woodpecker.streaming.metadata.catalog import existing, listed_channels, stored_channels

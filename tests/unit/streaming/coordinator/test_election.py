@@ -9,8 +9,8 @@ from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.observability.names import Gauge
 from woodpecker.streaming.codec.records import COORDINATOR, FEATURES
-from woodpecker.streaming.core.assignment_map import EMPTY_MAP, AssignmentMap, applied
-from woodpecker.streaming.core.election import abdicated, may_stand_early
+from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap, applied
+from woodpecker.streaming.core.cluster.election import abdicated, may_stand_early
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused

@@ -8,7 +8,7 @@ from tests.unit.streaming.coordinator.kit import World, owner_of
 from tests.unit.streaming.coordinator.test_growing import create, partitions_by_node
 from tests.unit.streaming.core.test_balance import loads
 
-from woodpecker.streaming.core.balance import moves
+from woodpecker.streaming.core.cluster.balance import moves
 from woodpecker.streaming.requests import Move, SetPolicy
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time

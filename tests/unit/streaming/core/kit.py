@@ -6,7 +6,10 @@ from dataclasses import dataclass, field
 
 from msgspec import structs
 
-from woodpecker.streaming.core.admission import (
+from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Create, TableLimits, Term
+from woodpecker.streaming.core.features import FIRST
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.write.admission import (
     Admit,
     Asked,
     Pressure,
@@ -16,10 +19,7 @@ from woodpecker.streaming.core.admission import (
     judge,
     meta_of,
 )
-from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Create, TableLimits, Term
-from woodpecker.streaming.core.features import FIRST
-from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.ticks import next_limit, start_of_term
+from woodpecker.streaming.core.write.ticks import next_limit, start_of_term
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 STEP_US = 5_000_000

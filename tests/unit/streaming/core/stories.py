@@ -8,7 +8,6 @@ from typing import Any
 from hypothesis import strategies as st
 from tests.unit.streaming.core.kit import Pchannel
 
-from woodpecker.streaming.core import orders
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     BatchMeta,
@@ -23,6 +22,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.features import FIRST
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write import orders
 
 PRODUCERS = ("a", "b", "c")
 VCIDS = (1, 2)

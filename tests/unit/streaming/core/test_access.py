@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from woodpecker.streaming.core.access import (
+from woodpecker.streaming.core.access.grants import (
     ANYBODY,
     MEMBER,
     AccessVerdict,

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.core.acks import Acks, Range
+from woodpecker.streaming.core.subscriptions.acks import Acks, Range
 from woodpecker.streaming.core.values import Position
 
 

@@ -8,9 +8,9 @@ import pytest
 from msgspec import structs
 from tests.unit.streaming.core.kit import Pchannel
 
-from woodpecker.streaming.core.admission import Admit, Asked, Pressure, Refuse, Repeat
 from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Delete, Grant, TableLimits
 from woodpecker.streaming.core.refusals import ErrorCode
+from woodpecker.streaming.core.write.admission import Admit, Asked, Pressure, Refuse, Repeat
 from woodpecker.streaming.settings import StreamSettings
 
 

@@ -7,8 +7,8 @@ from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.column import decode_column, encode_column
-from woodpecker.streaming.core import archive
-from woodpecker.streaming.core.archive_records import (
+from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.archive.records import (
     DEFAULT_POLICY,
     ArchiveObject,
     ChangeArchives,

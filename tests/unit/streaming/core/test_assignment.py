@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from woodpecker.streaming.core import assignment
-from woodpecker.streaming.core.assignment import (
+from woodpecker.streaming.core.cluster import assignment
+from woodpecker.streaming.core.cluster.assignment import (
     Ask,
     Memory,
     NodeLife,
@@ -21,7 +21,7 @@ from woodpecker.streaming.core.assignment import (
     shown,
     step,
 )
-from woodpecker.streaming.core.fleet import NodeHealth
+from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import PchannelStatus
 

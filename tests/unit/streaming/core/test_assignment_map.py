@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from woodpecker.streaming.core.assignment_map import EMPTY_MAP, applied
-from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, applied
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.frames import MapEntry, MapVersion
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.core import balance
-from woodpecker.streaming.core.balance import Move, PchannelLoad, lightest, moves, total
+from woodpecker.streaming.core.cluster import balance
+from woodpecker.streaming.core.cluster.balance import Move, PchannelLoad, lightest, moves, total
 
 
 def loads(**nodes: list[float]) -> dict[str, dict[str, PchannelLoad]]:

@@ -6,14 +6,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.core import key_map
-from woodpecker.streaming.core.compaction import (
+from woodpecker.streaming.core.archive import key_map
+from woodpecker.streaming.core.archive.compaction import (
     NEVER,
     is_due,
     may_drop_tombstone,
     tombstones_expired,
 )
-from woodpecker.streaming.core.key_map import KeyMap
+from woodpecker.streaming.core.archive.key_map import KeyMap
 from woodpecker.streaming.settings import DEFAULTS
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from woodpecker.streaming.core import fleet
-from woodpecker.streaming.core.fleet import Fleet, NodeHealth
+from woodpecker.streaming.core.cluster import fleet
+from woodpecker.streaming.core.cluster.fleet import Fleet, NodeHealth
 from woodpecker.streaming.core.records import NodeRecord
 
 TTL_MS = 10_000.0

@@ -6,14 +6,14 @@ import shlex
 
 import pytest
 
-from woodpecker.streaming.core.forwarded_sessions import (
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.splits.forwarded_sessions import (
     Alias,
     aliases_of,
     attach_refusal,
     parse_id,
     with_aliases,
 )
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 
 GRANTED = {"p5000": Alias("billing", 12, shift=-3, grant_tick=-1)}
 ID = with_aliases("billing", GRANTED)

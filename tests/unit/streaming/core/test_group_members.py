@@ -12,7 +12,7 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_chec
 from woodpecker.streaming.codec.column import MAX_NUMBER, encode_column
 from woodpecker.streaming.core.batch_meta import StreamColumn
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.group_members import ConsumerGroup, after_record, member_records
+from woodpecker.streaming.core.groups.members import ConsumerGroup, after_record, member_records
 
 NAMES = tuple(f"{number:0200}" for number in range(100))
 PARTITIONS = tuple((MAX_NUMBER, 100_000 + number) for number in range(2_000))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.core.kept import (
+from woodpecker.streaming.core.archive.kept import (
     LEAST_BYTES,
     MOST_MARKS,
     SHARE,

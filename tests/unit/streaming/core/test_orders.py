@@ -6,8 +6,6 @@ from typing import Any
 
 from tests.unit.streaming.core.kit import Pchannel
 
-from woodpecker.streaming.core import orders
-from woodpecker.streaming.core.admission import Refuse
 from woodpecker.streaming.core.batch_meta import (
     BatchMeta,
     Broadcast,
@@ -17,9 +15,11 @@ from woodpecker.streaming.core.batch_meta import (
     TableLimits,
     Trim,
 )
-from woodpecker.streaming.core.orders import AttachedAs, Write, Written
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.tables.producers import KEPT_VERDICTS, Verdict
+from woodpecker.streaming.core.write import orders
+from woodpecker.streaming.core.write.admission import Refuse
+from woodpecker.streaming.core.write.orders import AttachedAs, Write, Written
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.core.owner import (
+from woodpecker.streaming.core.cluster.owner import (
     AssignAsked,
     Broke,
     ClaimRefused,

@@ -6,7 +6,7 @@ import random
 
 from aiokafka.partitioner import DefaultPartitioner, murmur2
 
-from woodpecker.streaming.core import partitioning
+from woodpecker.streaming.core.channels import partitioning
 
 
 def test_partitions_are_those_of_kafkas_clients():

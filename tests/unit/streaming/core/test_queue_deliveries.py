@@ -8,10 +8,10 @@ import pytest
 from tests.tiers import seeds
 
 from woodpecker.streaming.codec.column import encode_column
-from woodpecker.streaming.core import queue_rules as rules
 from woodpecker.streaming.core.batch_meta import StreamColumn
-from woodpecker.streaming.core.queue_deliveries import Deliveries
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues import rules
+from woodpecker.streaming.core.queues.deliveries import Deliveries
+from woodpecker.streaming.core.queues.records import (
     Disposition,
     QueueProgress,
     QueueRow,
@@ -20,8 +20,8 @@ from woodpecker.streaming.core.queue_records import (
     Return,
     in_parts,
 )
-from woodpecker.streaming.core.queue_rules import WorkerTerms
-from woodpecker.streaming.core.spans import Spans, merged, missing
+from woodpecker.streaming.core.queues.rules import WorkerTerms
+from woodpecker.streaming.core.queues.spans import Spans, merged, missing
 from woodpecker.streaming.core.tables.queues import QueueTable, progressed
 from woodpecker.streaming.node.sequencer import COLUMN_MAX_BYTES
 

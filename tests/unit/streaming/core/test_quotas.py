@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.streaming.core.access import Quota, Rules
-from woodpecker.streaming.core.quotas import (
+from woodpecker.streaming.core.access.grants import Quota, Rules
+from woodpecker.streaming.core.access.quotas import (
     NOTHING,
     QUOTA,
     SETTLED_MS,

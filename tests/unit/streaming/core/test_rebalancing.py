@@ -7,9 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from woodpecker.streaming.core.bill import Bill
-from woodpecker.streaming.core.rebalancing import LogLoad, added_per_month, imbalance, plan, shares
-from woodpecker.streaming.core.slots import SLOTS, slot_of
+from woodpecker.streaming.core.cluster.bill import Bill
+from woodpecker.streaming.core.cluster.rebalancing import (
+    LogLoad,
+    added_per_month,
+    imbalance,
+    plan,
+    shares,
+)
+from woodpecker.streaming.core.splits.slots import SLOTS, slot_of
 
 
 def logs_of(*sizes, **more):

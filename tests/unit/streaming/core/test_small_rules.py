@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
-from woodpecker.streaming.core.filters import matches
-from woodpecker.streaming.core.rates import Mode, RateLoad, RateState, step
+from woodpecker.streaming.core.archive.retention import kept_from, trim_point
+from woodpecker.streaming.core.read.filters import matches
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.retention import kept_from, trim_point
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.tables.channels import Vchannel
-from woodpecker.streaming.core.transactions import KEEP_ALIVE_OVER, TOO_OLD, Expiry
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
+from woodpecker.streaming.core.write.rates import Mode, RateLoad, RateState, step
+from woodpecker.streaming.core.write.transactions import KEEP_ALIVE_OVER, TOO_OLD, Expiry
 
 SECOND = 1_000_000
 

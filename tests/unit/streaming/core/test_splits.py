@@ -13,21 +13,22 @@ from tests.unit.streaming.core.stories import Act, acts, played
 from woodpecker.streaming.codec import records
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
-from woodpecker.streaming.core import splits, txn_coordinator
-from woodpecker.streaming.core.archive import is_archived
+from woodpecker.streaming.core.archive.rules import is_archived
 from woodpecker.streaming.core.batch_meta import Close, Grant, StreamColumn
-from woodpecker.streaming.core.cutting import child_fold, split_refusal
 from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.fold import SHARED_TABLES, Fold
-from woodpecker.streaming.core.needs import Needs, is_needed, trim_limit
-from woodpecker.streaming.core.producer_names import in_channel
-from woodpecker.streaming.core.slots import SLOTS, Cession, Holders
-from woodpecker.streaming.core.split_records import MOST_SHARED, Cede, SharedBytes
-from woodpecker.streaming.core.splits import MOST_SPLITS, LayoutRecord, Split
-from woodpecker.streaming.core.subscription_records import SubscriptionsMigrated
+from woodpecker.streaming.core.splits import layout as splits
+from woodpecker.streaming.core.splits.cutting import child_fold, split_refusal
+from woodpecker.streaming.core.splits.layout import MOST_SPLITS, LayoutRecord, Split
+from woodpecker.streaming.core.splits.needs import Needs, is_needed, trim_limit
+from woodpecker.streaming.core.splits.records import MOST_SHARED, Cede, SharedBytes
+from woodpecker.streaming.core.splits.slots import SLOTS, Cession, Holders
+from woodpecker.streaming.core.subscriptions.records import SubscriptionsMigrated
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
-from woodpecker.streaming.core.txn_records import Participant
+from woodpecker.streaming.core.txn import coordinator as txn_coordinator
+from woodpecker.streaming.core.txn.records import Participant
+from woodpecker.streaming.core.write.producer_names import in_channel
 
 TABLES = [one.name for one in fields(Fold) if isinstance(getattr(Fold(), one.name), Table)]
 DIVIDED = [name for name in TABLES if name not in SHARED_TABLES]

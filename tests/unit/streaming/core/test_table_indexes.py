@@ -2,7 +2,7 @@
 
 import random
 
-from woodpecker.streaming.core.groups import Committed, Group, changes, committed
+from woodpecker.streaming.core.groups.records import Committed, Group, changes, committed
 from woodpecker.streaming.core.tables.base import PerChannelTable
 
 

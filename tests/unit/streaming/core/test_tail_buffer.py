@@ -12,7 +12,7 @@ from msgspec import structs
 from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Grant, Null
-from woodpecker.streaming.core.tail_buffer import SWEEP, TailBuffer
+from woodpecker.streaming.core.read.tail_buffer import SWEEP, TailBuffer
 
 
 def batch(seq: int, count: int = 1) -> BatchMeta:

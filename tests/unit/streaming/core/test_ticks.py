@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from woodpecker.streaming.core.ticks import (
+from woodpecker.streaming.core.write.ticks import (
     MOST_LEAD_US,
     IdleSteps,
     TickClock,

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from woodpecker.streaming.codec.column import encode_column
-from woodpecker.streaming.core import txn_coordinator, txn_participant
-from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Create, Records, TableLimits, Term, TxnRecords
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.txn_coordinator import Holder
-from woodpecker.streaming.core.txn_participant import FRESH_US, UNVERIFIED, Verified
-from woodpecker.streaming.core.txn_records import Marker, Participant, TxnAdd, TxnEpoch
+from woodpecker.streaming.core.txn import coordinator as txn_coordinator
+from woodpecker.streaming.core.txn import participant as txn_participant
+from woodpecker.streaming.core.txn.coordinator import Holder
+from woodpecker.streaming.core.txn.participant import FRESH_US, UNVERIFIED, Verified
+from woodpecker.streaming.core.txn.records import Marker, Participant, TxnAdd, TxnEpoch
+from woodpecker.streaming.core.write.admission import meta_of
 from woodpecker.streaming.node.sequencer import COLUMN_MAX_BYTES
 
 BATCH = {"count": 1, "size_bytes": 1, "newest_ms": 0, "epoch": 0, "sequence": 0}

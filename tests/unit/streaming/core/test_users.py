@@ -6,8 +6,8 @@ import pytest
 
 from woodpecker.core.passes import key_text
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import (
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import (
     MOST_GRANTS,
     MOST_USERS,
     AccessVerdict,

@@ -6,7 +6,7 @@ import pytest
 
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES
-from woodpecker.streaming.core.election import abdicated, elected
+from woodpecker.streaming.core.cluster.election import abdicated, elected
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.records import CoordinatorRecord, Counters, Features, NodeRecord
 from woodpecker.streaming.core.refusals import Refused

@@ -15,8 +15,8 @@ from woodpecker.errors import Corrupt, InvalidRequest, OutcomeUnknown
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.records import COUNTERS, NODES, PCHANNELS, POLICY
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import Grant, Quota, Right, Rules
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Grant, Quota, Right, Rules
 from woodpecker.streaming.core.records import (
     Assignment,
     BroadcastKey,

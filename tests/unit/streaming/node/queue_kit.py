@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 from tests.unit.streaming.node.kit import VCID, one_node, produce, until
 
-from woodpecker.streaming.core.queue_records import Disposition, QueueSettings
-from woodpecker.streaming.core.spans import merged
+from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
+from woodpecker.streaming.core.queues.spans import merged
 from woodpecker.streaming.node.queues.queue import UNLIMITED
 
 NAME = "jobs"

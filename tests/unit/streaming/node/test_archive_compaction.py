@@ -16,8 +16,8 @@ from tests.unit.streaming.node.test_kafka import opened
 from woodpecker.codec import kafka_records
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka.ports import Connection, NewBatch
-from woodpecker.streaming.core.archive import name_of
-from woodpecker.streaming.core.archive_records import Policy, SetPolicy
+from woodpecker.streaming.core.archive.records import Policy, SetPolicy
+from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Trim
 from woodpecker.streaming.core.values import TOMBSTONE, Start, StartForm, is_tombstone
 from woodpecker.streaming.node.archive import keyed_entries

@@ -9,7 +9,7 @@ from tests.unit.streaming.node.kit import VCID, P, until
 from tests.unit.streaming.node.test_archive_rounds import archived, copied, shared_log, start_of
 
 from woodpecker.streaming import requests
-from woodpecker.streaming.core.archive_records import Policy, SetPolicy
+from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.batch_meta import Keep
 from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.node.archive.starts import Starts

@@ -14,7 +14,7 @@ from tests.unit.streaming.node.test_archive_rounds import (
     start_of,
 )
 
-from woodpecker.streaming.core import archive
+from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.batch_meta import Keep, Trim
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -24,8 +24,8 @@ from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import frames
 from woodpecker.streaming.codec.slices import KAFKA
-from woodpecker.streaming.core.archive import name_of, needed_from
-from woodpecker.streaming.core.archive_records import Replacement
+from woodpecker.streaming.core.archive.records import Replacement
+from woodpecker.streaming.core.archive.rules import name_of, needed_from
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import EndForm, Start, StartForm, Stop, Where

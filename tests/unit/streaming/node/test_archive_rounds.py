@@ -10,10 +10,10 @@ from tests.unit.streaming.node.kit import VCID, a_cluster, consume, one_node, pr
 
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core.archive import name_of
-from woodpecker.streaming.core.archive_records import Policy, SetPolicy
+from woodpecker.streaming.core.archive.expiry import stored_bytes
+from woodpecker.streaming.core.archive.records import Policy, SetPolicy
+from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
-from woodpecker.streaming.core.expiry import stored_bytes
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.node.archive import copying
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified

@@ -15,8 +15,8 @@ from woodpecker.errors import Unavailable
 from woodpecker.segments.object.store import NOTHING
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import CHECKPOINTS, FEATURES
-from woodpecker.streaming.core import archive
-from woodpecker.streaming.core.archive_records import ArchiveObject
+from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.archive.records import ArchiveObject
 from woodpecker.streaming.core.batch_meta import Delete, Keep
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.values import Position, Start, StartForm

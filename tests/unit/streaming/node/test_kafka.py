@@ -23,7 +23,7 @@ from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import FEATURES, VCHANNELS
-from woodpecker.streaming.core import marks
+from woodpecker.streaming.core.read import marks
 from woodpecker.streaming.core.records import Features, Life, VchannelRecord
 from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.metadata.features import raise_level

@@ -15,9 +15,9 @@ from woodpecker.kafka.backend.groups import LedGroups
 from woodpecker.kafka.ports import GroupLog, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.codec.records import COUNTERS
-from woodpecker.streaming.core import groups as rules
-from woodpecker.streaming.core.groups import Committed, Generation
-from woodpecker.streaming.core.groups import Member as GroupMember
+from woodpecker.streaming.core.groups import records as rules
+from woodpecker.streaming.core.groups.records import Committed, Generation
+from woodpecker.streaming.core.groups.records import Member as GroupMember
 from woodpecker.streaming.core.records import Counters
 from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time

@@ -11,7 +11,7 @@ from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown
 from woodpecker.streaming.core.batch_meta import Create, Grant, Limit, Term
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.ticks import Ticks
+from woodpecker.streaming.core.write.ticks import Ticks
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.testing.virtual import START_US, VirtualRuntime, on_virtual_time
 

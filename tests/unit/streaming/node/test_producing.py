@@ -269,7 +269,7 @@ async def test_many_sessions_share_a_stream() -> None:
 async def test_more_messages_than_microseconds_wait_for_the_clock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("woodpecker.streaming.core.ticks.MOST_LEAD_US", 1000)
+    monkeypatch.setattr("woodpecker.streaming.core.write.ticks.MOST_LEAD_US", 1000)
     async with one_node() as (cluster, member):
         streams = [await produce(cluster, member) for _ in range(3)]
         sequencer, furthest = member.leader.sequencer, 0

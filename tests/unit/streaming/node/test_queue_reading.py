@@ -22,7 +22,7 @@ from tests.unit.streaming.node.test_archive_rounds import copied
 from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.batch_meta import Cut, Trim
-from woodpecker.streaming.core.queue_records import Disposition
+from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import Start, StartForm, Where

@@ -18,12 +18,12 @@ from tests.unit.streaming.node.queue_kit import (
 
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import FEATURES
-from woodpecker.streaming.core import queue_rules
 from woodpecker.streaming.core.batch_meta import Delete
-from woodpecker.streaming.core.queue_records import Disposition, QueueSettings, Rejection
+from woodpecker.streaming.core.queues import rules as queue_rules
+from woodpecker.streaming.core.queues.records import Disposition, QueueSettings, Rejection
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
-from woodpecker.streaming.core.splits import LayoutRecord
+from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.streaming.node.queues import registry
 from woodpecker.streaming.node.queues.queue import UNLIMITED
 from woodpecker.streaming.node.queues.source import resolve_start

@@ -19,7 +19,7 @@ from tests.unit.streaming.node.kit import (
 )
 
 from woodpecker.streaming import frames, requests
-from woodpecker.streaming.core.assembly import Assembly
+from woodpecker.streaming.core.read.assembly import Assembly
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
 from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of

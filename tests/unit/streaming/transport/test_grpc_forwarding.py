@@ -15,7 +15,7 @@ from woodpecker.streaming.auth.authorizer import (
     Principal,
     on_behalf_of_caller,
 )
-from woodpecker.streaming.core.access import ANYBODY, MEMBER, Who
+from woodpecker.streaming.core.access.grants import ANYBODY, MEMBER, Who
 from woodpecker.streaming.requests import DeleteCursor, Done
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.streaming.transport.grpc_server import GrpcServer

@@ -1,4 +1,4 @@
-"""The tables of the archive. They are empty below feature level 3. ``core/archive.py`` has the rules."""
+"""The tables of the archive. They are empty below feature level 3. ``core/archive/rules.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from operator import attrgetter
 
 from msgspec import Struct, structs
 
-from woodpecker.streaming.core.archive_records import (
+from woodpecker.streaming.core.archive.records import (
     DEFAULT_POLICY,
     ArchiveObject,
     Extension,

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import Commit, Forget, Rebalance
-from woodpecker.streaming.core.group_members import ConsumerGroup, MemberRecord, after_record
-from woodpecker.streaming.core.groups import WITHOUT_MEMBERS
+from woodpecker.streaming.core.groups.members import ConsumerGroup, MemberRecord, after_record
+from woodpecker.streaming.core.groups.records import WITHOUT_MEMBERS
 from woodpecker.streaming.core.tables.base import CoordinatorTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 

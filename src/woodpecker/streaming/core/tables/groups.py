@@ -1,9 +1,9 @@
-"""The consumer groups that this log's leader coordinates. ``core/groups.py`` has their rules."""
+"""The consumer groups that this log's leader coordinates. ``core/groups/records.py`` has their rules."""
 
 from __future__ import annotations
 
 from woodpecker.streaming.core.batch_meta import Commit, Forget, MirroredCommit, Rebalance
-from woodpecker.streaming.core.groups import (
+from woodpecker.streaming.core.groups.records import (
     WITHOUT_MEMBERS,
     Group,
     committed,

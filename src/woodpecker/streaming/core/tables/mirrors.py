@@ -1,4 +1,4 @@
-"""The mirrored partitions and groups of a log. ``core/mirroring.py`` has their rules."""
+"""The mirrored partitions and groups of a log. ``core/mirror/rules.py`` has their rules."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """What the partitions and consumer groups of a log know about Kafka's transactions.
 
 A transaction is identified by its producer id and its number. A transactional batch is committed
-unless its transaction is listed as open or aborted. ``core/txn_participant.py`` decides which
+unless its transaction is listed as open or aborted. ``core/txn/participant.py`` decides which
 records are written.
 """
 
@@ -19,10 +19,10 @@ from woodpecker.streaming.core.batch_meta import (
     TableLimits,
     TxnRecords,
 )
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.isolation import may_forget_abort
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.read.isolation import may_forget_abort
 from woodpecker.streaming.core.tables.base import CoordinatorTable, Table
-from woodpecker.streaming.core.txn_records import PendingOffset, Target, TxnOffsets
+from woodpecker.streaming.core.txn.records import PendingOffset, Target, TxnOffsets
 
 
 class OpenTxn(Struct, frozen=True, array_like=True):

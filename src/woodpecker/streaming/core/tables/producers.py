@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from msgspec import Struct, structs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, TableLimits
-from woodpecker.streaming.core.producer_names import channel_of
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.producer_names import channel_of
 
 # A session keeps this many of its newest results and verdicts, to answer retries.
 KEPT_RESULTS = 16

@@ -13,7 +13,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues.records import (
     ConfigureQueue,
     DeleteQueue,
     QueueProgress,
@@ -21,7 +21,14 @@ from woodpecker.streaming.core.queue_records import (
     QueueRow,
     StartQueue,
 )
-from woodpecker.streaming.core.spans import Range, Spans, count_of, include, missing, overlapping
+from woodpecker.streaming.core.queues.spans import (
+    Range,
+    Spans,
+    count_of,
+    include,
+    missing,
+    overlapping,
+)
 from woodpecker.streaming.core.tables.base import PerChannelTable
 
 V = TypeVar("V")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.share_groups import ShareGroup, ShareRecord, after_record
+from woodpecker.streaming.core.groups.share import ShareGroup, ShareRecord, after_record
 from woodpecker.streaming.core.tables.base import CoordinatorTable
 
 

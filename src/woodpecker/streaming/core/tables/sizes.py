@@ -1,9 +1,9 @@
-"""How many bytes each channel keeps, for storage quotas. ``core/kept.py`` has the arithmetic."""
+"""How many bytes each channel keeps, for storage quotas. ``core/archive/kept.py`` has the arithmetic."""
 
 from __future__ import annotations
 
+from woodpecker.streaming.core.archive.kept import Marks, left, written
 from woodpecker.streaming.core.batch_meta import BatchMeta
-from woodpecker.streaming.core.kept import Marks, left, written
 from woodpecker.streaming.core.tables.base import VcidTable
 
 

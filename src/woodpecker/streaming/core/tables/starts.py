@@ -1,4 +1,4 @@
-"""Where the removed messages of each channel end. ``core/start.py`` has the rules."""
+"""Where the removed messages of each channel end. ``core/read/start.py`` has the rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ordinary subscriptions of the channels. ``core/cursors.py`` decides how they may change.
+"""The ordinary subscriptions of the channels. ``core/subscriptions/cursors.py`` decides how they may change.
 
 Below feature level 5 each subscription is a cursor of the log, which is a record in the metadata
 store. The first leader at level 5 copies them into this table.
@@ -18,7 +18,7 @@ from collections.abc import Container, Mapping
 
 from msgspec.structs import replace
 
-from woodpecker.streaming.core.subscription_records import (
+from woodpecker.streaming.core.subscriptions.records import (
     DeleteSubscription,
     Key,
     SetSubscription,

@@ -1,6 +1,6 @@
 """The transactional ids that this log's leader coordinates.
 
-``core/txn_coordinator.py`` decides which records are written.
+``core/txn/coordinator.py`` decides which records are written.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from woodpecker.streaming.core.tables.base import CoordinatorTable
-from woodpecker.streaming.core.txn_records import (
+from woodpecker.streaming.core.txn.records import (
     NO_NUMBER,
     NO_PRODUCER,
     IdRecord,

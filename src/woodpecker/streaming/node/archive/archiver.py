@@ -12,9 +12,9 @@ from woodpecker.client.space import LogSpace
 from woodpecker.codec.compression import code_of
 from woodpecker.errors import WoodpeckerError
 from woodpecker.observability.names import Counter
-from woodpecker.streaming.core.archive import is_archived
+from woodpecker.streaming.core.archive.merging import round_interval_ms
+from woodpecker.streaming.core.archive.rules import is_archived
 from woodpecker.streaming.core.features import ARCHIVE
-from woodpecker.streaming.core.merging import round_interval_ms
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.metadata.features import KnownLevel
 from woodpecker.streaming.node.archive.compactor import Compactor

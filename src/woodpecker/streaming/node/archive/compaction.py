@@ -1,4 +1,4 @@
-"""The two passes that compact one channel. ``core/compaction.py`` has the rules."""
+"""The two passes that compact one channel. ``core/archive/compaction.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from dataclasses import dataclass
 
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.streaming.codec.slices import Entry, SliceWriter, decode_block, stored_blocks
-from woodpecker.streaming.core.archive_records import Policy, Slice
-from woodpecker.streaming.core.compaction import (
+from woodpecker.streaming.core.archive.compaction import (
     Due,
     has_expired,
     is_superseded,
     may_drop_tombstone,
 )
-from woodpecker.streaming.core.key_map import KeyMap
+from woodpecker.streaming.core.archive.key_map import KeyMap
+from woodpecker.streaming.core.archive.records import Policy, Slice
 from woodpecker.streaming.node.archive.keyed_entries import open_entry
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -9,9 +9,9 @@ from itertools import groupby
 
 from msgspec import structs
 
-from woodpecker.streaming.core.archive import MOST_SLICES
-from woodpecker.streaming.core.archive_records import Policy, Replacement, Slice
-from woodpecker.streaming.core.compaction import NEVER, Due, what_is_due
+from woodpecker.streaming.core.archive.compaction import NEVER, Due, what_is_due
+from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice
+from woodpecker.streaming.core.archive.rules import MOST_SLICES
 from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged
 from woodpecker.streaming.node.archive.merging import in_portions
 from woodpecker.streaming.node.archive.pace import ArchivePace

@@ -9,10 +9,10 @@ from contextlib import aclosing
 from woodpecker.codec.kafka_records import record_count
 from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, TRANSACTION, Entry
-from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Broadcast, Data, Records
-from woodpecker.streaming.core.isolation import last_stable
 from woodpecker.streaming.core.offsets import delivered, newest_of
+from woodpecker.streaming.core.read.assembly import Assembly
+from woodpecker.streaming.core.read.isolation import last_stable
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.archive.pace import ArchivePace

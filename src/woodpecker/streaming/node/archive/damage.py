@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterable
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.archive_records import Slice
+from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.fold import Fold
 
 _log = logging.getLogger("woodpecker.streaming")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import deque
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.archive import is_archived
+from woodpecker.streaming.core.archive.kept import size_of
+from woodpecker.streaming.core.archive.rules import is_archived
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.kept import size_of
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 
 COUNT_EVERY_MS = 5_000.0  # counting looks at every object and every channel that is being written

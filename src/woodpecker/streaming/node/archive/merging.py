@@ -11,8 +11,8 @@ from msgspec import structs
 
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
-from woodpecker.streaming.core.archive_records import Replacement, Slice
-from woodpecker.streaming.core.merging import is_worth_rewriting, merges_of, sharing_objects
+from woodpecker.streaming.core.archive.merging import is_worth_rewriting, merges_of, sharing_objects
+from woodpecker.streaming.core.archive.records import Replacement, Slice
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -31,7 +31,7 @@ class _Job:
 
 
 class Merger:
-    """Carries out the rules of ``core/merging.py`` for one leader."""
+    """Carries out the rules of ``core/archive/merging.py`` for one leader."""
 
     def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
         self._leader = leader

@@ -1,4 +1,4 @@
-"""A round, which copies messages out of the log into slices. ``core/archive.py`` has the rules."""
+"""A round, which copies messages out of the log into slices. ``core/archive/rules.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from contextlib import ExitStack, aclosing
 from dataclasses import dataclass, field
 
 from woodpecker.streaming.codec.slices import Entry, SliceWriter
-from woodpecker.streaming.core.archive import MOST_SLICES
-from woodpecker.streaming.core.archive_records import Extension, Slice
+from woodpecker.streaming.core.archive.expiry import Expiry, cut_after, limits_of, removed_end_of
+from woodpecker.streaming.core.archive.merging import sharing_objects, slice_bytes_of
+from woodpecker.streaming.core.archive.records import Extension, Slice
+from woodpecker.streaming.core.archive.rules import MOST_SLICES
 from woodpecker.streaming.core.batch_meta import AbortTxn, Cut, Data, ExactCut
-from woodpecker.streaming.core.expiry import Expiry, cut_after, limits_of, removed_end_of
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.isolation import Visibility
-from woodpecker.streaming.core.merging import sharing_objects, slice_bytes_of
 from woodpecker.streaming.core.offsets import delivered
-from woodpecker.streaming.core.start import at_level, moves_start
+from woodpecker.streaming.core.read.isolation import Visibility
+from woodpecker.streaming.core.read.start import at_level, moves_start
 from woodpecker.streaming.node.archive import copying
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.starts import Starts

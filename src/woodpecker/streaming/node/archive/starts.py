@@ -1,13 +1,13 @@
 """Moves the starts of channels past whole slices that have expired, which needs no read.
 
-``core/expiry.py`` has the rules.
+``core/archive/expiry.py`` has the rules.
 """
 
 from __future__ import annotations
 
+from woodpecker.streaming.core.archive.expiry import Expiry, cut_of, expiry_of, limits_of
 from woodpecker.streaming.core.batch_meta import Cut
-from woodpecker.streaming.core.expiry import Expiry, cut_of, expiry_of, limits_of
-from woodpecker.streaming.core.start import at_level
+from woodpecker.streaming.core.read.start import at_level
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.moving_starts import held
 

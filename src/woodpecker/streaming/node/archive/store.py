@@ -33,8 +33,9 @@ from woodpecker.streaming.codec.slices import (
     decode_block,
     decode_index,
 )
-from woodpecker.streaming.core import archive
-from woodpecker.streaming.core.archive_records import (
+from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.archive.merging import is_long_lived
+from woodpecker.streaming.core.archive.records import (
     ArchiveObject,
     Extension,
     Policy,
@@ -42,7 +43,6 @@ from woodpecker.streaming.core.archive_records import (
     Slice,
 )
 from woodpecker.streaming.core.features import EXACT_STARTS
-from woodpecker.streaming.core.merging import is_long_lived
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
 from woodpecker.streaming.node.read.lineage import Lineage

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, stored_blocks
-from woodpecker.streaming.core.archive import name_of
-from woodpecker.streaming.core.archive_records import Slice
+from woodpecker.streaming.core.archive.records import Slice
+from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.lineage import Lineage

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from woodpecker.streaming.auth.authorizer import PRINCIPAL
 from woodpecker.streaming.auth.requests import own_name
-from woodpecker.streaming.core.forwarded_sessions import alias_along, aliases_of
-from woodpecker.streaming.core.orders import FORGOTTEN, NEVER_BEGUN
-from woodpecker.streaming.core.producer_names import channel_of
-from woodpecker.streaming.core.splits import ancestry
+from woodpecker.streaming.core.splits.forwarded_sessions import alias_along, aliases_of
+from woodpecker.streaming.core.splits.layout import ancestry
+from woodpecker.streaming.core.write.orders import FORGOTTEN, NEVER_BEGUN
+from woodpecker.streaming.core.write.producer_names import channel_of
 from woodpecker.streaming.node.forwarding.children import Children
 from woodpecker.streaming.node.forwarding.producers import first_seqs
 from woodpecker.streaming.node.leader import PchannelLeader

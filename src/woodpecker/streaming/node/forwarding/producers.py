@@ -1,4 +1,4 @@
-"""Forwards the producers of a Produce stream, by the rules of ``core/forwarded_sessions.py``."""
+"""Forwards the producers of a Produce stream, by the rules of ``core/splits/forwarded_sessions.py``."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.forwarded_sessions import (
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.splits.forwarded_sessions import (
     Alias,
     aliases_of,
     attach_refusal,
     with_aliases,
 )
-from woodpecker.streaming.core.producer_names import channel_of
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.splits import splits_of
+from woodpecker.streaming.core.splits.layout import splits_of
+from woodpecker.streaming.core.write.producer_names import channel_of
 from woodpecker.streaming.frames import Attach, Attached, BatchRefused, ProduceDown, ProduceUp
 from woodpecker.streaming.node.forwarding.children import Children, Hello, unreachable
 from woodpecker.streaming.node.forwarding.stream import ForwardingStream

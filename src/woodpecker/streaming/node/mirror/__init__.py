@@ -1,1 +1,1 @@
-"""A leader's answers to the copier of a mirror. ``core/mirroring.py`` has the rules."""
+"""A leader's answers to the copier of a mirror. ``core/mirror/rules.py`` has the rules."""

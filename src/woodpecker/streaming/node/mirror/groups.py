@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.batch_meta import MirroredCommit
 from woodpecker.streaming.core.features import MIRRORS
-from woodpecker.streaming.core.groups import Committed, Group, home_of, size_of_offset
-from woodpecker.streaming.core.mirror_source import source_of
-from woodpecker.streaming.core.mirroring import has_moved, offsets_to_copy
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.groups.records import Committed, Group, home_of, size_of_offset
+from woodpecker.streaming.core.mirror.rules import has_moved, offsets_to_copy
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.txn_records import in_parts
+from woodpecker.streaming.core.txn.records import in_parts
 from woodpecker.streaming.metadata.homes import find_homes
-from woodpecker.streaming.mirror_requests import CommitMirrored, CopiedOffset, MirroredGroup
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
 from woodpecker.streaming.node.unary_requests import await_level
 from woodpecker.streaming.requests import Channel
+from woodpecker.streaming.requests.mirror import CommitMirrored, CopiedOffset, MirroredGroup
 
 _TO_COMMIT = (Action.READ, Action.WRITE, Action.CONFIGURE)
 

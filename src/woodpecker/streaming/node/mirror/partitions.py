@@ -11,14 +11,19 @@ from woodpecker.codec.kafka_records import BadBatch, OpenBatch, check, with_span
 from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.auth.requests import members_only
-from woodpecker.streaming.core.admission import PRESSED_MS, SPARED_SHARE, ceded, gone
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote
-from woodpecker.streaming.core.mirroring import Copied, copy_refusal, judge_promotion, with_gaps
+from woodpecker.streaming.core.mirror.rules import Copied, copy_refusal, judge_promotion, with_gaps
 from woodpecker.streaming.core.offsets import Offsets
-from woodpecker.streaming.core.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.mirrors import LastCopy
-from woodpecker.streaming.mirror_requests import (
+from woodpecker.streaming.core.write.admission import PRESSED_MS, SPARED_SHARE, ceded, gone
+from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.read.moving_starts import delete_below
+from woodpecker.streaming.node.refusals import refusal_from
+from woodpecker.streaming.requests import Done
+from woodpecker.streaming.requests.mirror import (
     CopiedRange,
     DescribeMirrored,
     MirroredPartition,
@@ -26,11 +31,6 @@ from woodpecker.streaming.mirror_requests import (
     PartitionRequest,
     PromotePartitions,
 )
-from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
-from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.moving_starts import delete_below
-from woodpecker.streaming.node.refusals import refusal_from
-from woodpecker.streaming.requests import Done
 
 # A range waits this long for earlier ranges, for room and for quotas. Calls time out after 10 s.
 PATIENCE_MS = 4_000

@@ -9,9 +9,9 @@ from hashlib import blake2b
 from msgspec import Struct
 
 from woodpecker.streaming.codec.slices import KAFKA, Entry
-from woodpecker.streaming.core.assembly import Delivery
 from woodpecker.streaming.core.batch_meta import Records
-from woodpecker.streaming.core.spans import Ranges, merged
+from woodpecker.streaming.core.queues.spans import Ranges, merged
+from woodpecker.streaming.core.read.assembly import Delivery
 from woodpecker.streaming.core.values import Where
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch

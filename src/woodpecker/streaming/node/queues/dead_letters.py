@@ -18,8 +18,8 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.streaming.core.queues.spans import merged
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.spans import merged
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.letters import Letter, read_letters
 from woodpecker.streaming.node.queues.queue import Queue

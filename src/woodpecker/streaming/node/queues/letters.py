@@ -7,13 +7,13 @@ from dataclasses import dataclass
 
 import msgspec
 
-from woodpecker.streaming.core.access import possible_topic
-from woodpecker.streaming.core.admission import gone
-from woodpecker.streaming.core.dead_letters import ENCODING, Source, origin, original
-from woodpecker.streaming.core.queue_records import Rejection
+from woodpecker.streaming.core.access.grants import possible_topic
+from woodpecker.streaming.core.queues.dead_letters import ENCODING, Source, origin, original
+from woodpecker.streaming.core.queues.records import Rejection
+from woodpecker.streaming.core.queues.spans import Range, merged, missing
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.spans import Range, merged, missing
 from woodpecker.streaming.core.values import Properties
+from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.channel_authorizer import find_topic
 from woodpecker.streaming.node.leader import PchannelLeader

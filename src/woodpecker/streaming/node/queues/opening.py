@@ -7,11 +7,11 @@ from msgspec import structs
 from woodpecker.core.ids import check_name
 from woodpecker.streaming.auth.authorizer import PRINCIPAL
 from woodpecker.streaming.codec.records import VCHANNELS
-from woodpecker.streaming.core.admission import gone
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.work_frames import NO_DEAD_LETTER_CHANNEL, OpenShared, SharedState

@@ -12,10 +12,10 @@ from collections.abc import Callable
 
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet
-from woodpecker.streaming.core.queue_deliveries import Deliveries
-from woodpecker.streaming.core.queue_rules import NO_PLACE
+from woodpecker.streaming.core.queues.deliveries import Deliveries
+from woodpecker.streaming.core.queues.rules import NO_PLACE
+from woodpecker.streaming.core.queues.spans import Range, Spans, missing
 from woodpecker.streaming.core.refusals import Refusal, Refused
-from woodpecker.streaming.core.spans import Range, Spans, missing
 from woodpecker.streaming.node.queues.chunks import Chunk
 from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.queues.source import (

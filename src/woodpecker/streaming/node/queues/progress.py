@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 
 from woodpecker.runtime.tasks import TaskSet
-from woodpecker.streaming.core.queue_records import QueueProgress, in_parts
+from woodpecker.streaming.core.queues.records import QueueProgress, in_parts
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.sequencer import Answer

@@ -1,4 +1,4 @@
-"""Runs one work queue for its leader. ``core/queue_deliveries.py`` has the rules."""
+"""Runs one work queue for its leader. ``core/queues/deliveries.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.runtime.tasks import TaskSet
-from woodpecker.streaming.core import queue_rules as rules
-from woodpecker.streaming.core.admission import gone
 from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
 from woodpecker.streaming.core.offsets import delivered
-from woodpecker.streaming.core.queue_deliveries import NEVER, Deliveries
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues import rules
+from woodpecker.streaming.core.queues.deliveries import NEVER, Deliveries
+from woodpecker.streaming.core.queues.records import (
     DELAY_MAX_MS,
     LOCK_MAX_MS,
     ConfigureQueue,
@@ -24,10 +23,11 @@ from woodpecker.streaming.core.queue_records import (
     Rejection,
     StartQueue,
 )
+from woodpecker.streaming.core.queues.spans import Range, Ranges, count_of, merged
+from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
-from woodpecker.streaming.core.spans import Range, Ranges, count_of, merged
-from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import Start
+from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.queues.chunks import Chunk, Handout
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads

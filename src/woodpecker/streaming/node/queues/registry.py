@@ -7,10 +7,10 @@ import shlex
 from collections.abc import Callable
 
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
-from woodpecker.streaming.core import queue_rules as rules
 from woodpecker.streaming.core.features import QUEUES
-from woodpecker.streaming.core.queue_deliveries import Deliveries
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues import rules
+from woodpecker.streaming.core.queues.deliveries import Deliveries
+from woodpecker.streaming.core.queues.records import (
     NEEDS_UPGRADE,
     DeleteQueue,
     QueueSettings,

@@ -12,10 +12,10 @@ from itertools import chain
 from msgspec import structs
 
 from woodpecker.streaming.auth.requests import members_only
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.queue_records import QueueSettings
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.queues.records import QueueSettings
+from woodpecker.streaming.core.queues.spans import merged
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.spans import merged
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 
 from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import Entry
-from woodpecker.streaming.core.assembly import Delivery, Piece, plain_delivery
 from woodpecker.streaming.core.batch_meta import Broadcast, Data, Records
-from woodpecker.streaming.core.queue_records import QueueSettings
-from woodpecker.streaming.core.queue_rules import NO_PLACE
-from woodpecker.streaming.core.spans import Range, missing
+from woodpecker.streaming.core.queues.records import QueueSettings
+from woodpecker.streaming.core.queues.rules import NO_PLACE
+from woodpecker.streaming.core.queues.spans import Range, missing
+from woodpecker.streaming.core.read.assembly import Delivery, Piece, plain_delivery
 from woodpecker.streaming.core.values import ANYTHING, Start
 from woodpecker.streaming.node.queues.chunks import Chunk
 from woodpecker.streaming.node.queues.leading import Leading

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues.records import (
     QueueSettings,
     settings_problem,
 )

@@ -11,11 +11,11 @@ from itertools import chain
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.queue_records import Disposition, QueueSettings
-from woodpecker.streaming.core.queue_rules import Blame, Loss
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
+from woodpecker.streaming.core.queues.rules import Blame, Loss
+from woodpecker.streaming.core.queues.spans import Range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.spans import Range
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.chunks import Handout
 from woodpecker.streaming.node.queues.queue import AttachedWorker

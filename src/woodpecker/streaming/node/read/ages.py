@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-from woodpecker.streaming.core.expiry import Expiry, slack_us
-from woodpecker.streaming.core.topic_attributes import is_compact_only
+from woodpecker.streaming.core.archive.expiry import Expiry, slack_us
+from woodpecker.streaming.core.channels.topic_attributes import is_compact_only
 from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings
 from woodpecker.streaming.node.sequencer import Sequencer
 

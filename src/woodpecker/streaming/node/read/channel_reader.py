@@ -14,12 +14,12 @@ from msgspec import structs
 
 from woodpecker.errors import Corrupt, OutOfRange
 from woodpecker.streaming.codec.slices import Entry
-from woodpecker.streaming.core.archive_search import Wanted, read_low
-from woodpecker.streaming.core.assembly import Assembly, Delivery, plain_delivery
+from woodpecker.streaming.core.archive.search import Wanted, read_low
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Grant
+from woodpecker.streaming.core.read.assembly import Assembly, Delivery, plain_delivery
+from woodpecker.streaming.core.read.start import channel_in, out_of_range
+from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.start import channel_in, out_of_range
-from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.log_batch import LogBatch
 from woodpecker.streaming.node.read.runs import Run

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.permissions import Action
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position
 from woodpecker.streaming.node.leader import PchannelLeader

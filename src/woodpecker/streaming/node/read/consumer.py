@@ -22,14 +22,14 @@ from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
-from woodpecker.streaming.core.admission import gone
-from woodpecker.streaming.core.assembly import Delivery
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
-from woodpecker.streaming.core.isolation import Visibility
+from woodpecker.streaming.core.read.assembly import Delivery
+from woodpecker.streaming.core.read.isolation import Visibility
+from woodpecker.streaming.core.read.start import out_of_range
+from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.start import out_of_range
-from woodpecker.streaming.core.tail_buffer import Slot
 from woodpecker.streaming.core.values import EndForm, Position, Stop
+from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch

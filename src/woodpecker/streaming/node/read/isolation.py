@@ -1,18 +1,18 @@
 """Tells a leader's readers which Kafka transactions are open, and how the others ended.
 
-``core/isolation.py`` has the rules.
+``core/read/isolation.py`` has the rules.
 """
 
 from __future__ import annotations
 
 from collections import deque
 
+from woodpecker.streaming.core.archive.expiry import NOT_HELD, grace_us, limits_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, TxnRecords
-from woodpecker.streaming.core.expiry import NOT_HELD, grace_us, limits_of
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.isolation import Visibility, visibility_of
+from woodpecker.streaming.core.read.isolation import Visibility, visibility_of
 from woodpecker.streaming.core.tables.participants import OpenTxn, OpenTxnTable
-from woodpecker.streaming.core.txn_records import Marker
+from woodpecker.streaming.core.txn.records import Marker
 
 
 class Isolation:

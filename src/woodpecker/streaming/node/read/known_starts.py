@@ -1,15 +1,15 @@
 """Keeps the starts of a leader's channels, and writes the records that move them.
 
-``core/start.py`` has the rules, and ``moving_starts.py`` finds out where a start has to move.
+``core/read/start.py`` has the rules, and ``moving_starts.py`` finds out where a start has to move.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.streaming.core.archive_search import first_seq
+from woodpecker.streaming.core.archive.search import first_seq
 from woodpecker.streaming.core.batch_meta import BatchMeta, Cut, Delete, ExactCut, Trim
-from woodpecker.streaming.core.start import (
+from woodpecker.streaming.core.read.start import (
     ChannelStart,
     at_level,
     channel_in,

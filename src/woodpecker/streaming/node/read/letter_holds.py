@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from woodpecker import Log
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.expiry import NOT_HELD
+from woodpecker.streaming.core.archive.expiry import NOT_HELD
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.queue_records import QueueRow
+from woodpecker.streaming.core.queues.records import QueueRow
 
 ASK_AGAIN_MS = 5_000.0
 

@@ -14,8 +14,8 @@ from woodpecker.client.objects import LogObjects
 from woodpecker.client.reader import BatchReader
 from woodpecker.errors import OutOfRange
 from woodpecker.runtime.closing import Closing
-from woodpecker.streaming.core.archive_records import ArchiveObject
-from woodpecker.streaming.core.splits import LayoutRecord, Split, ancestry, log_of
+from woodpecker.streaming.core.archive.records import ArchiveObject
+from woodpecker.streaming.core.splits.layout import LayoutRecord, Split, ancestry, log_of
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 

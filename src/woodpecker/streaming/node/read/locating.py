@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 
 from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import PLAIN, Entry
-from woodpecker.streaming.core.archive_search import Wanted
+from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader, log_floor
 from woodpecker.streaming.node.read.outgoing_batches import whole_of_entry

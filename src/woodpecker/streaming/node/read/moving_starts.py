@@ -3,7 +3,7 @@
 The archiver moves it too, by whole slices, which needs no read. To find the very message at which
 an age ends does need one, so that is done only when a client asks where the channel begins.
 
-Every function may raise Refused and the errors of the store. ``core/start.py`` has the rules.
+Every function may raise Refused and the errors of the store. ``core/read/start.py`` has the rules.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from functools import partial
 from msgspec import structs
 
 from woodpecker.errors import Corrupt
+from woodpecker.streaming.core.archive.expiry import Expiry, limits_of, may_expire, with_holds
 from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
-from woodpecker.streaming.core.expiry import Expiry, limits_of, may_expire, with_holds
 from woodpecker.streaming.core.features import EXACT_STARTS
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.start import (
+from woodpecker.streaming.core.read.start import (
     ChannelStart,
     at_level,
     channel_in,
     first_counted_offset,
     is_uncounted,
 )
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.ages import Cutoff
 from woodpecker.streaming.node.read.locating import (

@@ -13,12 +13,12 @@ from msgspec import Struct, structs
 
 from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import PLAIN, Entry
-from woodpecker.streaming.core.archive_search import Wanted, log_begins
+from woodpecker.streaming.core.archive.search import Wanted, log_begins
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records, TxnRecords
-from woodpecker.streaming.core.isolation import Visibility
-from woodpecker.streaming.core.marks import Place
 from woodpecker.streaming.core.offsets import delivered
-from woodpecker.streaming.core.start import channel_in, first_counted_offset
+from woodpecker.streaming.core.read.isolation import Visibility
+from woodpecker.streaming.core.read.marks import Place
+from woodpecker.streaming.core.read.start import channel_in, first_counted_offset
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch

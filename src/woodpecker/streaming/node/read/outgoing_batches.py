@@ -14,9 +14,9 @@ from operator import add
 from msgspec import Struct, structs
 
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
-from woodpecker.streaming.core.assembly import Delivery, join
 from woodpecker.streaming.core.batch_meta import Records
-from woodpecker.streaming.core.filters import matches
+from woodpecker.streaming.core.read.assembly import Delivery, join
+from woodpecker.streaming.core.read.filters import matches
 from woodpecker.streaming.core.values import ANYTHING, EndForm, Position, Properties, Stop, Where
 from woodpecker.streaming.frames import Data, Messages
 from woodpecker.streaming.node.read.log_batch import (

@@ -26,8 +26,8 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, decode_index
-from woodpecker.streaming.core.archive_records import Slice
-from woodpecker.streaming.core.archive_search import Wanted
+from woodpecker.streaming.core.archive.records import Slice
+from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read.tail import TailBudget

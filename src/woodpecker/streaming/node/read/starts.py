@@ -8,14 +8,14 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from woodpecker.errors import OutOfRange
-from woodpecker.streaming.core.admission import ceded, gone
-from woodpecker.streaming.core.archive_search import read_low
-from woodpecker.streaming.core.assembly import read_from
+from woodpecker.streaming.core.archive.search import read_low
+from woodpecker.streaming.core.backup.history import of_later_copy
 from woodpecker.streaming.core.fold import Vchannel
-from woodpecker.streaming.core.history import of_later_copy
+from woodpecker.streaming.core.read.assembly import read_from
+from woodpecker.streaming.core.read.start import ChannelStart, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.start import ChannelStart, out_of_range
 from woodpecker.streaming.core.values import Position, Start, StartForm
+from woodpecker.streaming.core.write.admission import ceded, gone
 from woodpecker.streaming.node.read.locating import channel_seq_at, low_at
 from woodpecker.streaming.node.read.moving_starts import apply_age, exact_start
 from woodpecker.streaming.node.sequencer import moved

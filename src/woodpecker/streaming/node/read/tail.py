@@ -10,7 +10,7 @@ from typing import Protocol
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge
-from woodpecker.streaming.core.tail_buffer import Slot, TailBuffer
+from woodpecker.streaming.core.read.tail_buffer import Slot, TailBuffer
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 Content = LogBatch | Ephemeral

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from woodpecker.streaming.core.batch_meta import Grant
-from woodpecker.streaming.core.tail_buffer import Slot
+from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 

@@ -8,9 +8,9 @@ from typing import Protocol
 from woodpecker import Log, LogWriter
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body
-from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.subscription_records import Key
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.subscriptions.records import Key
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.settings import StreamSettings
 

@@ -13,11 +13,11 @@ from __future__ import annotations
 from woodpecker import Cursor
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
-from woodpecker.streaming.core.archive import is_archived
-from woodpecker.streaming.core.cursors import CursorRecord
+from woodpecker.streaming.core.archive.rules import is_archived
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.subscription_records import Key
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.subscriptions.records import Key
 from woodpecker.streaming.node.subscriptions.base import Decide, SubscriptionLeader
 from woodpecker.streaming.node.subscriptions.positions import SubscriptionPositions
 

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.admission import gone
-from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.subscription_records import (
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.subscriptions.records import (
     DeleteSubscription,
     Key,
     SubscriptionRecord,
@@ -13,6 +12,7 @@ from woodpecker.streaming.core.subscription_records import (
     state_of,
 )
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.subscriptions.base import Decide, SubscriptionLeader
 from woodpecker.streaming.node.subscriptions.positions import SubscriptionPositions
 

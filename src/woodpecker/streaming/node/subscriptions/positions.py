@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator, Mapping
 from contextlib import contextmanager
 
-from woodpecker.streaming.core.subscription_records import Key
+from woodpecker.streaming.core.subscriptions.records import Key
 from woodpecker.streaming.core.values import Position
 
 

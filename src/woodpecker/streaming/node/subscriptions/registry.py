@@ -15,10 +15,10 @@ from weakref import WeakValueDictionary
 from woodpecker.client.space import LogSpace
 from woodpecker.client.writer import pacer_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete
-from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
-from woodpecker.streaming.core.subscription_records import (
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.subscriptions.records import (
     Key,
     SubscriptionRecord,
     SubscriptionsMigrated,

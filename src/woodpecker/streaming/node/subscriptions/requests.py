@@ -1,6 +1,6 @@
 """Answers the requests that open, commit, list and delete ordinary subscriptions.
 
-``core/cursors.py`` has the rules. Every function may raise Refused or WoodpeckerError.
+``core/subscriptions/cursors.py`` has the rules. Every function may raise Refused or WoodpeckerError.
 """
 
 from __future__ import annotations
@@ -11,10 +11,15 @@ from functools import partial
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming import requests
-from woodpecker.streaming.core.cursors import CursorRecord, attached, committed, is_idle_move
+from woodpecker.streaming.core.read.start import channel_in, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.start import channel_in, out_of_range
-from woodpecker.streaming.core.subscription_records import Key
+from woodpecker.streaming.core.subscriptions.cursors import (
+    CursorRecord,
+    attached,
+    committed,
+    is_idle_move,
+)
+from woodpecker.streaming.core.subscriptions.records import Key
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.starts import begin_of, channel_of
 from woodpecker.streaming.node.serving import Serving

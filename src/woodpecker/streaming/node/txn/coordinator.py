@@ -1,4 +1,4 @@
-"""Coordinates the transactional ids of one log, by the rules of ``core/txn_coordinator.py``."""
+"""Coordinates the transactional ids of one log, by the rules of ``core/txn/coordinator.py``."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from itertools import islice
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import TaskSet
-from woodpecker.streaming.core import txn_coordinator as rules
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
-from woodpecker.streaming.core.txn_coordinator import Decision, Holder
-from woodpecker.streaming.core.txn_records import (
+from woodpecker.streaming.core.txn import coordinator as rules
+from woodpecker.streaming.core.txn.coordinator import Decision, Holder
+from woodpecker.streaming.core.txn.records import (
     IdRecord,
     Participant,
     TxnComplete,

@@ -1,6 +1,6 @@
 """The part that a log's partitions and groups take in transactions.
 
-``core/txn_participant.py`` has the rules. Every function can raise Refused.
+``core/txn/participant.py`` has the rules. Every function can raise Refused.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from dataclasses import replace
 from msgspec.structs import astuple
 
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.core import txn_participant as rules
-from woodpecker.streaming.core.admission import read_only
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.participants import OpenTxn
-from woodpecker.streaming.core.txn_coordinator import BAD_STATE, Holder, concurrent
-from woodpecker.streaming.core.txn_participant import Verified
-from woodpecker.streaming.core.txn_records import (
+from woodpecker.streaming.core.txn import participant as rules
+from woodpecker.streaming.core.txn.coordinator import BAD_STATE, Holder, concurrent
+from woodpecker.streaming.core.txn.participant import Verified
+from woodpecker.streaming.core.txn.records import (
     Participant,
     PendingOffset,
     Target,
     TxnOffsets,
     in_parts,
 )
+from woodpecker.streaming.core.write.admission import read_only
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.peers import LAST_TIMEOUT_MS, Peers
 from woodpecker.streaming.node.txn.writing import check_level, prove

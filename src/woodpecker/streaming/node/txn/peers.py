@@ -11,7 +11,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
-from woodpecker.streaming.core.groups import home_of
+from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer

@@ -8,8 +8,8 @@ from contextlib import suppress
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.txn_coordinator import Holder
-from woodpecker.streaming.core.txn_records import Participant
+from woodpecker.streaming.core.txn.coordinator import Holder
+from woodpecker.streaming.core.txn.records import Participant
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.txn.coordinator import TxnCoordinator

@@ -5,7 +5,7 @@ from __future__ import annotations
 from woodpecker.errors import WoodpeckerError
 from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.txn_coordinator import NEEDS_UPGRADE
+from woodpecker.streaming.core.txn.coordinator import NEEDS_UPGRADE
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.refusals import refusal_from
 

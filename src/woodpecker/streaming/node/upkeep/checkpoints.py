@@ -21,9 +21,9 @@ from woodpecker.errors import Corrupt, NotFound, OutOfRange, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core.archive import is_archived, needed_from
+from woodpecker.streaming.core.archive.freeing import reserve_checkpoints
+from woodpecker.streaming.core.archive.rules import is_archived, needed_from
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.freeing import reserve_checkpoints
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.log_batch import pieces_of

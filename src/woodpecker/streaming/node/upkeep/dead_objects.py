@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from woodpecker.observability.names import Counter
-from woodpecker.streaming.core import archive
-from woodpecker.streaming.core.freeing import may_delete, may_sweep
+from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.archive.freeing import may_delete, may_sweep
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.upkeep.offset_index import delete_unless_held
 from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds

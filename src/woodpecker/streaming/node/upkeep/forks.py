@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from woodpecker import Log
 from woodpecker.streaming.codec.forks import decode_fork, encode_fork
+from woodpecker.streaming.core.backup.history import Fork, History
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.history import Fork, History
 
 PREFIX = "forks/"
 

@@ -1,4 +1,4 @@
-"""Frees the space of what a pchannel no longer needs. ``core/freeing.py`` has the rules."""
+"""Frees the space of what a pchannel no longer needs. ``core/archive/freeing.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from dataclasses import replace
 from woodpecker.client.space import LogSpace
 from woodpecker.core.space import Layout
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core.archive import is_archived, needed_from
+from woodpecker.streaming.core.archive.freeing import Plan, Waiting, is_roll_due, plan
+from woodpecker.streaming.core.archive.rules import is_archived, needed_from
 from woodpecker.streaming.core.batch_meta import Limit
 from woodpecker.streaming.core.features import ARCHIVE
-from woodpecker.streaming.core.freeing import Plan, Waiting, is_roll_due, plan
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of

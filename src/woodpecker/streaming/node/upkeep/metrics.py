@@ -15,9 +15,9 @@ from woodpecker.observability.refusals import Seldom
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.rates import Mode, RateState
 from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
-from woodpecker.streaming.core.ticks import Ticks
+from woodpecker.streaming.core.write.rates import Mode, RateState
+from woodpecker.streaming.core.write.ticks import Ticks
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
 
 QUEUE_STATES = ("waiting", "running", "delayed", "rejected", "dead")

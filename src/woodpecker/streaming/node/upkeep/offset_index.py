@@ -14,7 +14,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.streaming.codec.marks import decode_part, encode_part
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.marks import (
+from woodpecker.streaming.core.read.marks import (
     Marking,
     Part,
     Place,

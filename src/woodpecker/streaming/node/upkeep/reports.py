@@ -7,7 +7,7 @@ import logging
 from woodpecker import Log
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.streaming.codec.needs import decode_needs, encode_needs
-from woodpecker.streaming.core.needs import Needs
+from woodpecker.streaming.core.splits.needs import Needs
 from woodpecker.streaming.node.upkeep.offset_index import delete_unless_held
 
 PREFIX = "needs/"

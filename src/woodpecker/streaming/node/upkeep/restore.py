@@ -1,6 +1,6 @@
 """Prepares logs that were imported from a backup, or have lost their end, for their next leaders.
 
-``core/restoring.py`` has the rules. Each log is folded here exactly as a leader will fold it, so a
+``core/backup/restoring.py`` has the rules. Each log is folded here exactly as a leader will fold it, so a
 restore that succeeds can be served.
 """
 
@@ -18,17 +18,8 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.checkpoint import decoding
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core import archive, reconciling
-from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.inheritance import missing_queues
-from woodpecker.streaming.core.queue_records import QueueProgress, QueueRow, QueueSettings
-from woodpecker.streaming.core.records import (
-    CheckpointRef,
-    CheckpointsRecord,
-    Life,
-    VchannelRecord,
-)
-from woodpecker.streaming.core.restoring import (
+from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.backup.restoring import (
     Contents,
     borrowed_by,
     can_open,
@@ -42,8 +33,18 @@ from woodpecker.streaming.core.restoring import (
     subscription_within,
     with_letters_unsent,
 )
-from woodpecker.streaming.core.share_groups import ShareGroup
-from woodpecker.streaming.core.splits import LayoutRecord, holders_of, splits_of
+from woodpecker.streaming.core.channels import reconciling
+from woodpecker.streaming.core.channels.inheritance import missing_queues
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.groups.share import ShareGroup
+from woodpecker.streaming.core.queues.records import QueueProgress, QueueRow, QueueSettings
+from woodpecker.streaming.core.records import (
+    CheckpointRef,
+    CheckpointsRecord,
+    Life,
+    VchannelRecord,
+)
+from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of, splits_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.read.log_batch import pieces_of
 from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of

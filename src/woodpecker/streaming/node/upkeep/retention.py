@@ -1,4 +1,4 @@
-"""Applies retention to a pchannel's log. ``core/retention.py`` has the rules."""
+"""Applies retention to a pchannel's log. ``core/archive/retention.py`` has the rules."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from woodpecker.client.space import LogSpace
 from woodpecker.core.space import Layout
 from woodpecker.errors import Conflict, Fenced
 from woodpecker.streaming.codec.records import CHECKPOINTS
-from woodpecker.streaming.core.archive import is_archived
+from woodpecker.streaming.core.archive.freeing import safe_low
+from woodpecker.streaming.core.archive.retention import kept_from, start_floor, trim_point
+from woodpecker.streaming.core.archive.rules import is_archived
 from woodpecker.streaming.core.features import ARCHIVE
-from woodpecker.streaming.core.freeing import safe_low
 from woodpecker.streaming.core.records import CheckpointsRecord
-from woodpecker.streaming.core.retention import kept_from, start_floor, trim_point
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.locating import low_at, seq_at
 from woodpecker.streaming.node.read.moving_starts import apply_age

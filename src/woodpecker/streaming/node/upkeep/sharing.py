@@ -1,4 +1,4 @@
-"""Tells the logs of a family what they need of each other. ``core/needs.py`` has the rules.
+"""Tells the logs of a family what they need of each other. ``core/splits/needs.py`` has the rules.
 
 For a log that was never part of a split, nothing here makes a request.
 """
@@ -6,8 +6,14 @@ For a log that was never part of a split, nothing here makes a request.
 from __future__ import annotations
 
 from woodpecker import Log
-from woodpecker.streaming.core.needs import Needs, is_needed, needs_of, shared_bytes, trim_limit
-from woodpecker.streaming.core.splits import LayoutRecord, holders_of, log_of, splits_of
+from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of, log_of, splits_of
+from woodpecker.streaming.core.splits.needs import (
+    Needs,
+    is_needed,
+    needs_of,
+    shared_bytes,
+    trim_limit,
+)
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.upkeep.reports import load_report, save_report

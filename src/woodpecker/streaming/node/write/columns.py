@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.streaming.codec.column import KEY_HEADER, entry_headers
-from woodpecker.streaming.core.dead_letters import allowance
+from woodpecker.streaming.core.queues.dead_letters import allowance
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import TYPE_MAX_CHARS, Properties
 from woodpecker.streaming.frames import Batch, Messages

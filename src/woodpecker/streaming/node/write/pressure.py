@@ -1,10 +1,10 @@
-"""Measures the load on a pchannel. ``core/rates.py`` derives the produce rate from it."""
+"""Measures the load on a pchannel. ``core/write/rates.py`` derives the produce rate from it."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.streaming.core.rates import RateLoad
+from woodpecker.streaming.core.write.rates import RateLoad
 from woodpecker.streaming.node.leader import PchannelLeader
 
 SOFT_AGE_S, HARD_AGE_S = 1.0, 5.0  # the age of the oldest unacknowledged batch

@@ -10,7 +10,12 @@ from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
-from woodpecker.streaming.core.admission import (
+from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.batch_meta import Data
+from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.tables.producers import Result
+from woodpecker.streaming.core.write.admission import (
     Admit,
     Asked,
     Refuse,
@@ -21,13 +26,14 @@ from woodpecker.streaming.core.admission import (
     too_large,
     write_refusal,
 )
-from woodpecker.streaming.core.batch_meta import Data
-from woodpecker.streaming.core.features import PRODUCER_NAMES_BY_CHANNEL
-from woodpecker.streaming.core.orders import AttachedAs, aborts_before_grant, attach, grant, granted
-from woodpecker.streaming.core.permissions import Action
-from woodpecker.streaming.core.producer_names import channel_of, in_channel, name_of
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.tables.producers import Result
+from woodpecker.streaming.core.write.orders import (
+    AttachedAs,
+    aborts_before_grant,
+    attach,
+    grant,
+    granted,
+)
+from woodpecker.streaming.core.write.producer_names import channel_of, in_channel, name_of
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral

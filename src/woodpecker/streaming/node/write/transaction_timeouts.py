@@ -10,8 +10,8 @@ import asyncio
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import Data
-from woodpecker.streaming.core.orders import judge_abort
-from woodpecker.streaming.core.transactions import Expiry
+from woodpecker.streaming.core.write.orders import judge_abort
+from woodpecker.streaming.core.write.transactions import Expiry
 from woodpecker.streaming.node.sequencer import Sequencer
 
 LEAST_MS, MOST_MS = 100.0, 1000.0  # bounds of the poll interval while a transaction is open

@@ -17,7 +17,7 @@ import woodpecker as wp
 from woodpecker.app.streaming import connect
 from woodpecker.codec import keys
 from woodpecker.streaming.codec.records import CHECKPOINTS, PCHANNELS
-from woodpecker.streaming.core import archive
+from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep import checkpoints

@@ -24,7 +24,7 @@ import woodpecker as wp
 from woodpecker.app.streaming import access_of, connect
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.core.access import Grant, Right
+from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.testing.internal.faults import queue_worker
 from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.members import JOURNAL

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from woodpecker.app.streaming import connect
 from woodpecker.errors import Aborted, Fenced, WoodpeckerError
 from woodpecker.streaming.client.channel import Channel
-from woodpecker.streaming.client.producer import Producer
+from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.testing.internal.faults.arena import Report
 from woodpecker.testing.internal.faults.pauses import Pause
 

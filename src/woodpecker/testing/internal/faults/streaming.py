@@ -18,7 +18,7 @@ from pathlib import Path
 from woodpecker.app.streaming import connect
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.client.admin import AdminClient
+from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.requests import DescribeCluster, Drain, Move
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.testing.internal.faults.arena import Report, say

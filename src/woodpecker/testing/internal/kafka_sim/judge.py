@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
-from woodpecker.streaming.core import archive
-from woodpecker.streaming.core.splits import LayoutRecord
+from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.testing.internal.kafka_sim import checks
 from woodpecker.testing.internal.kafka_sim.ledger import Partition, Scan

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from woodpecker.kafka import connection_order
-from woodpecker.streaming.core import txn_coordinator
-from woodpecker.streaming.core.txn_records import TxnDecision
+from woodpecker.streaming.core.txn import coordinator as txn_coordinator
+from woodpecker.streaming.core.txn.records import TxnDecision
 from woodpecker.streaming.node.archive import compaction, copying
 from woodpecker.streaming.node.read import isolation
 from woodpecker.streaming.node.upkeep import sharing

@@ -16,7 +16,7 @@ from woodpecker.kafka.wire import transactions_api as txn_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.producer import Producer
+from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.testing.internal.kafka_sim.client import (
     GROUP,
     TRANSACTION,

@@ -1,6 +1,6 @@
 """A backup beside an owner that writes, saves checkpoints, deletes old ones and trims: "backup".
 
-The backup follows ``core/holds.py`` [L33] and ``streaming/core/restoring.py`` [C45]. One entry of the log stands
+The backup follows ``core/holds.py`` [L33] and ``streaming/core/backup/restoring.py`` [C45]. One entry of the log stands
 for all that lies between two checkpoints. A hold may be lost at any time, as when it expires.
 """
 
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core.restoring import can_open
+from woodpecker.streaming.core.backup.restoring import can_open
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 

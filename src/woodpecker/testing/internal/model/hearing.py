@@ -1,7 +1,7 @@
 """Processes that hear one another, or not, and who leads them: "hearing".
 
 Connections between any two are lost and come back, a wall refuses them though both live, processes die. A stand-by
-that does not reach the leader asks the others, and may stand early, by ``streaming/core/election.py``. Time is left
+that does not reach the leader asks the others, and may stand early, by ``streaming/core/cluster/election.py``. Time is left
 out, but for sessions: when one has passed, each may stand early again, and the record of a leader that died has
 stood still.
 """
@@ -14,8 +14,8 @@ from functools import partial
 from itertools import combinations
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core.election import REFUSALS, may_stand_early
-from woodpecker.streaming.core.reachability import SILENT_MS
+from woodpecker.streaming.core.cluster.election import REFUSALS, may_stand_early
+from woodpecker.streaming.core.cluster.reachability import SILENT_MS
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.core.dead_letters import OFFSET
+from woodpecker.streaming.core.queues.dead_letters import OFFSET
 from woodpecker.testing.internal.kafka_sim.judge import Judge
 from woodpecker.testing.internal.kafka_sim.ledger import NUMBER_HEADER
 from woodpecker.testing.internal.queue_sim import checks

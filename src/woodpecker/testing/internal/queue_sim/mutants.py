@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from woodpecker.streaming.core import queue_rules
-from woodpecker.streaming.core.queue_keys import KeyOrder
+from woodpecker.streaming.core.queues import rules as queue_rules
+from woodpecker.streaming.core.queues.keys import KeyOrder
 from woodpecker.streaming.node.queues import dead_letters
 from woodpecker.streaming.node.queues.queue import Queue
 from woodpecker.testing.sim.mutants import Patches, mutant

@@ -10,7 +10,7 @@ from typing import Any
 from unittest.mock import patch
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
-from woodpecker.streaming.core import queue_rules
+from woodpecker.streaming.core.queues import rules as queue_rules
 from woodpecker.testing.internal.kafka_sim.admin import Admin
 from woodpecker.testing.internal.kafka_sim.run import KafkaCourse
 from woodpecker.testing.internal.queue_sim.jobs import Jobs

@@ -11,9 +11,9 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from woodpecker.streaming.core.queue_records import Disposition
-from woodpecker.streaming.core.queue_rules import Blame, Loss
-from woodpecker.streaming.core.spans import Range, Ranges
+from woodpecker.streaming.core.queues.records import Disposition
+from woodpecker.streaming.core.queues.rules import Blame, Loss
+from woodpecker.streaming.core.queues.spans import Range, Ranges
 from woodpecker.streaming.node.queues.chunks import Handout
 from woodpecker.streaming.node.queues.queue import AttachedWorker, Queue
 from woodpecker.testing.internal.queue_sim.jobs import Jobs

@@ -9,8 +9,8 @@ from woodpecker.codec.kafka_records import Record
 from woodpecker.errors import NotFound, OutcomeUnknown, Unavailable
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.shared import SharedSubscription
-from woodpecker.streaming.client.worker import SharedMessage
+from woodpecker.streaming.client.queues.shared import SharedSubscription
+from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.testing.internal.kafka_sim.ledger import NUMBER_HEADER, Ledger, Partition, Write
 from woodpecker.testing.internal.kafka_sim.user import User
 from woodpecker.testing.internal.queue_sim.jobs import Job, Jobs

@@ -11,8 +11,13 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
-from woodpecker.streaming.core import topic_attributes
-from woodpecker.streaming.core.topic_attributes import POLICY, PREFIX, RETENTION, Attributes
+from woodpecker.streaming.core.channels import topic_attributes
+from woodpecker.streaming.core.channels.topic_attributes import (
+    POLICY,
+    PREFIX,
+    RETENTION,
+    Attributes,
+)
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 

@@ -17,7 +17,7 @@ from msgspec import structs
 from woodpecker.kafka.groups import consumer
 from woodpecker.kafka.groups.consumer import JOIN, LEAVE, Answer, Consumers, Heartbeat, Rules
 from woodpecker.kafka.groups.values import Tick
-from woodpecker.streaming.core.group_members import (
+from woodpecker.streaming.core.groups.members import (
     ConsumerGroup,
     GroupMember,
     Partition,

@@ -13,16 +13,16 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
-from woodpecker.streaming.core.acks import Acks, Range
-from woodpecker.streaming.core.admission import meta_of
-from woodpecker.streaming.core.assembly import Assembly
+from woodpecker.streaming.core.archive.retention import trim_point
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Create, Data, Term
-from woodpecker.streaming.core.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.read.assembly import Assembly
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.retention import trim_point
+from woodpecker.streaming.core.subscriptions.acks import Acks, Range
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord, attached, committed
 from woodpecker.streaming.core.values import ANYTHING, Position
+from woodpecker.streaming.core.write.admission import meta_of
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
 

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core import default_retention, topic_attributes
-from woodpecker.streaming.core.default_retention import FOREVER
-from woodpecker.streaming.core.topic_attributes import INHERITED, PREFIX, RETENTION
+from woodpecker.streaming.core.channels import default_retention, topic_attributes
+from woodpecker.streaming.core.channels.default_retention import FOREVER
+from woodpecker.streaming.core.channels.topic_attributes import INHERITED, PREFIX, RETENTION
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.compact import COMPACT, DELETE, Stored

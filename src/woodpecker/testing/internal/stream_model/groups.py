@@ -33,7 +33,7 @@ from woodpecker.kafka.groups.values import (
     restored,
 )
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.groups import Generation
+from woodpecker.streaming.core.groups.records import Generation
 from woodpecker.testing.internal.model import cases
 
 SESSION_MS, REBALANCE_MS = 10_000, 20_000

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
-from woodpecker.streaming.core import inheritance
+from woodpecker.streaming.core.channels import inheritance
 from woodpecker.streaming.core.records import Life, VchannelRecord
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model

@@ -17,11 +17,11 @@ from woodpecker.mirror.core.rules import (
     must_mark_as_seen,
     promotion_problem,
 )
-from woodpecker.streaming.core.admission import trim_refusal
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.tables.channels import Vchannel
 from woodpecker.streaming.core.tables.mirrors import LastCopy
+from woodpecker.streaming.core.write.admission import trim_refusal
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 

@@ -13,15 +13,15 @@ from itertools import combinations
 from typing import Any, NamedTuple
 
 from woodpecker.streaming.core import batch_meta as kinds
-from woodpecker.streaming.core import mirroring
-from woodpecker.streaming.core.admission import meta_of, write_refusal
-from woodpecker.streaming.core.expiry import limits_of
+from woodpecker.streaming.core.archive.expiry import limits_of
 from woodpecker.streaming.core.features import MIRRORS as LEVEL
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.groups import Committed, Generation, Group
+from woodpecker.streaming.core.groups.records import Committed, Generation, Group
+from woodpecker.streaming.core.mirror import rules as mirroring
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.core.txn_participant import marker_for
+from woodpecker.streaming.core.txn.participant import marker_for
+from woodpecker.streaming.core.write.admission import meta_of, write_refusal
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model import mirror_starts, mirror_tombstones

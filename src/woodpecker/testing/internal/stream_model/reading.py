@@ -11,10 +11,17 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from woodpecker.errors import Corrupt
-from woodpecker.streaming.core.admission import Admit, Asked, Pressure, data_meta, judge, meta_of
-from woodpecker.streaming.core.assembly import Assembly, read_from
 from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Body, Create, Data, Term
+from woodpecker.streaming.core.read.assembly import Assembly, read_from
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.admission import (
+    Admit,
+    Asked,
+    Pressure,
+    data_meta,
+    judge,
+    meta_of,
+)
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model

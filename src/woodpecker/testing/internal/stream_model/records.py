@@ -13,13 +13,13 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
-from woodpecker.streaming.core.admission import Pressure, Refuse, meta_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Commit, Create, Records, Term
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.groups import Committed
-from woodpecker.streaming.core.kafka_admission import Again, validate_records
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.refusals import ErrorCode
+from woodpecker.streaming.core.write.admission import Pressure, Refuse, meta_of
+from woodpecker.streaming.core.write.kafka_admission import Again, validate_records
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core.admission import meta_of
+from woodpecker.streaming.core.archive.expiry import Expiry, with_holds
 from woodpecker.streaming.core.batch_meta import (
     Body,
     Create,
@@ -22,11 +22,11 @@ from woodpecker.streaming.core.batch_meta import (
     Term,
     Trim,
 )
-from woodpecker.streaming.core.expiry import Expiry, with_holds
 from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.start import ChannelStart, at_level, stored_start
+from woodpecker.streaming.core.read.start import ChannelStart, at_level, stored_start
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.admission import meta_of
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
 

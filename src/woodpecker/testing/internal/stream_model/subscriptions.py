@@ -13,9 +13,9 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from woodpecker.streaming.core.batch_meta import Term
-from woodpecker.streaming.core.cursors import CursorRecord
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
-from woodpecker.streaming.core.subscription_records import (
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.subscriptions.records import (
     SubscriptionRecord,
     SubscriptionsMigrated,
     record_of,

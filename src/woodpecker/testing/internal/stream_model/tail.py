@@ -12,7 +12,7 @@ from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Null, StreamColumn
-from woodpecker.streaming.core.tail_buffer import TailBuffer
+from woodpecker.streaming.core.read.tail_buffer import TailBuffer
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
 

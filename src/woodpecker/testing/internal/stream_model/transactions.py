@@ -19,17 +19,15 @@ from typing import Any, NamedTuple
 
 from msgspec import structs
 
-from woodpecker.streaming.core import txn_coordinator as coordinator
-from woodpecker.streaming.core import txn_participant as participant
-from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Body, Create, Term, TxnRecords
 from woodpecker.streaming.core.features import KAFKA_TRANSACTIONS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
-from woodpecker.streaming.core.txn_coordinator import Holder
-from woodpecker.streaming.core.txn_participant import Verified
-from woodpecker.streaming.core.txn_records import (
+from woodpecker.streaming.core.txn import coordinator, participant
+from woodpecker.streaming.core.txn.coordinator import Holder
+from woodpecker.streaming.core.txn.participant import Verified
+from woodpecker.streaming.core.txn.records import (
     IdRecord,
     Participant,
     PendingOffset,
@@ -38,6 +36,7 @@ from woodpecker.streaming.core.txn_records import (
     TxnDecision,
     TxnOffsets,
 )
+from woodpecker.streaming.core.write.admission import meta_of
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs

@@ -9,8 +9,8 @@ from functools import partial
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.core import users
-from woodpecker.streaming.core.access import MEMBER, Grant, Right, Rules, Who
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import MEMBER, Grant, Right, Rules, Who
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, created

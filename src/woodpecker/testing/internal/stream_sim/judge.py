@@ -18,11 +18,11 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.cursors import decode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.batch_meta import Broadcast, Records
-from woodpecker.streaming.core.cutting import child_fold
 from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointsRecord
-from woodpecker.streaming.core.splits import log_of
+from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords

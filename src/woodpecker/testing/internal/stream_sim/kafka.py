@@ -15,7 +15,7 @@ from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.ports import Connection, Fetched, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.client.client import StreamingClient
-from woodpecker.streaming.core.groups import Committed
+from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.testing.internal.stream_sim.books import Book, Sent
 from woodpecker.testing.internal.stream_sim.brokers import Side
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, Town, created

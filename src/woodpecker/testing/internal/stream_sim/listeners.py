@@ -7,7 +7,7 @@ import asyncio
 from woodpecker.errors import Fenced, OutcomeUnknown, OutOfRange, Unavailable
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message, TickSignal
-from woodpecker.streaming.client.subscriptions import Subscription
+from woodpecker.streaming.client.subscriptions.subscription import Subscription
 from woodpecker.streaming.core.values import Position, Where
 from woodpecker.testing.internal.stream_sim.books import (
     Book,

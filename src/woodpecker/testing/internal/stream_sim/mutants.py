@@ -15,25 +15,27 @@ from msgspec import structs
 from woodpecker.core import transitions
 from woodpecker.kafka.backend import appender
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.client import consumer as client_consumer
-from woodpecker.streaming.client.in_flight import Draft
+from woodpecker.streaming.client.read import consumer as client_consumer
+from woodpecker.streaming.client.write.in_flight import Draft
 from woodpecker.streaming.coordinator import broadcasting
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
-from woodpecker.streaming.core import admission, assembly, broadcasts, orders
-from woodpecker.streaming.core.acks import Acks
-from woodpecker.streaming.core.assembly import Assembly
+from woodpecker.streaming.core.access.permissions import Permissions
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, Records
-from woodpecker.streaming.core.cursors import CursorRecord
-from woodpecker.streaming.core.cutting import child_fold
+from woodpecker.streaming.core.channels import broadcasts
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.kafka_admission import Again
-from woodpecker.streaming.core.permissions import Permissions
+from woodpecker.streaming.core.read import assembly
+from woodpecker.streaming.core.read.assembly import Assembly
+from woodpecker.streaming.core.read.tail_buffer import TailBuffer
 from woodpecker.streaming.core.records import CheckpointsRecord
-from woodpecker.streaming.core.slots import Cession
+from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.subscriptions.acks import Acks
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
 from woodpecker.streaming.core.tables.producers import ProducerTable
-from woodpecker.streaming.core.tail_buffer import TailBuffer
-from woodpecker.streaming.core.ticks import Ticks
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write import admission, orders
+from woodpecker.streaming.core.write.kafka_admission import Again
+from woodpecker.streaming.core.write.ticks import Ticks
 from woodpecker.streaming.node import leader, splitting, unary_requests
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read import starts

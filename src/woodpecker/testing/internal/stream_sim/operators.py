@@ -7,7 +7,7 @@ import asyncio
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.splits import FIRST_CHILD
+from woodpecker.streaming.core.splits.layout import FIRST_CHILD
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.requests import Drain, Move
 from woodpecker.testing.internal.stream_sim.books import Announced

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import combinations, pairwise
 
-from woodpecker.streaming.core.splits import Split
+from woodpecker.streaming.core.splits.layout import Split
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_sim.books import (
     Announced,

@@ -19,7 +19,7 @@ from woodpecker.errors import (
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
-from woodpecker.streaming.client.producer import Producer
+from woodpecker.streaming.client.write.producer import Producer
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_sim.books import Book, Sent
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, Town, created

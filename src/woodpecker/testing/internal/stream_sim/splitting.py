@@ -7,11 +7,11 @@ import random
 from contextlib import suppress
 
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.slots import slot_of
-from woodpecker.streaming.core.splits import LayoutRecord, ancestry
+from woodpecker.streaming.core.splits.layout import LayoutRecord, ancestry
+from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
-from woodpecker.streaming.split_requests import Portion, Rebalance, SplitLog
+from woodpecker.streaming.requests.splits import Portion, Rebalance, SplitLog
 from woodpecker.testing.internal.stream_sim.town import SlotDialer, Town
 from woodpecker.testing.sim.nemesis import Nemesis
 from woodpecker.testing.sim.weather import Fault

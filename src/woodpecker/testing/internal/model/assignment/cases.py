@@ -6,8 +6,15 @@ from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.streaming.core import assignment
-from woodpecker.streaming.core.assignment import Act, Memory, OwnerObservation, Timing, View, Write
+from woodpecker.streaming.core.cluster import assignment
+from woodpecker.streaming.core.cluster.assignment import (
+    Act,
+    Memory,
+    OwnerObservation,
+    Timing,
+    View,
+    Write,
+)
 from woodpecker.streaming.core.records import Assignment, PchannelRecord
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.assignment.model import NEVER, AssignmentModel, Rules, Setup

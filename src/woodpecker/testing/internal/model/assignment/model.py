@@ -1,4 +1,4 @@
-"""A model of ``streaming/core/assignment.py`` with one pchannel, two coordinators and two nodes.
+"""A model of ``streaming/core/cluster/assignment.py`` with one pchannel, two coordinators and two nodes.
 
 Both coordinators may act at once. A decision rests on the truth or on less than that (a node is not
 heard, or a live one is considered gone), and is written later, when it may be outdated. Writes may
@@ -14,8 +14,8 @@ from functools import cache
 from itertools import product
 from typing import NamedTuple
 
-from woodpecker.streaming.core import assignment
-from woodpecker.streaming.core.assignment import (
+from woodpecker.streaming.core.cluster import assignment
+from woodpecker.streaming.core.cluster.assignment import (
     Act,
     Ask,
     Memory,
@@ -28,7 +28,7 @@ from woodpecker.streaming.core.assignment import (
     Wait,
     Write,
 )
-from woodpecker.streaming.core.fleet import NodeHealth
+from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.testing.internal.model.checker import Broken, Model

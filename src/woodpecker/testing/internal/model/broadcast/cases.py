@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.streaming.core import broadcasts
+from woodpecker.streaming.core.channels import broadcasts
 from woodpecker.streaming.core.records import Counters
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.broadcast.model import BroadcastModel, Rules, Setup

@@ -1,6 +1,6 @@
 """A model of two broadcasts that share a resource, with two logs and two coordinators.
 
-Every step of ``streaming/core/broadcasts.py`` is a separate move. At any of them a coordinator may
+Every step of ``streaming/core/channels/broadcasts.py`` is a separate move. At any of them a coordinator may
 stop forever, or continue after another was elected. A request to a log may arrive at any later
 time, and more than once.
 """
@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core import broadcasts
-from woodpecker.streaming.core.broadcasts import Deposed
+from woodpecker.streaming.core.channels import broadcasts
+from woodpecker.streaming.core.channels.broadcasts import Deposed
 from woodpecker.streaming.core.records import Counters
 from woodpecker.testing.internal.model.checker import Model
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from woodpecker.streaming.core.isolation import Visibility, visibility_of
+from woodpecker.streaming.core.read.isolation import Visibility, visibility_of
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.stream_model.archive.model import ArchiveModel
 from woodpecker.testing.internal.stream_model.archive.state import RULES, Leader, Setup, State

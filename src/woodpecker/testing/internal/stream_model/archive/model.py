@@ -11,21 +11,22 @@ from typing import Any
 
 from msgspec import structs
 
-from woodpecker.streaming.core import archive, compaction, freeing
-from woodpecker.streaming.core.admission import meta_of
-from woodpecker.streaming.core.archive_records import (
+from woodpecker.streaming.core.archive import compaction, freeing
+from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.archive.expiry import Expiry, cut_of
+from woodpecker.streaming.core.archive.records import (
     DEFAULT_POLICY,
     ArchiveObject,
     Extension,
     Replacement,
 )
+from woodpecker.streaming.core.backup.restoring import can_open, missing_objects
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Create, Cut, Term, TxnRecords
-from woodpecker.streaming.core.expiry import Expiry, cut_of
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.isolation import Visibility
+from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
-from woodpecker.streaming.core.restoring import can_open, missing_objects
+from woodpecker.streaming.core.write.admission import meta_of
 from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.stream_model.archive import stories
 from woodpecker.testing.internal.stream_model.archive.state import (

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core import compaction, freeing
-from woodpecker.streaming.core.archive_records import ArchiveObject, Extension, Replacement
+from woodpecker.streaming.core.archive import compaction, freeing
+from woodpecker.streaming.core.archive.records import ArchiveObject, Extension, Replacement
 from woodpecker.streaming.core.batch_meta import Cut
-from woodpecker.streaming.core.isolation import Visibility, visibility_of
+from woodpecker.streaming.core.read.isolation import Visibility, visibility_of
 from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.testing.internal.stream_model.archive.stories import Message
 

@@ -7,11 +7,11 @@ from typing import NamedTuple
 
 from msgspec import structs
 
-from woodpecker.streaming.core.archive_records import Slice
-from woodpecker.streaming.core.assembly import Assembly
+from woodpecker.streaming.core.archive.records import Slice
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Data, Records, TxnRecords
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.txn_records import Marker
+from woodpecker.streaming.core.read.assembly import Assembly
+from woodpecker.streaming.core.txn.records import Marker
 from woodpecker.streaming.core.values import Position
 
 VCID = 1

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core import catalog
-from woodpecker.streaming.core.catalog import CatalogVersion, ChangeList
+from woodpecker.streaming.core.channels import catalog
+from woodpecker.streaming.core.channels.catalog import CatalogVersion, ChangeList
 from woodpecker.testing.internal.model.checker import Model
 
 NAMES = ("a", "b")

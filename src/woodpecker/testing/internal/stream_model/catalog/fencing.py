@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from woodpecker.streaming.core import catalog
+from woodpecker.streaming.core.channels import catalog
 from woodpecker.streaming.core.records import CatalogHead, Life
 from woodpecker.testing.internal.model.checker import Model
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from woodpecker.errors import Corrupt
-from woodpecker.streaming.core.assembly import Assembly
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Delete
+from woodpecker.streaming.core.read.assembly import Assembly
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.stream_model.logs import Logs

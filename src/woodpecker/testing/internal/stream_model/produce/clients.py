@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from woodpecker.streaming.core.admission import TRUE_FOR_EVER, Admit, Asked, Refuse, Repeat
-from woodpecker.streaming.core.owner import Serve
+from woodpecker.streaming.core.cluster.owner import Serve
 from woodpecker.streaming.core.refusals import ErrorCode
+from woodpecker.streaming.core.write.admission import TRUE_FOR_EVER, Admit, Asked, Refuse, Repeat
 from woodpecker.testing.internal.model.checker import Broken
 from woodpecker.testing.internal.stream_model.logs import Logs
 from woodpecker.testing.internal.stream_model.produce.rules import Rules

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from woodpecker.streaming.core.owner import (
+from woodpecker.streaming.core.cluster.owner import (
     AssignAsked,
     ClaimRefused,
     Event,
@@ -22,7 +22,7 @@ from woodpecker.streaming.core.owner import (
     WriterOpened,
     step,
 )
-from woodpecker.streaming.core.owner import State as Life
+from woodpecker.streaming.core.cluster.owner import State as Life
 from woodpecker.testing.internal.model.checker import Broken
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs
 from woodpecker.testing.internal.stream_model.produce import writing

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from woodpecker.streaming.core.admission import Asked, Refuse, gone
 from woodpecker.streaming.core.batch_meta import BatchMeta, TableLimits
 from woodpecker.streaming.core.features import BOUNDED_DELETIONS
 from woodpecker.streaming.core.fold import Fold
@@ -12,6 +11,7 @@ from woodpecker.streaming.core.tables.channels import MOST_DELETED, ChannelTable
 from woodpecker.streaming.core.tables.producers import ProducerTable, order_of
 from woodpecker.streaming.core.tables.transactions import TransactionTable
 from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.core.write.admission import Asked, Refuse, gone
 from woodpecker.testing.internal.stream_model.produce.rules import Claim, Verdict, judged
 
 

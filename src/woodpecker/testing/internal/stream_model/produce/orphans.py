@@ -13,7 +13,12 @@ from functools import partial
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.client.in_flight import RETRY_MS, BatchVerdict, Draft, InFlightWindow
+from woodpecker.streaming.client.write.in_flight import (
+    RETRY_MS,
+    BatchVerdict,
+    Draft,
+    InFlightWindow,
+)
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model

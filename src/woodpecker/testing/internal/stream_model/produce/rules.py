@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from woodpecker.streaming.core.admission import (
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.write.admission import (
     Admit,
     Asked,
     Pressure,
@@ -13,7 +14,6 @@ from woodpecker.streaming.core.admission import (
     Repeat,
     judge,
 )
-from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.settings import DEFAULTS
 
 Claim = tuple[int, int, int]

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from woodpecker.streaming.core.batch_meta import TableLimits
-from woodpecker.streaming.core.owner import Effect, OwnerState
+from woodpecker.streaming.core.cluster.owner import Effect, OwnerState
 from woodpecker.testing.internal.stream_model.logs import EMPTY
 
 

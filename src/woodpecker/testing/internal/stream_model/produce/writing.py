@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from typing import Any
 
 from woodpecker.errors import Corrupt
-from woodpecker.streaming.core import orders
-from woodpecker.streaming.core.admission import Admit, Refuse, data_meta, meta_of
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Create, Term
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.ticks import next_limit, start_of_term
+from woodpecker.streaming.core.write import orders
+from woodpecker.streaming.core.write.admission import Admit, Refuse, data_meta, meta_of
+from woodpecker.streaming.core.write.ticks import next_limit, start_of_term
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.model.checker import Broken
 from woodpecker.testing.internal.stream_model.logs import EMPTY, Logs

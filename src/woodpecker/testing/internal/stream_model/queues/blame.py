@@ -16,10 +16,10 @@ from collections.abc import Callable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
-from woodpecker.streaming.core.queue_deliveries import NEVER, Deliveries
-from woodpecker.streaming.core.queue_records import Disposition, QueueRow, QueueSettings
-from woodpecker.streaming.core.queue_rules import Blame, Loss, WorkerTerms
-from woodpecker.streaming.core.spans import Ranges, merged
+from woodpecker.streaming.core.queues.deliveries import NEVER, Deliveries
+from woodpecker.streaming.core.queues.records import Disposition, QueueRow, QueueSettings
+from woodpecker.streaming.core.queues.rules import Blame, Loss, WorkerTerms
+from woodpecker.streaming.core.queues.spans import Ranges, merged
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.queues import steps
 from woodpecker.testing.internal.stream_model.queues.state import Engine, Engines, Offsets

@@ -9,16 +9,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from woodpecker.streaming.core.queue_deliveries import NEVER
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues.deliveries import NEVER
+from woodpecker.streaming.core.queues.records import (
     Disposition,
     QueueProgress,
     QueueRecord,
     QueueRow,
     QueueSettings,
 )
-from woodpecker.streaming.core.queue_rules import Blame, Lock, Loss, WorkerTerms
-from woodpecker.streaming.core.spans import Range, Ranges
+from woodpecker.streaming.core.queues.rules import Blame, Lock, Loss, WorkerTerms
+from woodpecker.streaming.core.queues.spans import Range, Ranges
 from woodpecker.streaming.core.tables.queues import QueueTable
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.stream_model.queues.blame import BlameModel, JobKind, is_settled

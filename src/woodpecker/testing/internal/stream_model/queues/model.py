@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.queues.records import (
     Disposition,
     QueueProgress,
     QueueRecord,

@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from woodpecker.streaming.core.queue_deliveries import Deliveries
-from woodpecker.streaming.core.queue_records import QueueRecord, QueueRow, QueueSettings
-from woodpecker.streaming.core.queue_rules import Lock, WorkerTerms
+from woodpecker.streaming.core.queues.deliveries import Deliveries
+from woodpecker.streaming.core.queues.records import QueueRecord, QueueRow, QueueSettings
+from woodpecker.streaming.core.queues.rules import Lock, WorkerTerms
 from woodpecker.streaming.core.tables.queues import QueueTable
 
 Offsets = frozenset[int]

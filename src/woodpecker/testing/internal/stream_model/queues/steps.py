@@ -6,8 +6,8 @@ looks at the clock once at a later time.
 
 from __future__ import annotations
 
-from woodpecker.streaming.core.queue_deliveries import Deliveries
-from woodpecker.streaming.core.queue_records import Disposition, QueueProgress
+from woodpecker.streaming.core.queues.deliveries import Deliveries
+from woodpecker.streaming.core.queues.records import Disposition, QueueProgress
 from woodpecker.testing.internal.stream_model.queues.state import GAP, LATER_MS
 
 VCID, NAME = 1, "jobs"

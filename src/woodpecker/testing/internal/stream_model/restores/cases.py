@@ -7,8 +7,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from woodpecker.streaming.core.backup_ends import Stage
-from woodpecker.streaming.core.history import is_cut_off, term_after_restore
+from woodpecker.streaming.core.backup.ends import Stage
+from woodpecker.streaming.core.backup.history import is_cut_off, term_after_restore
 from woodpecker.testing.internal.model.cases import Mutant, Part, World
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.restores.letters import LettersModel

@@ -10,14 +10,14 @@ from dataclasses import dataclass
 from functools import partial, reduce
 from typing import NamedTuple
 
-from woodpecker.streaming.core.queue_records import (
+from woodpecker.streaming.core.backup.restoring import with_letters_unsent
+from woodpecker.streaming.core.queues.records import (
     QueueProgress,
     QueueRow,
     QueueSettings,
     Rejection,
 )
-from woodpecker.streaming.core.restoring import with_letters_unsent
-from woodpecker.streaming.core.spans import missing
+from woodpecker.streaming.core.queues.spans import missing
 from woodpecker.streaming.core.tables.queues import progressed
 from woodpecker.testing.internal.model.checker import Model
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core import history
+from woodpecker.streaming.core.backup import history
 from woodpecker.streaming.core.values import Position
 from woodpecker.testing.internal.model.checker import Model
 

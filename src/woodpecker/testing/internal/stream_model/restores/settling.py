@@ -12,12 +12,13 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from woodpecker.streaming.core import orders, reconciling
-from woodpecker.streaming.core.archive_records import DEFAULT_POLICY
+from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.batch_meta import Keep
+from woodpecker.streaming.core.channels import reconciling
+from woodpecker.streaming.core.channels.reconciling import Retention
 from woodpecker.streaming.core.fold import Fold, Vchannel
-from woodpecker.streaming.core.reconciling import Retention
 from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.write import orders
 from woodpecker.testing.internal.model.checker import Model
 
 VCID, CHANGES = 1, 2

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core.backup_ends import Stage, Step, extended
+from woodpecker.streaming.core.backup.ends import Stage, Step, extended
 from woodpecker.testing.internal.model.checker import Model
 
 COORDINATOR, PARTITIONS = "c", ("a", "b")

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core.splits import LayoutRecord, holders_of
+from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of
 from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.stream_model.splits.family import CESSIONS, Family, reports_of
 from woodpecker.testing.internal.stream_model.splits.folds import ROOT, VCIDS, fold_of

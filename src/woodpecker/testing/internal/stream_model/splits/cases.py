@@ -6,13 +6,13 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from woodpecker.streaming.core.cutting import child_fold
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.needs import Needs, shared_bytes
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.split_records import SharedBytes
-from woodpecker.streaming.core.splits import LayoutRecord, Split
+from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.layout import LayoutRecord, Split
+from woodpecker.streaming.core.splits.needs import Needs, shared_bytes
+from woodpecker.streaming.core.splits.records import SharedBytes
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.testing.internal.model.cases import Mutant, Part, World
 from woodpecker.testing.internal.stream_model.splits import backups, space
 from woodpecker.testing.internal.stream_model.splits.backups import BackupModel

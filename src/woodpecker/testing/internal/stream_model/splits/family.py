@@ -10,20 +10,20 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import NamedTuple
 
-from woodpecker.streaming.core import needs
-from woodpecker.streaming.core.archive import needed_from
-from woodpecker.streaming.core.archive_records import (
+from woodpecker.streaming.core.archive.records import (
     ArchiveObject,
     ChangeArchives,
     Extension,
     Slice,
 )
+from woodpecker.streaming.core.archive.rules import needed_from
 from woodpecker.streaming.core.batch_meta import Delete, Records
-from woodpecker.streaming.core.cutting import child_fold
-from woodpecker.streaming.core.needs import Needs
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.split_records import Cede
-from woodpecker.streaming.core.splits import LayoutRecord, Split
+from woodpecker.streaming.core.splits import needs
+from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.layout import LayoutRecord, Split
+from woodpecker.streaming.core.splits.needs import Needs
+from woodpecker.streaming.core.splits.records import Cede
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.testing.internal.stream_model.splits.folds import (
     ROOT,
     VCIDS,

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from functools import cache
 
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
-from woodpecker.streaming.core.admission import meta_of
 from woodpecker.streaming.core.batch_meta import Body, Create, Term
 from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.needs import needs_of
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.splits import Split
+from woodpecker.streaming.core.splits.layout import Split
+from woodpecker.streaming.core.splits.needs import needs_of
+from woodpecker.streaming.core.splits.slots import Cession
+from woodpecker.streaming.core.write.admission import meta_of
 
 ROOT = "p0"
 VCIDS = (1, 2, 3)

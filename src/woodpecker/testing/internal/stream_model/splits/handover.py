@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from functools import cache
 from typing import NamedTuple
 
-from woodpecker.streaming.core import splits
 from woodpecker.streaming.core.batch_meta import Close
-from woodpecker.streaming.core.cutting import child_fold
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.core.slots import Cession
-from woodpecker.streaming.core.split_records import Cede
-from woodpecker.streaming.core.splits import Attempt, LayoutRecord, Split
+from woodpecker.streaming.core.splits import layout as splits
+from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.layout import Attempt, LayoutRecord, Split
+from woodpecker.streaming.core.splits.records import Cede
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.testing.internal.model.checker import Broken, Model
 from woodpecker.testing.internal.stream_model.splits.folds import (
     ROOT,

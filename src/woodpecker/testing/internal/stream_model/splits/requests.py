@@ -6,13 +6,13 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import NamedTuple
 
-from woodpecker.streaming.core import admission, orders
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.kafka_admission import validate_records
+from woodpecker.streaming.core.read.start import channel_in
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.start import channel_in
-from woodpecker.streaming.core.txn_participant import marker_for
+from woodpecker.streaming.core.txn.participant import marker_for
+from woodpecker.streaming.core.write import admission, orders
+from woodpecker.streaming.core.write.kafka_admission import validate_records
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.stream_model.splits.folds import fold_of, with_channels, written
 

@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from woodpecker.streaming.core import needs
-from woodpecker.streaming.core.cutting import child_fold
-from woodpecker.streaming.core.merging import is_worth_rewriting
-from woodpecker.streaming.core.split_records import SharedBytes
-from woodpecker.streaming.core.splits import LayoutRecord
+from woodpecker.streaming.core.archive.merging import is_worth_rewriting
+from woodpecker.streaming.core.splits import needs
+from woodpecker.streaming.core.splits.cutting import child_fold
+from woodpecker.streaming.core.splits.layout import LayoutRecord
+from woodpecker.streaming.core.splits.records import SharedBytes
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model.splits.family import (

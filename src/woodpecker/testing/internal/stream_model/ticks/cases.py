@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
-from woodpecker.streaming.core.ticks import Ticks
+from woodpecker.streaming.core.write.ticks import Ticks
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.stream_model.ticks.model import RULES, Setup, TicksModel
 

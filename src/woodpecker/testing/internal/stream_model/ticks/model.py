@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from woodpecker.streaming.core.ticks import Ticks, next_limit, start_of_term
+from woodpecker.streaming.core.write.ticks import Ticks, next_limit, start_of_term
 from woodpecker.testing.internal.model.checker import Model
 
 STEP = 2  # of the limit

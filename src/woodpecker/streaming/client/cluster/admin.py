@@ -1,0 +1,67 @@
+"""The client for operators, which sends the requests that users of channels do not need."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from woodpecker.errors import NotFound
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.client.cluster.rebalancing import rebalance
+from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
+from woodpecker.streaming.client.connection.routing import Routing
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.ports import Dialer
+from woodpecker.streaming.requests import Channel, Locate, Request
+from woodpecker.streaming.requests.splits import RebalancePlan
+from woodpecker.streaming.settings import DEFAULTS
+
+Reply = TypeVar("Reply")
+
+
+class AdminClient:
+    """Sends an operator's requests to the coordinator and to the leaders of pchannels."""
+
+    def __init__(
+        self, dialer: Dialer, addresses: list[str], runtime: Runtime, timeout_s: float = 30.0
+    ) -> None:
+        self._env = Environment(
+            runtime=runtime,
+            dialer=dialer,
+            routing=Routing(runtime, dialer, addresses, "command"),
+            settings=DEFAULTS,
+            timeout_ms=int(timeout_s * 1000),
+            name="command",
+        )
+        self.mirrors = Mirrors(self._env)
+        self._env.routing.start()
+
+    @property
+    def routing(self) -> Routing:
+        """The routing state, which knows the addresses in use and why they do not respond."""
+        return self._env.routing
+
+    async def close(self) -> None:
+        """Stop following the map."""
+        await self._env.routing.close()
+
+    async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:
+        """Ask the coordinator. Raises: as ``client.calls.ask_coordinator``."""
+        return await ask_coordinator(self._env, request, what, changes=changes)
+
+    async def ask_owner(self, pchannel: str, request: Request[Reply], what: str) -> Reply:
+        """Ask the leader of a pchannel. Raises: as ``client.calls.ask_owner``."""
+        return await ask_owner(self._env, pchannel, request, what)
+
+    async def rebalance(self, on_plan: Callable[[RebalancePlan], None]) -> RebalancePlan:
+        """Even out the partitions. See ``client.rebalancing.rebalance``."""
+        return await rebalance(self._env, on_plan)
+
+    async def channel(self, name: str) -> Channel:
+        """Return the description of a channel. Raises: NotFound."""
+        found = await self.ask(Locate(names=(name,)), f"find channel {name!r}")
+        for info in found.channels:
+            if info.name == name:
+                return info
+        raise NotFound(f"there is no channel {name!r}: see `woodpecker channel list`")

@@ -1,0 +1,50 @@
+"""Follows the routing map to find the pchannels that are between two leaders."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.client.connection.routing import Routing
+
+# A move on a distant bucket takes about a second. One that takes longer than this may never end.
+MOVE_MS = 2_000.0
+# Until then, a Kafka client retries often by itself, and should learn soon that the leader has left.
+EARLY_MS = 500.0
+
+
+class Moves:
+    """Lets callers wait for the moves that are about to end. Use it on one event loop."""
+
+    def __init__(self, routing: Routing, runtime: Runtime) -> None:
+        self._routing = routing
+        self._runtime = runtime
+        self._served: set[str] = set()
+        self._began_ms: dict[str, float] = {}
+        self._changed = asyncio.Event()
+        routing.watch(self._note_map)
+        self._note_map()
+
+    async def wait(self) -> None:
+        """Wait for the moves that are older than ``EARLY_MS``, until they are ``MOVE_MS`` old."""
+        latest_ms = self._runtime.monotonic_ms() - EARLY_MS
+        for name, began_ms in list(self._began_ms.items()):
+            left_ms = began_ms + MOVE_MS - self._runtime.monotonic_ms()
+            if began_ms <= latest_ms and left_ms > 0:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(left_ms / 1000):
+                        while name in self._began_ms:
+                            await self._changed.wait()
+
+    def _note_map(self) -> None:
+        now_ms = self._runtime.monotonic_ms()
+        served = set(filter(self._routing.owner, self._routing.map.entries))
+        known = self._served | self._began_ms.keys()
+        # The partitions of a log that was just split off are between two leaders too.
+        children = {one.child for one in self._routing.map.holders.cessions if one.parent in known}
+        moving = (known | children) - served
+        self._began_ms = {name: self._began_ms.get(name, now_ms) for name in sorted(moving)}
+        self._served = served
+        self._changed.set()
+        self._changed = asyncio.Event()

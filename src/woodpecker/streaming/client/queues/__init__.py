@@ -1,0 +1,1 @@
+"""Shared subscriptions: their workers, their settings and their dead letters."""

@@ -1,0 +1,127 @@
+"""The methods of a channel that only shared subscriptions have."""
+
+from __future__ import annotations
+
+import asyncio
+
+from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.locating import locate
+from woodpecker.streaming.client.policy import compaction_of
+from woodpecker.streaming.client.queues.opening import SharedOptions, open_all
+from woodpecker.streaming.client.queues.redrive import Redrive, Redriving
+from woodpecker.streaming.client.queues.state import QueueState, state_of, total_of
+from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
+from woodpecker.streaming.core.write.admission import gone
+from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.requests import QueueReport
+
+
+class QueueAdmin:
+    """The methods of ``Channel`` that administer shared subscriptions."""
+
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout) -> None:
+        self._env = env
+        self._lanes = lanes
+        self._layout = layout
+
+    async def describe_queue(self, cursor: str) -> QueueState:
+        """Return the settings and counts of a shared subscription, summed over the partitions.
+
+        Raises:
+            NotFound: The subscription or the channel does not exist.
+            InvalidRequest: The subscription is not shared, or you lack a permission.
+            Unavailable: No leader answered in time.
+        """
+        return total_of([state_of(report) for _, report in await self._reports(cursor)])
+
+    async def alter_queue(
+        self,
+        cursor: str,
+        *,
+        ack_wait_s: float | None = None,
+        max_deliveries: int | None = None,
+        dead_letters: str | None = None,
+    ) -> QueueState:
+        """Change the given settings of a shared subscription, and return its new state.
+
+        ``subscribe`` describes the settings. The errors include those of ``describe_queue``.
+
+        Raises:
+            OutcomeUnknown: The change may have reached only some partitions. Repeat the call.
+        """
+        options = SharedOptions(
+            ack_wait_s=ack_wait_s, max_deliveries=max_deliveries, dead_letters=dead_letters
+        )
+        request = options.request(cursor, None, None)
+        known = [info for info, _ in await self._reports(cursor)]
+        await open_all(self._env, known, request)
+        if self._layout.is_whole:
+            # Partitions that are being added may have inherited the previous settings [C152].
+            await self._layout.settle(cursor, waits=True)
+            vcids = {info.vcid for info in known}
+            added = [info for info, _ in await self._reports(cursor) if info.vcid not in vcids]
+            await open_all(self._env, added, request)
+        return await self.describe_queue(cursor)
+
+    async def redrive(self, cursor: str, *, dead_letters: str | None = None) -> Redrive:
+        """Send the dead letters of a shared subscription back to this channel, as new messages.
+
+        Every reader of the channel gets them. Dead letters that an earlier call sent back are left
+        out, and so are those that arrive during this call. The errors include those of
+        ``describe_queue`` and ``Producer.send``.
+
+        Args:
+            cursor: The name of the subscription.
+            dead_letters: The channel to read the dead letters from. The default is the
+                subscription's current dead-letter channel.
+        Raises:
+            InvalidRequest: There is no dead-letter channel, the channel to which the dead letters
+                would return is compacted, or this handle does not cover all partitions.
+            Fenced: Another redrive of this subscription has started.
+        """
+        first = self._layout.first
+        if not self._layout.is_whole and (first.topic or first.partitions > 1):
+            raise InvalidRequest(
+                f"dead letters go back to a whole channel: open {first.topic or first.name!r}"
+            )
+        target = (await self.describe_queue(cursor)).dead_letters
+        if not (target := dead_letters or target):
+            raise InvalidRequest(
+                f"subscription {cursor!r} has no dead-letter channel, so nothing was kept"
+            )
+        # Partitions may have been added, or compaction turned on, since this handle was opened.
+        sources = await locate(self._env, first.name)
+        if sources[0].vcid != first.vcid:
+            raise NotFound(gone(first.vcid).message)
+        if compaction_of(sources[0]) is not None:
+            raise InvalidRequest(
+                f"channel {first.name!r} is compacted, so an old message that is sent again would "
+                f"replace the newest value of its key: read {target!r} and send what is still valid"
+            )
+        holders = [self._admin_of(info) for info in await locate(self._env, target)]
+        return await Redriving(self._env, self._lanes, sources, cursor).run(holders)
+
+    def _admin_of(self, info: ChannelInfo) -> SubscriptionAdmin:
+        return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)
+
+    async def _reports(self, name: str) -> list[tuple[ChannelInfo, QueueReport]]:
+        """Return the partitions that have the queue."""
+        if not isinstance(name, str) or not name:
+            raise InvalidRequest(f"a subscription name must be a non-empty str, not {name!r}")
+        infos = await self._layout.current()
+        lists = await asyncio.gather(*(self._admin_of(info).queues(name) for info in infos))
+        found = [(info, one) for info, ones in zip(infos, lists, strict=True) for one in ones]
+        if found:
+            return found
+        first = self._layout.first
+        if any(state.cursor == name for state in await self._admin_of(first).states()):
+            raise InvalidRequest(
+                f"subscription {name!r} is not shared, so it has no workers, settings or dead letters"
+            )
+        raise NotFound(
+            f"channel {first.name!r} has no subscription {name!r}: "
+            f"see `woodpecker subscription list {first.name}`"
+        )

@@ -1,0 +1,1 @@
+"""Consumers, which read a channel without storing their progress."""

@@ -1,0 +1,269 @@
+"""What ``consume`` returns: asynchronous iterators over the messages of a channel."""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Generic, Self, TypeVar, cast
+
+from woodpecker.errors import Closed
+from woodpecker.runtime.closing import Closing
+from woodpecker.runtime.threads import post
+from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.client.messages import Message, TickSignal, tell_partition
+from woodpecker.streaming.client.read.consume_stream import ConsumeLane
+from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
+from woodpecker.streaming.client.wakeup import Turns
+from woodpecker.streaming.core.values import NO_STOP, EndForm, Start, StartForm, Stop
+
+Item = TypeVar("Item", bound=Message | TickSignal)
+
+
+class Deliveries:
+    """Deliveries to one consumer, which is opened when the first one is asked for. For one task."""
+
+    def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
+        self._lane = lane
+        self._asked = asked
+        self._credit_bytes = credit_bytes
+        self._consumer: Consumer | None = None
+        self._given: Delivery | None = None  # handed out, and not known to be done with
+        self._is_closed = False
+        self._drop: weakref.finalize[..., Deliveries] | None = None
+
+    @property
+    def consumer(self) -> Consumer:
+        """Its state; opens it."""
+        if self._consumer is None:
+            self._consumer = self._lane.open(self._asked, self._credit_bytes)
+            loop = asyncio.get_running_loop()
+            self._drop = weakref.finalize(self, post, loop, self._lane.leave, self._consumer)
+            self._drop.atexit = False
+        return self._consumer
+
+    async def next(self) -> Delivery | None:
+        """The next delivery, or None: the end bound is reached. What was given before is done with.
+
+        Raises: as ``poll``.
+        Cancellation: nothing is lost; call again.
+        """
+        while (delivery := self.poll()) is None and not self.consumer.is_over:
+            await self.consumer.wakeup.wait()
+        return delivery
+
+    def poll(self) -> Delivery | None:
+        """Like ``next``, but also return None if nothing has arrived.
+
+        Raises: what has ended the consumer; Closed.
+        """
+        if self._is_closed:
+            raise Closed("this consumer is closed: open a new one")
+        consumer = self.consumer
+        if self._given is not None:
+            consumer.give_back(self._given)
+            self._lane.wake(consumer)
+        delivery = self._given = consumer.take()
+        if delivery is None and consumer.is_over:
+            self._lane.leave(consumer)
+            if consumer.error is not None:
+                raise consumer.error
+        return delivery
+
+    def close(self) -> None:
+        """Take the consumer off. Idempotent."""
+        self._is_closed = True
+        if self._drop is not None:
+            self._drop.detach()
+        if self._consumer is not None:
+            self._lane.leave(self._consumer)
+            self._consumer.wakeup.wake()
+
+
+class ChannelDeliveries:
+    """The deliveries of all partitions of a handle, also of those that are added. For one task.
+
+    Args:
+        stops: where to end in each partition, instead of ``asked.stop``. No others are read.
+    """
+
+    def __init__(
+        self,
+        lanes: Lanes,
+        layout: Layout,
+        asked: Asked,
+        credit_bytes: int | None,
+        stops: Sequence[Stop] = (),
+    ) -> None:
+        self._lanes = lanes
+        self._layout = layout
+        self._asked = asked
+        self._credit_bytes = credit_bytes
+        self._stops = stops
+        self._parts: list[Deliveries] = []
+        self._unfinished: set[int] = set()
+        self._turns = Turns()
+        self._has_grown = self._is_closed = False
+        lanes.check()
+        self._check_asked()
+
+    async def next(self) -> Delivery | None:
+        """See ``Deliveries``. Raises InvalidRequest if another task is waiting here."""
+        if not self._parts and not self._is_closed:
+            await self._start()
+        ready = self._turns.ready
+        while not self._is_closed:
+            if self._has_grown:
+                self._read_added()
+            if not self._unfinished:
+                return None
+            if not ready:
+                await self._turns.wait()
+                continue
+            number = next(iter(ready))
+            part = self._parts[number]
+            if (delivery := part.poll()) is not None:
+                ready.move_to_end(number)
+                if number:
+                    tell_partition(delivery.messages, number)
+                return delivery
+            del ready[number]
+            if part.consumer.is_over:
+                self._unfinished.discard(number)
+        raise Closed("this consumer is closed: open a new one")
+
+    def close(self) -> None:
+        """Stop reading. A second call has no effect."""
+        self._is_closed = True
+        self._layout.followers.pop(self, None)
+        for part in self._parts:
+            part.close()
+        self._turns.wakeup.wake()
+
+    def _on_growth(self) -> None:
+        self._has_grown = True
+        self._turns.wakeup.wake()
+
+    async def _start(self) -> None:
+        layout, asked = self._layout, self._asked
+        await (layout.catch_up() if asked.stop == NO_STOP else layout.current())
+        if self._parts or self._is_closed:
+            return
+        self._check_asked()
+        for stop in self._stops or [asked.stop] * len(layout.partitions):
+            self._add(asked.start, stop)
+        if asked.stop.form not in (EndForm.TAIL, EndForm.POSITION):
+            layout.followers[self] = ChannelDeliveries._on_growth
+
+    def _read_added(self) -> None:
+        start = self._asked.start
+        if self._asked.ticks:
+            self._layout.require_one("a signal of time")
+        # Everything in an added partition is newer than the start of this read.
+        if start.form not in (StartForm.TICK, StartForm.TIME):
+            start = Start(form=StartForm.EARLIEST)
+        while len(self._parts) < len(self._layout.partitions):
+            self._add(start, self._asked.stop)
+        self._has_grown = False
+
+    def _add(self, start: Start, stop: Stop) -> None:
+        number = len(self._parts)
+        info = self._layout.partitions[number]
+        lane = self._lanes.consume(info.pchannel, has_end=stop != NO_STOP)
+        asked = replace(self._asked, vcid=info.vcid, start=start, stop=stop)
+        part = Deliveries(lane, asked, self._credit_bytes)
+        # The lane must not refer to this object, which releases its consumers when it is dropped.
+        part.consumer.on_change = partial(self._turns.wake, number)
+        self._parts.append(part)
+        self._unfinished.add(number)
+
+    def _check_asked(self) -> None:
+        if self._asked.ticks:
+            self._layout.require_one("a signal of time")
+        self._layout.check_places(self._asked.start, self._asked.stop)
+
+
+class Consumption(Closing, Generic[Item]):
+    """An async iterator over the messages of a channel, as returned by ``Channel.consume``.
+
+    It waits without a time limit, both for messages and for the channel to have a leader. Only one
+    task at a time may iterate. A cancellation loses nothing, and you can continue with the same
+    iterator.
+
+    Its resources are released when you drop it. ``aclose`` or ``async with`` releases them at once.
+
+    Raises:
+        OutOfRange: The next message has been removed. The error's attribute ``earliest`` is the
+            first seq that can still be read.
+        NotFound: The channel was deleted.
+        Corrupt: Stored data is damaged.
+    """
+
+    def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
+        self._deliveries: Deliveries | ChannelDeliveries = Deliveries(lane, asked, credit_bytes)
+        self._messages: Iterator[Message] = iter(())
+
+    @classmethod
+    def over(cls, deliveries: ChannelDeliveries) -> Self:
+        """Internal: return an iterator over all partitions of a handle."""
+        made = cls.__new__(cls)
+        made._deliveries, made._messages = deliveries, iter(())  # noqa: SLF001  its own instance
+        return made
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Item:
+        return cast("Item", await self._next())
+
+    async def _next(self) -> Message | TickSignal:
+        message = next(self._messages, None)
+        while message is None:
+            delivery = await self._deliveries.next()
+            if delivery is None:
+                raise StopAsyncIteration
+            if delivery.signal is not None:
+                return delivery.signal
+            self._messages = iter(delivery.messages)
+            message = next(self._messages, None)
+        return message
+
+    async def aclose(self) -> None:
+        """Stop consuming and release the iterator's resources. A second call has no effect."""
+        self._messages = iter(())
+        self._deliveries.close()
+
+
+class BatchConsumption(Closing):
+    """An async iterator over lists of messages, as returned by ``Channel.consume_batches``.
+
+    A list is never empty. In all other respects this behaves like ``Consumption``.
+    """
+
+    def __init__(self, lane: ConsumeLane, asked: Asked, credit_bytes: int | None) -> None:
+        self._deliveries: Deliveries | ChannelDeliveries = Deliveries(lane, asked, credit_bytes)
+
+    @classmethod
+    def over(cls, deliveries: ChannelDeliveries) -> Self:
+        """Internal: return an iterator over all partitions of a handle."""
+        made = cls.__new__(cls)
+        made._deliveries = deliveries  # noqa: SLF001  its own instance
+        return made
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> list[Message]:
+        while True:
+            delivery = await self._deliveries.next()
+            if delivery is None:
+                raise StopAsyncIteration
+            if delivery.messages:
+                return delivery.messages
+
+    async def aclose(self) -> None:
+        """Stop consuming and release the iterator's resources. A second call has no effect."""
+        self._deliveries.close()

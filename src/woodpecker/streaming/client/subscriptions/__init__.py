@@ -1,0 +1,1 @@
+"""Ordinary subscriptions, and their administration."""

@@ -1,0 +1,333 @@
+"""Consumes one partition under a durable cursor, which only its newest holder moves.
+
+``core/subscriptions/acks.py`` says how far it is. Acknowledgements go to the cursor's record together: after a second, a
+thousand of them, or at the end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from woodpecker.errors import (
+    Closed,
+    Fenced,
+    InvalidRequest,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.client.read.consume_stream import ConsumeLane
+from woodpecker.streaming.client.read.consumer import Asked
+from woodpecker.streaming.client.read.deliveries import Deliveries
+from woodpecker.streaming.client.read.places import start_at
+from woodpecker.streaming.client.wakeup import Wakeup
+from woodpecker.streaming.core.subscriptions.acks import Acks
+from woodpecker.streaming.core.values import ANYTHING, NO_STOP, Position, Start, StartForm, Where
+from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.requests import CommitCursor, CursorState, OpenCursor
+
+EARLIEST = Start(form=StartForm.EARLIEST)
+COMMIT_MS = 1_000.0
+COMMIT_COUNT = 1_000
+# With a shorter timeout, a commit that the leader delays might never be answered in time.
+DELAYABLE_TIMEOUT_MS = 5_000
+IDLE_COMMIT_MS = (
+    30_000.0  # of a place that moved by itself: it only frees what is kept for the cursor
+)
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class PartitionSubscription:
+    """The part of a ``Subscription`` in one partition. That class documents the methods.
+
+    Args:
+        wake: is called whenever ``poll`` may have something new to return or to raise.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        lane: ConsumeLane,
+        info: ChannelInfo,
+        cursor: str,
+        wake: Callable[[], None],
+    ) -> None:
+        self.name = cursor
+        self._env = env
+        self._lane = lane
+        self._info = info
+        self._wake = wake
+        self._state: CursorState | None = None
+        self._acks: Acks | None = None
+        self._deliveries: Deliveries | None = None
+        self._committed: Position | None = None
+        self._count = 0  # acknowledgements that are not in the record
+        self._wakeup = Wakeup()  # of the committer
+        self._is_full = False  # delivery waits for acknowledgements
+        self._waiting: list[tuple[Position, asyncio.Future[None]]] = []
+        self._committer: asyncio.Task[None] | None = None
+        self._error: WoodpeckerError | None = None
+
+    def __str__(self) -> str:
+        done = self._committed
+        return "not open" if done is None else f"acknowledged below {done.seq}.{done.index}"
+
+    # --- opening and closing ---
+
+    def renewed(self) -> PartitionSubscription:
+        """Return a copy that has never been opened."""
+        return PartitionSubscription(self._env, self._lane, self._info, self.name, self._wake)
+
+    async def look(self) -> CursorState:
+        """Return the stored state without taking over. Raises: NotFound, Unavailable."""
+        info = self._info
+        request = OpenCursor(
+            pchannel=info.pchannel, vcid=info.vcid, cursor=self.name, start=EARLIEST, attach=False
+        )
+        return await ask_owner(self._env, info.pchannel, request, f"subscription {self.name!r}")
+
+    async def confirm(self) -> CursorState:
+        """Return the stored state. Raises: as ``look``; Fenced: another consumer has taken over."""
+        state = await self.look()
+        if self._state is not None and state.generation != self._state.generation:
+            text = f"subscription {self.name!r} was reset or taken over by {state.holder!r}"
+            raise Fenced(f"{text}; subscribe again", outcome="not_written")
+        return state
+
+    async def open(self, start: Start, where: Where | None) -> None:
+        """Create the subscription if it is new, and take it over. A second call has no effect."""
+        if self._state is not None:
+            return
+        token = self._env.runtime.token()
+        request = OpenCursor(
+            pchannel=self._info.pchannel,
+            vcid=self._info.vcid,
+            cursor=self.name,
+            start=start,
+            holder=self._env.name or token,
+            nonce=token,
+            where=where or ANYTHING,
+        )
+        state = await ask_owner(
+            self._env, self._info.pchannel, request, f"subscription {self.name!r}", changes=True
+        )
+        if where is not None and where != state.where:
+            raise InvalidRequest(
+                f"subscription {self.name!r} has another filter, {state.where}: "
+                "give the same one, none, or another name"
+            )
+        self._state = state
+        self._committed = state.done
+        self._acks = Acks(
+            done=state.done, ranges=state.ranges, most=self._env.settings.cursor_ranges
+        )
+        asked = Asked(
+            vcid=self._info.vcid,
+            start=start_at(state.done),
+            stop=NO_STOP,
+            where=state.where,
+            ticks=False,
+        )
+        self._deliveries = Deliveries(self._lane, asked, None)
+        self._deliveries.consumer.on_change = self._changed
+        self._committer = self._env.runtime.spawn(self._commit_always(), "commit a cursor")
+
+    async def close(self) -> None:
+        """Store the acknowledgements and stop. A second call has no effect."""
+        if self._state is None or self._deliveries is None:
+            return
+        committer, self._committer = self._committer, None
+        if committer is None:
+            return
+        await cancel_and_wait(committer)
+        try:
+            if self._error is None:
+                await self._commit()
+        finally:
+            self._over(Closed(f"subscription {self.name!r} is closed: open a new one"))
+            self._deliveries.close()
+
+    # --- delivery ---
+
+    def poll(self) -> list[Message]:
+        """Return the next messages that have arrived, if any. Raises: what has ended it."""
+        acks, deliveries = self._opened
+        self.check()
+        while not acks.is_full:
+            if (delivery := deliveries.poll()) is None:
+                return []
+            if messages := self._take(acks, delivery.messages, delivery.place):
+                return messages
+        if not self._is_full:
+            self._is_full = True
+            _log.warning(
+                "subscription %r waits: %d messages are not acknowledged, with too many gaps "
+                "between; acknowledge the oldest ones (from %s on)",
+                self.name,
+                acks.outstanding,
+                acks.done,
+            )
+        return []
+
+    def _take(self, acks: Acks, messages: list[Message], place: Position) -> list[Message]:
+        """All of a delivery count as handed out at once, so no Progress behind them passes one."""
+        fresh = []
+        for message in messages:
+            if message.is_ephemeral:
+                fresh.append(message)
+                continue
+            position = message.position
+            if not acks.is_known(position):
+                fresh.append(message)
+            acks.delivered(position)
+        acks.progress(place)
+        self._moved(acks)
+        return fresh
+
+    def _changed(self) -> None:
+        """Something came for the consumer: a place without messages counts even if nobody iterates."""
+        acks, deliveries = self._opened
+        consumer = deliveries.consumer
+        place = consumer.take_place()
+        if place is not None:
+            acks.progress(place)
+            self._moved(acks)
+        self._wake()
+
+    # --- acknowledging ---
+
+    def acknowledge(self, message: Message | Position, *, is_through: bool) -> None:
+        """Acknowledge one message, or with ``is_through`` all up to it."""
+        acks, _ = self._opened
+        self.check()
+        if isinstance(message, Message) and message.is_ephemeral:
+            return
+        position = message if isinstance(message, Position) else message.position
+        try:
+            if is_through:
+                acks.ack_through(position)
+            else:
+                acks.ack(position)
+        except KeyError:
+            text = f"{position} was not delivered by subscription {self.name!r} since it was opened"
+            raise InvalidRequest(text) from None
+        self._count += 1
+        if self._count in (1, COMMIT_COUNT):
+            self._wakeup.wake()
+        self._moved(acks)
+
+    def _moved(self, acks: Acks) -> None:
+        if self._is_full and not acks.is_full:
+            self._is_full = False
+            self._wake()
+        done = acks.done
+        for place, future in self._waiting:
+            if place < done and not future.done():
+                future.set_result(None)
+
+    # --- looking ---
+
+    @property
+    def position(self) -> Position:
+        """The position below which everything is acknowledged."""
+        return self._opened[0].done
+
+    @property
+    def lag(self) -> int:
+        """The number of log entries behind ``position``."""
+        acks, deliveries = self._opened
+        tail, done = deliveries.consumer.tail, acks.done
+        is_behind_one = done.index > 0 and not acks.outstanding  # that one is done with, too
+        return 0 if tail is None else max(0, tail.seq - done.seq - is_behind_one)
+
+    async def wait_until(self, position: Position) -> None:
+        """Wait until everything up to and including ``position`` is acknowledged."""
+        acks, _ = self._opened
+        self.check()
+        if position < acks.done:
+            return
+        self._lane.ask_progress(self._info.vcid)
+        entry = (position, asyncio.get_running_loop().create_future())
+        self._waiting.append(entry)
+        try:
+            await entry[1]
+        finally:
+            self._waiting.remove(entry)
+
+    # --- the record ---
+
+    async def _commit_always(self) -> None:
+        now_ms = self._env.runtime.monotonic_ms
+        due_ms = now_ms() + COMMIT_MS
+        has_time = self._env.timeout_ms >= DELAYABLE_TIMEOUT_MS
+        while True:
+            if not self._count:
+                await self._wakeup.wait(IDLE_COMMIT_MS)
+                due_ms = now_ms() + COMMIT_MS
+            if 0 < self._count < COMMIT_COUNT and (left_ms := due_ms - now_ms()) > 0:
+                await self._wakeup.wait(left_ms)
+            # What is acknowledged during this commit must not wait a whole interval after it.
+            due_ms = now_ms() + COMMIT_MS
+            try:
+                await self._commit(can_wait=has_time and self._count < COMMIT_COUNT)
+            except Fenced as error:
+                self._over(error)
+                return
+            except (Unavailable, OutcomeUnknown) as error:
+                _log.warning(
+                    "the position of subscription %r could not be stored: %s; trying again",
+                    self.name,
+                    error,
+                )
+                self._count = max(1, self._count)
+            except WoodpeckerError as error:
+                self._over(error)
+                return
+
+    async def _commit(self, *, can_wait: bool = False) -> None:
+        acks, _ = self._opened
+        if not self._count and acks.done == self._committed:
+            return
+        assert self._state is not None
+        counted, done = self._count, acks.done
+        request = CommitCursor(
+            pchannel=self._info.pchannel,
+            vcid=self._info.vcid,
+            cursor=self.name,
+            generation=self._state.generation,
+            done=done,
+            ranges=acks.ranges,
+            can_wait=can_wait,
+        )
+        what = f"subscription {self.name!r}"
+        await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
+        self._count -= counted
+        self._committed = done
+
+    def _over(self, error: WoodpeckerError) -> None:
+        """Nothing more is delivered or stored."""
+        if self._error is None:
+            self._error = error
+        if self._deliveries is not None:
+            self._deliveries.consumer.end(error)
+        for _, future in self._waiting:
+            if not future.done():
+                future.set_exception(error)
+
+    def check(self) -> None:
+        """Raise the error that has ended it, if any."""
+        if self._error is not None:
+            raise self._error
+
+    @property
+    def _opened(self) -> tuple[Acks, Deliveries]:
+        if self._acks is None or self._deliveries is None:
+            raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
+        return self._acks, self._deliveries

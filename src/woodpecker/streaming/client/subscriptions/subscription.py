@@ -1,0 +1,292 @@
+"""An ordinary subscription, which has a cursor of the same name in each partition."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import Self
+
+from woodpecker.core.ids import check_name
+from woodpecker.errors import (
+    Closed,
+    InvalidRequest,
+    NotFound,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.waves import together
+from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.layout import RETRY_MS, Layout
+from woodpecker.streaming.client.messages import Message, tell_partition
+from woodpecker.streaming.client.read.consume_stream import ConsumeLane
+from woodpecker.streaming.client.subscriptions.partition import EARLIEST, PartitionSubscription
+from woodpecker.streaming.client.wakeup import Turns
+from woodpecker.streaming.core.values import Position, Start, Where
+from woodpecker.streaming.requests import Channel as ChannelInfo
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class Subscription:
+    """An async iterator over the unacknowledged messages of a subscription.
+
+    Use the result of ``Channel.subscribe`` in ``async with``. Messages that are delivered but not
+    acknowledged are delivered again to the next consumer.
+
+    Only one task may iterate, but any number may acknowledge. A cancellation loses nothing.
+    Iterating raises the errors of ``Consumption``, and ``Fenced`` if another consumer has taken
+    over.
+
+    Attributes:
+        name: The name of the subscription.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        lane: ConsumeLane,
+        info: ChannelInfo,
+        cursor: str,
+        start: Start,
+        where: Where | None,
+        *,
+        layout: Layout | None = None,
+        lane_of: Callable[[str], ConsumeLane] | None = None,
+    ) -> None:
+        """Internal: use ``Channel.subscribe`` instead."""
+        self.name = check_name(cursor, "cursor")
+        self._env = env
+        self._lane_of = lane_of or (lambda _pchannel: lane)
+        self._layout = layout or Layout(env, [info], is_whole=False)
+        self._start = start
+        self._where = where
+        self._turns = Turns()
+        self._parts: list[PartitionSubscription] = []
+        self._add_parts()
+        self._open_count = 0  # the parts up to this one are open
+        self._messages: Iterator[Message] = iter(())
+        self._source = self._parts[0]  # where those messages are from
+        self._tasks = TaskSet(env.runtime)
+        self._opening = asyncio.Lock()
+        self._error: WoodpeckerError | None = None
+
+    def __repr__(self) -> str:
+        state = f"{len(self._parts)} partitions" if self._parts[1:] else self._parts[0]
+        return f"<Subscription {self.name!r} of channel {self._layout.first.name!r}, {state}>"
+
+    # --- opening and closing ---
+
+    async def open(self) -> Self:
+        """Create the subscription if it is new, and take it over from any other consumer.
+
+        ``async with`` calls this method. A second call has no effect.
+
+        Raises:
+            InvalidRequest: The name is invalid, or the subscription has a different filter.
+            NotFound: The channel was deleted.
+            Unavailable: No leader answered in time.
+        """
+        async with self._opening:
+            if self._open_count:
+                return self
+            try:
+                await self._open_known()
+                while await self._layout.added_beyond(self._open_count, self.name):
+                    await self._open_added()
+            except BaseException:
+                # Nothing has been delivered, so the caller may try again with new parts.
+                with suppress(WoodpeckerError):
+                    await together(PartitionSubscription.close, self._parts)
+                self._open_count = 0
+                self._turns.ready.clear()
+                self._parts = [part.renewed() for part in self._parts]
+                self._source = self._parts[0]
+                raise
+            self._layout.followers[self] = Subscription._on_growth
+        return self
+
+    async def _open_known(self) -> None:
+        layout = self._layout
+        await layout.catch_up()
+        layout.check_places(self._start)
+        self._add_parts()
+        first, *others = self._parts
+        stored = None
+        if others or layout.is_first_alone:
+            with suppress(NotFound):
+                stored = await first.look()
+        if stored is not None:
+            await first.open(self._start, self._where)
+            await self._inherit(others, stored.where)
+        else:
+            if layout.is_first_alone:
+                await layout.confine(self.name)
+            # Partition 0 comes last, so that it proves that the others have the subscription [C150].
+            await together(lambda part: part.open(self._start, self._where), others)
+            await first.open(self._start, self._where)
+        self._open_count = len(self._parts)
+
+    async def _open_added(self) -> None:
+        while self._open_count < len(self._layout.partitions):
+            # A consumer that was replaced must not take the new partitions from its successor.
+            stored = await self._parts[0].confirm()
+            self._add_parts()
+            await self._inherit(self._parts[self._open_count :], stored.where)
+            self._open_count = len(self._parts)
+
+    async def _inherit(self, parts: Sequence[PartitionSubscription], where: Where) -> None:
+        """Open further partitions of an existing subscription, to which ``start`` never applies."""
+
+        async def open_one(part: PartitionSubscription) -> None:
+            try:
+                await part.open(EARLIEST, where)
+            except InvalidRequest:
+                # Earlier versions could leave an added partition without the filter.
+                await part.open(EARLIEST, self._where)
+
+        await together(open_one, parts)
+
+    def _add_parts(self) -> None:
+        for info in self._layout.partitions[len(self._parts) :]:
+            lane = self._lane_of(info.pchannel)
+            wake = partial(self._turns.wake, len(self._parts))
+            self._parts.append(PartitionSubscription(self._env, lane, info, self.name, wake))
+
+    def _on_growth(self) -> None:
+        self._tasks.spawn(self._follow(), f"new partitions of {self.name}")
+
+    async def _follow(self) -> None:
+        async with self._opening:
+            while self._error is None:
+                try:
+                    await self._open_added()
+                    return
+                except (Unavailable, OutcomeUnknown) as error:
+                    _log.warning("a new partition cannot be read yet: %s; trying again", error)
+                    await self._env.runtime.sleep_ms(RETRY_MS)
+                except WoodpeckerError as error:
+                    self._error = error
+                    self._turns.wakeup.wake()
+
+    async def close(self) -> None:
+        """Store the acknowledgements and close the subscription. A second call has no effect.
+
+        Raises:
+            Fenced: Another consumer has taken over, so the acknowledgements were not stored.
+            Unavailable: No leader answered in time.
+        """
+        self._layout.followers.pop(self, None)
+        await cancel_and_wait(*self._tasks)
+        await together(PartitionSubscription.close, self._parts)
+
+    async def __aenter__(self) -> Self:
+        return await self.open()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if error is None:
+            await self.close()
+        else:
+            with suppress(WoodpeckerError):  # the block's own failure is the one to tell
+                await self.close()
+
+    # --- delivery ---
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Message:
+        self._source.check()
+        ready = self._turns.ready
+        while (message := next(self._messages, None)) is None:
+            if self._error is not None:
+                raise self._error
+            if not self._open_count:
+                raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
+            if not ready:
+                await self._turns.wait()
+                continue
+            number = next(iter(ready))
+            self._source = self._parts[number]
+            if messages := self._source.poll():
+                ready.move_to_end(number)
+                if number:
+                    tell_partition(messages, number)
+                self._messages = iter(messages)
+            else:
+                del ready[number]
+        return message
+
+    # --- acknowledging ---
+
+    async def ack(self, message: Message | Position) -> None:
+        """Acknowledge one message.
+
+        You can acknowledge messages in any order, and acknowledging one twice does no harm.
+
+        The call returns at once. The acknowledgement is stored within a second, or within two if the
+        service writes directly to a bucket. Closing the subscription stores it at once.
+        With several partitions, pass the message and not its position.
+
+        Raises:
+            InvalidRequest: This subscription did not deliver the message.
+            Fenced: Another consumer has taken over.
+            Closed: The subscription is not open.
+        """
+        part = self._source if len(self._parts) == 1 else self._part_of(message)
+        part.acknowledge(message, is_through=False)
+
+    async def ack_through(self, message: Message | Position) -> None:
+        """Acknowledge a message and all earlier ones in its partition. It works like ``ack``."""
+        part = self._source if len(self._parts) == 1 else self._part_of(message)
+        part.acknowledge(message, is_through=True)
+
+    def _part_of(self, message: Message | Position) -> PartitionSubscription:
+        return self._only if isinstance(message, Position) else self._parts[message.partition]
+
+    # --- looking ---
+
+    @property
+    def position(self) -> Position:
+        """The position below which everything is acknowledged. The next consumer starts there.
+
+        Raises:
+            InvalidRequest: The subscription covers several partitions.
+        """
+        return self._only.position
+
+    @property
+    def lag(self) -> int:
+        """The number of log entries between ``position`` and the latest known end of the log.
+
+        This includes the entries of other channels in the same log, which ``Channel.lag`` omits.
+        """
+        return sum(part.lag for part in self._parts[: self._open_count or 1])
+
+    async def wait_until(self, position: Position) -> None:
+        """Wait until this consumer has acknowledged everything up to and including ``position``.
+
+        Use it to find out when your own writes have been processed. Another task must iterate and
+        acknowledge meanwhile.
+
+        Raises:
+            InvalidRequest: The subscription covers several partitions.
+            Fenced: Another consumer has taken over.
+            Closed: The subscription is not open.
+        """
+        await self._only.wait_until(position)
+
+    @property
+    def _only(self) -> PartitionSubscription:
+        self._layout.require_one("a position")
+        return self._parts[0]

@@ -1,0 +1,1 @@
+"""Producers, from a user's call to the stream that carries its batch."""

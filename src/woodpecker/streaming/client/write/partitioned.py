@@ -1,0 +1,174 @@
+"""The producer of a whole channel, which chooses a partition for each message."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable
+from typing import Self
+
+from woodpecker.errors import Overloaded, Unavailable, WoodpeckerError
+from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
+from woodpecker.runtime.waves import together
+from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import RETRY_MS, Layout
+from woodpecker.streaming.client.messages import Item, Message, Payload, as_items, as_message
+from woodpecker.streaming.client.write.producer import Producer, Transaction
+from woodpecker.streaming.core.channels.partitioning import partition_of
+from woodpecker.streaming.core.values import Position
+
+STICK_BYTES = 16 << 10  # of messages without a key, before they go to another partition
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class PartitionedProducer(Producer):
+    """Sends each key to one partition, as Kafka's clients do, and other messages to each in turn.
+
+    It is itself the producer of partition 0, so a channel with one partition pays nothing for it.
+    """
+
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout, name: str | None) -> None:
+        super().__init__(env, lanes.produce(layout.first.pchannel), layout.first, name)
+        self._lanes = lanes
+        self._layout = layout
+        self._parts: list[Producer] = [self]
+        self._tasks = TaskSet(env.runtime)
+        self._adding = asyncio.Lock()
+        self._keeps_to_first = False
+        self._at = 0  # the partition for messages without a key
+        self._sent_bytes = 0  # there
+
+    def __repr__(self) -> str:
+        count = len(self._layout.partitions)
+        if count == 1:
+            return super().__repr__()
+        return f"<Producer of channel {self._info.name!r} with {count} partitions>"
+
+    async def open(self) -> Self:
+        """See ``Producer``."""
+        if self._session is not None:
+            return await super().open()
+        await self._layout.catch_up()
+        if self.name and self._info.partitions > 1:
+            self._session_name = f"{self.name}:0"
+        try:
+            await super().open()
+            await self._open_added()
+            await self._fence_other_name()
+        except BaseException:
+            await self._leave()
+            raise
+        # A named producer may have been replaced without knowing it. By opening a new partition,
+        # it would fence its successor there.
+        if self.name is None:
+            self._layout.followers[self] = PartitionedProducer._on_growth
+        return self
+
+    async def _fence_other_name(self) -> None:
+        """Fence a predecessor that knew the channel with another number of partitions.
+
+        In partition 0, the name ends in ":0" only if the handle was opened with several partitions.
+        """
+        # Where names are not scoped to channels, this could fence the producer of another channel.
+        is_scoped = self.session.producer != self._session_name
+        if self.name and len(self._parts) > 1 and is_scoped:
+            other = f"{self.name}:0" if self._session_name == self.name else self.name
+            fencer = await Producer(self._env, self._lane, self._info, other).open()
+            await fencer.close()
+
+    async def _open_added(self) -> None:
+        while infos := self._layout.partitions[len(self._parts) :]:
+            added = [
+                Producer(
+                    self._env,
+                    self._lanes.produce(info.pchannel),
+                    info,
+                    self.name and f"{self.name}:{number}",
+                )
+                for number, info in enumerate(infos, len(self._parts))
+            ]
+            try:
+                await together(Producer.open, added)
+            except BaseException:
+                await together(Producer.close, added)
+                raise
+            self._parts += added
+            self._at = int(self._env.runtime.random() * len(self._parts))
+            self._route = None if self._keeps_to_first else self._part_for
+
+    def _on_growth(self) -> None:
+        self._tasks.spawn(self._follow(), f"new partitions of {self._info.name}")
+
+    async def _follow(self) -> None:
+        async with self._adding:
+            while not self._keeps_to_first:
+                try:
+                    await self._open_added()
+                except (Unavailable, Overloaded):
+                    await self._env.runtime.sleep_ms(RETRY_MS)
+                    continue
+                except WoodpeckerError as error:
+                    _log.warning("a producer does not use the new partitions: %s", error)
+                return
+
+    async def close(self) -> None:
+        """See ``Producer``."""
+        if self._session is not None and not self._is_closed:
+            try:
+                await self.flush()
+            finally:
+                await self._leave()
+
+    async def _leave(self) -> None:
+        self._layout.followers.pop(self, None)
+        try:
+            await cancel_and_wait(*self._tasks)
+        finally:
+            await together(Producer._leave, self._parts)  # noqa: SLF001  its own base class
+
+    async def send_many(
+        self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
+    ) -> list[Position]:
+        """See ``Producer``. Raises: InvalidRequest: they are of several partitions."""
+        if self._keeps_to_first:
+            return await super().send_many(messages, ephemeral=ephemeral)
+        batch, part = as_items(messages), self._parts[0]
+        keys = {None if isinstance(item, bytes) else item.key for item in batch}
+        if len(keys) > 1 or None in keys:
+            self._need_one("a batch with no common key")
+        elif batch and self._route is not None:
+            part = self._route(batch[0])
+        return await Producer.send_many(part, batch, ephemeral=ephemeral)
+
+    async def flush(self) -> None:
+        """See ``Producer``."""
+        await together(Producer.flush, self._parts)
+
+    async def ready(self) -> None:
+        """See ``Producer``: all partitions have room."""
+        await together(Producer.ready, self._parts)
+
+    def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
+        """See ``Producer``."""
+        self._need_one("a transaction")
+        return super().transaction(keep_alive_s=keep_alive_s)
+
+    def _need_one(self, what: str) -> None:
+        """Let a program that opened the channel with one partition continue there, or refuse.
+
+        All later messages then go to partition 0 too, so that each key stays in order.
+        """
+        if self._info.partitions > 1:
+            self._layout.require_one(what)
+        self._keeps_to_first, self._route = True, None
+
+    def _part_for(self, item: Item) -> Producer:
+        message = as_message(item)
+        if message.key is not None:
+            return self._parts[partition_of(message.key, len(self._parts))]
+        if self._sent_bytes >= STICK_BYTES:
+            self._at, self._sent_bytes = (self._at + 1) % len(self._parts), 0
+        self._sent_bytes += message.size_bytes
+        return self._parts[self._at]

@@ -1,0 +1,512 @@
+"""The producer through which users send messages to one channel."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
+from types import TracebackType
+from typing import Any, Self
+
+from woodpecker.errors import (
+    Aborted,
+    Closed,
+    InvalidRequest,
+    Overloaded,
+    Unavailable,
+    WoodpeckerError,
+)
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
+from woodpecker.streaming.client.messages import (
+    MESSAGE_OVERHEAD_BYTES,
+    Item,
+    Message,
+    Payload,
+    PropertyInput,
+    Text,
+    as_bytes,
+    as_item,
+    as_items,
+    as_message,
+    checked_size,
+)
+from woodpecker.streaming.client.write.in_flight import NO_TXN
+from woodpecker.streaming.client.write.large import send_large
+from woodpecker.streaming.client.write.produce_stream import ProduceLane
+from woodpecker.streaming.client.write.session import ProducerSession, Result
+from woodpecker.streaming.core.values import Position
+from woodpecker.streaming.requests import Channel as ChannelInfo
+
+LEAST_KEEP_ALIVE_S, MOST_KEEP_ALIVE_S = 1.0, 60.0
+
+
+class Producer:
+    """Sends messages to one channel, as returned by ``Channel.producer``.
+
+    Use it in ``async with``. The producer retries after failures and changes of leader, and never
+    writes a message twice. If it cannot find out in time whether a message was written, the call
+    raises ``OutcomeUnknown``. That message is stored at most once, and never after a later message
+    of this producer in its partition.
+
+    The producer stays usable after such a timeout, with three exceptions: it has a name, messages
+    from ``submit`` were pending, or the message was above 4 MiB or part of a transaction. It then
+    ends, and you need a new one.
+
+    Any number of tasks of one event loop may share a producer. Within a partition, messages keep
+    the order of the calls. It is not thread-safe.
+
+    Attributes:
+        name: The name that was given to ``Channel.producer``, or None.
+    """
+
+    def __init__(
+        self, env: Environment, lane: ProduceLane, info: ChannelInfo, name: str | None
+    ) -> None:
+        if name is not None and not (isinstance(name, str) and name):
+            raise InvalidRequest(
+                f"a producer's name is a non-empty str, not {name!r}; None is for one without a name"
+            )
+        if name is not None:
+            as_bytes(name, "a producer's name")
+        self.name = self._session_name = name
+        self._env = env
+        self._lane = lane
+        self._info = info
+        self._session: ProducerSession | None = None
+        self._is_closed = False
+        # With several partitions, this returns the producer for a message's partition.
+        self._route: Callable[[Item], Producer] | None = None
+
+    def __repr__(self) -> str:
+        name = "" if self.name is None else f" {self.name!r}"
+        state = ", closed" if self._is_closed else "" if self._session else ", not open"
+        return f"<Producer{name} of channel {self._info.name!r}{state}>"
+
+    @property
+    def session(self) -> ProducerSession:
+        """Internal: the state that transactions use. Raises ``Closed`` unless it is open."""
+        if self._is_closed:
+            raise Closed("this producer is closed: open a new one")
+        if self._session is None:
+            raise Closed(f"this producer is not open: {HOW_TO_OPEN}")
+        return self._session
+
+    # --- opening and closing ---
+
+    async def open(self) -> Self:
+        """Register the producer with the channel's leader.
+
+        ``async with`` calls this method. A second call has no effect. If the call is cancelled, an
+        earlier producer with the same name may already be fenced.
+
+        Raises:
+            NotFound: The channel was deleted.
+            InvalidRequest: The service refused the producer.
+            Unavailable: No leader answered in time.
+        """
+        if self._session is not None:
+            self.session.check()
+            return self
+        session = self._lane.open(self._info.name, self._info.vcid, self._session_name)
+        self._session = session
+        self._env.senders.add(session)
+        try:
+            async with asyncio.timeout(self._env.timeout_ms / 1000):
+                await session.opened
+        except TimeoutError:
+            await self._leave()
+            seconds = self._env.timeout_ms / 1000
+            text = f"no leader served channel {self._info.name!r} within {seconds:g} s"
+            raise Unavailable(f"{text}: {self._lane.reason(self._info.vcid)}") from None
+        except BaseException:
+            await self._leave()
+            raise
+        return self
+
+    async def close(self) -> None:
+        """Wait for all queued messages, and close the producer. A second call has no effect.
+
+        If any of those messages fails, this raises the first error. If the call is cancelled, the
+        messages that are not yet acknowledged may or may not be written.
+        """
+        if self._session is None or self._is_closed:
+            return
+        try:
+            await self._session.flush()
+        finally:
+            await self._leave()
+
+    async def _leave(self) -> None:
+        self._is_closed = True
+        if self._session is not None:
+            self._env.senders.discard(self._session)
+            await self._lane.leave(self._session)
+
+    async def __aenter__(self) -> Self:
+        return await self.open()
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        if error is None:
+            await self.close()
+        elif isinstance(error, Exception):
+            with suppress(WoodpeckerError):  # the block's own failure is the one to tell
+                await self.close()
+        else:  # cancelled: whoever did it does not want to wait
+            await self._leave()
+
+    # --- sending ---
+
+    async def send(
+        self,
+        payload: Payload | Message,
+        *,
+        key: Text | None = None,
+        properties: PropertyInput | None = None,
+        type: str | None = None,
+        ephemeral: bool = False,
+    ) -> Position | Any:  # noqa: ANN401 -- None if ephemeral; other callers need no check for it
+        """Send one message, and return its position once it is durable.
+
+        If the producer's queue of pending messages is full, the call waits for room. If the call is
+        cancelled, the message may still be written, and the producer stays usable.
+
+        Args:
+            payload: Up to 64 MiB of bytes, or a ``Message``. A payload above 4 MiB is sent in
+                pieces.
+            key, properties, type: The same as in ``Message``. They cannot be combined with a
+                ``Message`` as the payload.
+            ephemeral: Deliver the message only to consumers that are connected now, and do not
+                store it. The call then returns None.
+        Raises:
+            InvalidRequest: The message is invalid.
+            NotFound: The channel was deleted.
+            NotWritten, Overloaded: The message was not written, although it was retried until the
+                client's ``timeout_s`` ran out.
+            OutcomeUnknown: The message may have been written, or may still be written.
+            ProducerExpired: The message may have been written, and the producer has ended.
+            Fenced: This producer has ended, because a newer one has the same name. The error's
+                attribute ``outcome`` tells what is known about the message.
+            Closed: The producer is not open, or has ended.
+        """
+        message = self.message(payload, key, properties, type)
+        if self._route is not None and (other := self._route(message)) is not self:
+            return await other.send(message, ephemeral=ephemeral)
+        session = self.session
+        if self._is_large(message) and not ephemeral:
+            message = as_message(message)
+            message.check(self._env.settings)
+            return await send_large(self._env, session, message)
+        size_bytes = self.check_batch([message])
+        await session.room.enter(size_bytes)
+        result = await self._put([message], size_bytes, is_open=True, ephemeral=ephemeral)
+        assert not isinstance(result, list)
+        return result
+
+    async def delete(self, key: Text) -> Position:
+        """Send a tombstone, which deletes a key in a compacted channel. It works like ``send``."""
+        return await self.send(Message.tombstone(key))
+
+    async def send_many(
+        self, messages: Iterable[Payload | Message], *, ephemeral: bool = False
+    ) -> list[Position]:
+        """Send messages atomically, and return their consecutive positions once they are durable.
+
+        The batch may hold up to 16 MiB and 100,000 messages. In a channel with several partitions,
+        all messages of the batch must have the same key. An ephemeral batch returns an empty list.
+        Errors and cancellation work as in ``send``.
+        """
+        batch = as_items(messages)
+        session = self.session
+        if not batch:
+            return []
+        size_bytes = self.check_batch(batch)
+        await session.room.enter(size_bytes)
+        result = await self._put(
+            batch, size_bytes, count=len(batch), is_open=False, ephemeral=ephemeral
+        )
+        return result if isinstance(result, list) else []
+
+    def submit(
+        self,
+        payload: Payload | Message,
+        *,
+        key: Text | None = None,
+        properties: PropertyInput | None = None,
+        type: str | None = None,
+    ) -> asyncio.Future[Position]:
+        """Queue one message, and return a future that gives its position once it is durable.
+
+        The arguments and errors are those of ``send``, except that there is no ``ephemeral``. An
+        error that occurs after the message was queued is set on the future. If you cancel the
+        future, the message may still be written. If the producer has ended, the call raises the
+        error that ended it.
+
+        Raises:
+            Overloaded: The queue is full. Await ``ready()`` and submit the message again.
+            InvalidRequest: The message is invalid or larger than 4 MiB. Use ``send`` for a larger
+                message.
+        """
+        message = self.message(payload, key, properties, type)
+        if self._route is not None and (other := self._route(message)) is not self:
+            return other.submit(message)
+        session = self.session
+        session.check()
+        if isinstance(message, bytes) and (joined := session.join(message)) is not None:
+            return joined
+        if self._is_large(message):
+            raise InvalidRequest(
+                f"{as_message(message)!r} is too large to be submitted: use send()"
+            )
+        size_bytes = self.check_batch([message])
+        if not session.room.take(size_bytes):
+            session.room.refuse(size_bytes)
+            text = f"{session.room.taken_bytes} of {session.room.limit_bytes} bytes are queued"
+            raise Overloaded(f"{session.what}: {text}; await ready(), then submit again")
+        future: asyncio.Future[Any] = self._put([message], size_bytes, is_open=True)
+        session.window.waiting[-1].is_submitted = True
+        return future
+
+    async def flush(self) -> None:
+        """Wait until all queued messages are durable, or raise the first error among them."""
+        await self.session.flush()
+
+    async def ready(self) -> None:
+        """Wait until the queue has room. If the producer has ended, raise the reason."""
+        session = self.session
+        await session.room.ready()
+        session.check()
+
+    def transaction(self, *, keep_alive_s: float = 10.0) -> Transaction:
+        """Return a transaction, to use in ``async with``.
+
+        Args:
+            keep_alive_s: The leader aborts the transaction if it gets no heartbeat for this long.
+                The range is 1 to 60.
+        Raises:
+            InvalidRequest: ``keep_alive_s`` is out of range, or this producer writes to several
+                partitions. To get a producer for one partition, call
+                ``channel.partition(number).producer()``.
+        """
+        return Transaction(self, keep_alive_s)
+
+    # --- for transactions ---
+
+    def message(
+        self,
+        payload: Payload | Message,
+        key: Text | None,
+        properties: PropertyInput | None,
+        type_: str | None,
+    ) -> Item:
+        """Internal: combine the arguments of ``send`` into one message, or raise InvalidRequest."""
+        if not isinstance(payload, Message):
+            if type(payload) is bytes and (key, properties, type_) == (None, None, None):
+                return payload
+            return Message(payload, key=key, properties=properties, type=type_)
+        if key is not None or properties is not None or type_ is not None:
+            raise InvalidRequest("key, properties and type belong in the Message that is given")
+        return payload
+
+    def check_batch(self, messages: list[Item]) -> int:
+        """Internal: return the size of a batch, or raise InvalidRequest if it exceeds a limit."""
+        settings = self._env.settings
+        if len(messages) > settings.batch_max_messages:
+            raise InvalidRequest(
+                f"a batch of {len(messages)} messages is larger than {settings.batch_max_messages}: "
+                "send it in parts, in a transaction if they belong together"
+            )
+        size_bytes = checked_size(messages, settings)
+        # The overhead of each message counts in the queue, but not against the limit.
+        own_bytes = size_bytes - MESSAGE_OVERHEAD_BYTES * len(messages)
+        if own_bytes > settings.batch_max_bytes:
+            raise InvalidRequest(
+                f"a batch of {own_bytes} bytes is larger than {settings.batch_max_bytes}: "
+                "send it in parts, in a transaction if they belong together"
+            )
+        return size_bytes
+
+    def keep_alive(self, txn: int) -> None:
+        """Internal: send a heartbeat for a transaction."""
+        self._lane.keep_alive(self.session, txn)
+
+    def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Internal: start a task for a transaction."""
+        return self._env.runtime.spawn(work, name)
+
+    async def sleep_ms(self, delay_ms: float) -> None:
+        """Internal: sleep on the client's clock."""
+        await self._env.runtime.sleep_ms(delay_ms)
+
+    # --- inside ---
+
+    def _is_large(self, item: Item) -> bool:
+        payload = item if isinstance(item, bytes) else item.payload
+        return len(payload) > self._env.settings.chunk_from_bytes
+
+    def _put(
+        self,
+        messages: list[Item],
+        size_bytes: int,
+        *,
+        count: int | None = None,
+        is_open: bool,
+        ephemeral: bool = False,
+    ) -> asyncio.Future[Result]:
+        """Send a draft for which room was taken."""
+        session = self._session
+        assert session is not None
+        draft = session.draft(messages, size_bytes)
+        draft.is_open, draft.ephemeral = is_open, ephemeral
+        return session.put(draft, count)
+
+
+class Transaction:
+    """Messages of one partition that are delivered together or not at all.
+
+    Use the result of ``Producer.transaction`` in ``async with``. The transaction commits at the end
+    of the block, and aborts if an exception leaves the block. While the block runs, a heartbeat is
+    sent every ``keep_alive_s / 3`` seconds. Any number of tasks of one event loop may share the
+    transaction.
+
+    A producer can have eight open transactions. If you start a ninth, ``async with`` waits for one
+    of the eight to end. It raises ``Overloaded`` if none ends within the client's ``timeout_s``.
+
+    Attributes:
+        position: The position of the transaction's first message. It is None before the commit,
+            and for an empty transaction.
+    """
+
+    def __init__(self, producer: Producer, keep_alive_s: float) -> None:
+        if not LEAST_KEEP_ALIVE_S <= keep_alive_s <= MOST_KEEP_ALIVE_S:
+            raise InvalidRequest(f"keep_alive_s {keep_alive_s:g} is not between 1 and 60 seconds")
+        self.position: Position | None = None
+        self._producer = producer
+        self._number = NO_TXN  # until its first batch
+        self._keep_alive_ms = int(keep_alive_s * 1000)
+        self._error: WoodpeckerError | None = None  # the first failure: nothing can be committed
+        self._is_over = True  # not begun
+        self._beats: asyncio.Task[None] | None = None
+
+    def __repr__(self) -> str:
+        state = f"committed at seq {self.position.seq}" if self.position else "not committed"
+        return f"<Transaction of {self._producer!r}, {state}>"
+
+    @property
+    def _has_begun(self) -> bool:
+        return self._number != NO_TXN
+
+    async def send(
+        self,
+        payload: Payload | Message,
+        *,
+        key: Text | None = None,
+        properties: PropertyInput | None = None,
+        type: str | None = None,
+    ) -> None:
+        """Add one message, and wait until it is stored. It gets its position at the commit.
+
+        If the call is cancelled, the message may still be part of the transaction. Let the
+        cancellation propagate out of the ``async with`` block, which aborts the transaction. The
+        arguments are those of ``Producer.send``, except that there is no ``ephemeral``. The call
+        can raise the errors of ``Producer.send``, and also ``Aborted``.
+
+        Raises:
+            Aborted: The transaction was aborted. Run all of it again.
+        """
+        message = self._producer.message(payload, key, properties, type)
+        await self._send([message])
+
+    async def send_many(self, messages: Iterable[Payload | Message]) -> None:
+        """Add several messages, and wait until they are stored. It works like ``send``."""
+        await self._send(list(map(as_item, messages)))
+
+    async def _send(self, messages: list[Item]) -> None:
+        if not messages:
+            return
+        size_bytes = self._producer.check_batch(messages)
+        await self._producer.session.room.enter(size_bytes)
+        try:
+            await self._put(messages, size_bytes)
+        except WoodpeckerError as error:
+            self._error = self._error or error
+            raise
+
+    def _put(
+        self, messages: list[Item], size_bytes: int, *, commit: bool = False, abort: bool = False
+    ) -> asyncio.Future[object]:
+        session = self._producer.session
+        if self._is_over and not (commit or abort):
+            session.room.leave(size_bytes)
+            raise Closed(
+                "this transaction is not open: begin one using `with` (`async with` for asyncio)"
+            )
+        draft = session.draft(messages, size_bytes)
+        if not self._has_begun:
+            self._number = session.number_transaction()
+            draft.begin, draft.keep_alive_ms = True, self._keep_alive_ms
+        draft.txn, draft.commit, draft.abort = self._number, commit, abort
+        draft.is_open = not (commit or abort)
+        return session.put(draft)  # type: ignore[return-value]  # whatever its result is
+
+    async def __aenter__(self) -> Self:
+        """Begin; waits while the producer has as many open transactions as it may have.
+
+        Raises: Overloaded: none of those ended within the client's ``timeout_s``.
+        """
+        if self._beats is not None:
+            raise InvalidRequest("a transaction is used once: begin a new one")
+        await self._producer.session.begin_transaction()
+        self._is_over = False
+        self._beats = self._producer.spawn(self._beat(), "keep a transaction alive")
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._is_over = True
+        try:
+            if not self._has_begun:
+                return
+            if error is not None or self._error is not None:
+                self._abort()
+            if error is None:
+                await self._commit()
+        finally:
+            await self._end()
+
+    async def _commit(self) -> None:
+        if self._error is not None:
+            raise self._error
+        try:
+            position = await self._put([], 0, commit=True)
+        except Aborted:
+            raise
+        except BaseException:
+            self._abort()
+            raise
+        assert isinstance(position, Position)
+        self.position = position
+
+    def _abort(self) -> None:
+        """Say so and do not wait: without it the transaction ends when its keep-alive has passed."""
+        with suppress(WoodpeckerError):
+            self._put([], 0, abort=True)
+
+    async def _end(self) -> None:
+        self._producer.session.end_transaction(self._number)
+        await cancel_and_wait(self._beats)
+
+    async def _beat(self) -> None:
+        while True:
+            await self._producer.sleep_ms(self._keep_alive_ms / 3)
+            if self._has_begun:
+                self._producer.keep_alive(self._number)

@@ -1,0 +1,369 @@
+"""The session of one producer: its drafts, and the callers that wait for their outcome."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from copy import copy
+from enum import Enum, auto
+from typing import Any
+
+from woodpecker.errors import Closed, NotWritten, OutcomeUnknown, Overloaded, WoodpeckerError
+from woodpecker.streaming.client.connection.failures import as_error, unknown, unwritten
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.messages import MESSAGE_OVERHEAD_BYTES, Item
+from woodpecker.streaming.client.write.byte_semaphore import ByteSemaphore
+from woodpecker.streaming.client.write.in_flight import NO_TXN, Draft, InFlightWindow
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.values import Position, positions
+from woodpecker.streaming.frames import Ack, Attach, Attached
+
+QUEUE_BYTES = 32 << 20
+
+Result = Position | list[Position] | None
+
+
+class Waiter:
+    """A caller that waits for ``count`` messages of a draft, from the index ``first`` on.
+
+    If ``count`` is None, the caller waits for one message and gets a position instead of a list.
+    """
+
+    __slots__ = ("count", "first", "future")
+
+    def __init__(self, future: asyncio.Future[Result], first: int, count: int | None) -> None:
+        self.future = future
+        self.first = first
+        self.count = count
+
+    def resolve(self, draft: Draft, ack: Ack, term: int) -> None:
+        """Complete the future, now that the draft is acknowledged."""
+        if self.future.done():
+            return
+        if draft.ephemeral or (draft.txn != NO_TXN and not draft.commit):
+            self.future.set_result(None)
+        elif draft.txn != NO_TXN:
+            self.future.set_result(Position(ack.seq, 0, ack.tick, ack.low, term))
+        elif self.count is None:
+            seq, tick = ack.seq + self.first, ack.tick + self.first
+            self.future.set_result(Position(seq, 0, tick, ack.low, term))
+        else:
+            seq, tick = ack.seq + self.first, ack.tick + self.first
+            self.future.set_result(positions(seq, tick, ack.low, term, self.count))
+
+    def fail(self, error: WoodpeckerError) -> None:
+        """Fail the future with a copy of ``error``, unless it is already done."""
+        if not self.future.done():
+            self.future.set_exception(copy(error))
+            # Retrieve the exception, so that asyncio logs nothing if the caller ignores it.
+            self.future.exception()
+
+
+class Flush:
+    """Waits until several drafts all have an outcome, and then reports the first error, if any."""
+
+    def __init__(self, drafts: Sequence[Draft]) -> None:
+        self.future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._left = len(drafts)
+        self._error: WoodpeckerError | None = None
+        for draft in drafts:
+            draft.waiters.append(self)
+
+    def resolve(self, draft: Draft, ack: Ack, term: int) -> None:
+        """Count a draft that was acknowledged."""
+        self._count()
+
+    def fail(self, error: WoodpeckerError) -> None:
+        """Count a draft that failed, and keep the first error."""
+        self._error = self._error or error
+        self._count()
+
+    def _count(self) -> None:
+        self._left -= 1
+        if self._left or self.future.done():
+            return
+        if self._error is None:
+            self.future.set_result(None)
+        else:
+            self.future.set_exception(copy(self._error))
+
+
+class AttachState(Enum):
+    """Whether a session is attached to the current stream."""
+
+    AWAY = auto()
+    ATTACHING = auto()
+    ATTACHED = auto()
+
+
+class ProducerSession:
+    """Holds the state of one producer. The ``ProduceLane`` of its pchannel does the I/O for it.
+
+    Attributes:
+        number: identifies the session on the lane's streams.
+        channel: the name of the channel, for error messages.
+        ended_by: the error that every later call raises, or None while the session is open.
+        wake: tells its present lane that it may have something to send.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        *,
+        number: int,
+        channel: str,
+        vcid: int,
+        name: str | None,
+        wake: Callable[[ProducerSession], None],
+    ) -> None:
+        self.number = number
+        self.channel = channel
+        self.vcid = vcid
+        self.is_anonymous = name is None
+        self.producer = name or ""
+        self.epoch = -1
+        self.grant_tick = -1
+        self.standing = AttachState.AWAY
+        self.window = InFlightWindow()
+        self.room = ByteSemaphore(QUEUE_BYTES)
+        self.opened: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self.ended_by: WoodpeckerError | None = None
+        self.transactions: set[int] = set()  # the open transactions that have a batch
+        self.attach_at_ms = 0.0
+        self.asking: asyncio.Task[None] | None = None  # about its last commits, after it ended
+        self.wake = wake
+        self._env = env
+        limits = env.settings
+        self._join_bytes = min(
+            limits.message_max_bytes, limits.batch_max_bytes, limits.chunk_from_bytes
+        )
+        self._next_txn = 0
+        self._slots = asyncio.Semaphore(env.settings.transactions_per_session)
+        self._ended_txns = 0
+
+    @property
+    def what(self) -> str:
+        """The subject of this session's error messages."""
+        return f"channel {self.channel!r}"
+
+    @property
+    def unwritten(self) -> int:
+        """The number of submitted messages that have no outcome yet."""
+        return sum(len(draft.messages) for draft in self.window.drafts())
+
+    # --- called by the producer ---
+
+    def check(self) -> None:
+        """Raise the error that ended this producer, if it has ended."""
+        if self.ended_by is not None:
+            raise copy(self.ended_by)
+
+    def draft(self, messages: list[Item], size_bytes: int) -> Draft:
+        """Return a draft whose timeout starts now. Its bytes must be acquired from ``room``.
+
+        Raises: the error that ended this producer, after releasing the bytes.
+        """
+        if self.ended_by is not None:
+            self.room.leave(size_bytes)
+            raise copy(self.ended_by)
+        deadline_ms = self._env.runtime.monotonic_ms() + self._env.timeout_ms
+        return Draft(messages=messages, size_bytes=size_bytes, deadline_ms=deadline_ms)
+
+    def put(self, draft: Draft, count: int | None = None) -> asyncio.Future[Result]:
+        """Queue a draft. The future yields the position of its message, or ``count`` positions."""
+        future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
+        added = len(draft.messages)
+        tail = self.window.put(draft)
+        first = len(tail.messages) - added
+        tail.waiters.append(Waiter(future, first, count))
+        self.wake(self)
+        return future
+
+    def join(self, payload: bytes) -> asyncio.Future[Any] | None:
+        """Add a payload to the last queued draft, or return None if it needs a draft of its own.
+
+        This is the hot path.
+        """
+        size_bytes = len(payload) + MESSAGE_OVERHEAD_BYTES
+        tail = self.window.open_for(size_bytes)
+        if tail is None or size_bytes > self._join_bytes or not self.room.take(size_bytes):
+            return None
+        future: asyncio.Future[Any] = self.opened.get_loop().create_future()
+        tail.waiters.append(Waiter(future, len(tail.messages), None))
+        tail.messages.append(payload)
+        tail.size_bytes += size_bytes
+        tail.is_submitted = True
+        return future
+
+    async def flush(self) -> None:
+        """Wait for all drafts that were queued so far. Raises: the first error among them."""
+        drafts = list(self.window.drafts())
+        if drafts:
+            await Flush(drafts).future
+
+    async def begin_transaction(self) -> None:
+        """Take a slot for one more transaction, waiting while too many are open.
+
+        Raises: Overloaded: none of the open transactions ended within the client's timeout.
+        """
+        timeout_s = self._env.timeout_ms / 1000
+        while True:
+            ended = self._ended_txns
+            try:
+                async with asyncio.timeout(timeout_s):
+                    await self._slots.acquire()
+                    return
+            except TimeoutError:
+                # Waiting in a line that moves is normal, however long the line is.
+                if self._ended_txns == ended:
+                    raise Overloaded(
+                        f"{self.what}: a producer can have {self._env.settings.transactions_per_session} "
+                        f"open transactions, and none of them ended within {timeout_s:g} s; end one, "
+                        "or use another producer (a message above 4 MiB is sent as a transaction)"
+                    ) from None
+
+    def number_transaction(self) -> int:
+        """Number a transaction as its first batch is queued, so that numbers grow in that order."""
+        number = self._next_txn
+        self._next_txn += 1
+        self.transactions.add(number)
+        return number
+
+    def end_transaction(self, number: int) -> None:
+        """Release the slot of a transaction.
+
+        Call this when its last batch has a response or is queued with nobody waiting for it. Pass
+        ``NO_TXN`` if the transaction had no batch.
+        """
+        self.transactions.discard(number)
+        self._ended_txns += 1
+        self._slots.release()
+
+    # --- called by the lane ---
+
+    def attach(self) -> Attach:
+        """Return the frame that attaches this session to a stream."""
+        if self.window.is_forgotten:
+            self.producer, self.epoch, self.grant_tick = "", -1, -1
+        return Attach(session=self.number, producer=self.producer, epoch=self.epoch, vcid=self.vcid)
+
+    def on_attached(self, frame: Attached) -> Refusal | None:
+        """Handle the response to ``attach``. Return a refusal if the session must end."""
+        is_new = self.epoch < 0
+        self.standing = AttachState.ATTACHED
+        if is_new:
+            self.producer, self.epoch = frame.producer, frame.epoch
+            self.grant_tick = frame.grant_tick
+            self.window.begin(frame.next_sequence)
+            if not self.opened.done():
+                self.opened.set_result(None)
+        elif frame.next_sequence < self.window.expected:
+            return self.on_forgotten(
+                "the leader's state of this producer is older than what was acknowledged"
+            )
+        return None
+
+    def on_forgotten(self, why: str) -> Refusal | None:
+        """Replace a session that the leader has forgotten, if that cannot duplicate or lose data.
+
+        Returns: None if a new session will be started, or else the refusal that ends the producer.
+        """
+        refusal = Refusal(
+            kind=ErrorCode.EXPIRED, message=f"the session of this producer is gone: {why}"
+        )
+        self.window.on_expired()
+        if self.is_anonymous and not self.window.has_cut and not self.transactions:
+            self.window.is_forgotten = True
+            self.standing = AttachState.AWAY
+            self.wake(self)
+            return None
+        return refusal
+
+    def leave_hole(self) -> Refusal | None:
+        """Replace the session if it is stuck behind a hole in its sequence numbers [C3].
+
+        Returns: the refusal that ends the producer if that is needed but unsafe, or else None.
+        """
+        if not self.window.is_stuck:
+            return None
+        may_renew = self.is_anonymous and not self.transactions
+        if self.window.leave_hole(may_renew=may_renew):
+            self.standing = AttachState.AWAY
+            self.wake(self)
+            return None
+        text = "a batch was abandoned while later ones were in flight on a stream that broke"
+        return Refusal(kind=ErrorCode.INVALID, message=text)
+
+    def acknowledge(self, draft: Draft, ack: Ack, term: int) -> None:
+        """Release the bytes of an acknowledged draft, and resolve its waiters."""
+        if draft.is_orphan:
+            return
+        self.room.leave(draft.size_bytes)
+        for waiter in draft.waiters:
+            waiter.resolve(draft, ack, term)
+
+    def fail(self, draft: Draft, error: WoodpeckerError) -> None:
+        """Release the bytes of a draft that was removed from the window, and fail its waiters."""
+        if not draft.is_orphan:
+            self._report(draft, error)
+
+    def _report(self, draft: Draft, error: WoodpeckerError) -> None:
+        self.room.leave(draft.size_bytes)
+        for waiter in draft.waiters:
+            waiter.fail(error)
+
+    def fail_broken(self) -> None:
+        """Fail the remaining drafts of transactions that have lost a batch."""
+        for draft in self.window.take_broken():
+            text = f"{self.what}: an earlier batch of this transaction failed, so nothing of it is kept"
+            self.fail(draft, NotWritten(text))
+
+    def give_up_late(self, now_ms: float, met: Refusal | None) -> None:
+        """Fail the drafts past their deadline.
+
+        One that may have been written becomes an orphan, or else ends the session.
+        """
+        if self.is_anonymous:
+            for draft in self.window.orphan_late(now_ms):
+                self._report(draft, unknown(met, self.what))
+        late, is_unknown = self.window.late(now_ms)
+        for draft in late:
+            self.fail(draft, unwritten(draft.refusal or met, self.what, self._env.timeout_ms))
+        if is_unknown:
+            self.end(met)
+        elif late:
+            self.wake(self)
+
+    def end(self, refusal: Refusal | None, closed: str = "") -> None:
+        """End the session, and fail each pending draft as either unknown or not written."""
+        kind = None if refusal is None else refusal.kind
+        ended: WoodpeckerError
+        # INVALID before the session has opened means that the caller's arguments were wrong.
+        is_invalid = kind is ErrorCode.INVALID and not self.opened.done()
+        if refusal is not None and (
+            is_invalid or kind in (ErrorCode.STALE_PRODUCER, ErrorCode.GONE, ErrorCode.DENIED)
+        ):
+            ended = as_error(refusal, self.what)
+        else:
+            met = "the outcome of a batch is unknown" if refusal is None else refusal.message
+            ended = Closed(
+                f"{self.what}: {closed or f'this producer has ended: {met}'}; open a new one"
+            )
+        self.ended_by = self.ended_by or ended
+        for draft in self.window.end():
+            if draft.is_out or draft.was_cut:
+                self.fail(draft, unknown(refusal, self.what))
+            elif isinstance(ended, Closed):
+                self.fail(draft, NotWritten(f"{ended}; this message was not written"))
+            else:
+                self.fail(draft, ended)
+        self.room.open_up()
+        if not self.opened.done():
+            self.opened.set_exception(copy(self.ended_by))
+            self.opened.exception()
+
+    def lose(self, drafts: Sequence[Draft]) -> None:
+        """Fail ephemerals with ``OutcomeUnknown``, because their stream ended too early."""
+        for draft in drafts:
+            text = f"{self.what}: the leader became unreachable; it is not known whether listeners received the message"
+            self.fail(draft, OutcomeUnknown(text))

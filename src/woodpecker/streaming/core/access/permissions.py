@@ -1,0 +1,239 @@
+"""Decides what a caller may do, from their grants (``access.py``) and ACLs (``acls.py``). Pure.
+
+An ACL that denies an action forbids it. Otherwise an ACL or a grant can allow it [C185].
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from functools import cached_property
+from typing import NamedTuple
+
+from woodpecker.core.ids import check_name
+from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.core.access.acls import (
+    CLUSTER_NAME,
+    WILDCARD,
+    Acl,
+    AclSet,
+    Operation,
+    Resource,
+)
+from woodpecker.streaming.core.access.grants import (
+    AccessVerdict,
+    Right,
+    Rules,
+    Who,
+    depends_on_topic,
+    is_known,
+    may,
+    may_use_group,
+    patterns_seen,
+    possible_topic,
+)
+
+
+class Action(StrEnum):
+    """What a request asks to do. Its value appears in the messages of refusals."""
+
+    SEE = "see"
+    READ = "read"
+    READ_OFFSETS = "read the offsets of"
+    WRITE = "write"
+    CREATE = "create"
+    DELETE = "delete"
+    TRIM = "trim"
+    ADD_PARTITIONS = "add partitions to"
+    SEE_SETTINGS = "see the settings of"
+    CONFIGURE = "configure"
+
+    SEE_GROUP = "see group"
+    USE_GROUP = "use group"
+    DELETE_GROUP = "delete group"
+    SEE_GROUP_SETTINGS = "see the settings of group"
+    CONFIGURE_GROUP = "configure group"
+
+    SEE_TRANSACTIONAL_ID = "see transactional id"
+    USE_TRANSACTIONAL_ID = "use transactional id"
+    ABORT_TRANSACTION = "abort transaction"
+
+    DESCRIBE_CLUSTER = "describe the cluster"
+    SEE_CLUSTER_SETTINGS = "see the cluster's settings"
+    CONFIGURE_CLUSTER = "configure the cluster"
+    OPERATE = "operate"
+    CHANGE_ACCESS = "change ACLs and passwords"
+
+
+class Need(NamedTuple):
+    """The ACL and the grant that allow an action. Without ``right``, any grant will do."""
+
+    resource: Resource
+    operation: Operation
+    right: Right | None = None
+
+
+NEEDS = {
+    Action.SEE: Need(Resource.TOPIC, Operation.DESCRIBE),
+    Action.READ: Need(Resource.TOPIC, Operation.READ, Right.READ),
+    Action.READ_OFFSETS: Need(Resource.TOPIC, Operation.DESCRIBE, Right.READ),
+    Action.WRITE: Need(Resource.TOPIC, Operation.WRITE, Right.WRITE),
+    Action.CREATE: Need(Resource.TOPIC, Operation.CREATE, Right.MANAGE),
+    Action.DELETE: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
+    Action.TRIM: Need(Resource.TOPIC, Operation.DELETE, Right.MANAGE),
+    Action.ADD_PARTITIONS: Need(Resource.TOPIC, Operation.ALTER, Right.MANAGE),
+    Action.SEE_SETTINGS: Need(Resource.TOPIC, Operation.DESCRIBE_CONFIGS),
+    Action.CONFIGURE: Need(Resource.TOPIC, Operation.ALTER_CONFIGS, Right.MANAGE),
+    Action.SEE_GROUP: Need(Resource.GROUP, Operation.DESCRIBE, Right.READ),
+    Action.USE_GROUP: Need(Resource.GROUP, Operation.READ, Right.READ),
+    Action.DELETE_GROUP: Need(Resource.GROUP, Operation.DELETE, Right.READ),
+    Action.SEE_GROUP_SETTINGS: Need(Resource.GROUP, Operation.DESCRIBE_CONFIGS, Right.READ),
+    Action.CONFIGURE_GROUP: Need(Resource.GROUP, Operation.ALTER_CONFIGS, Right.READ),
+    Action.SEE_TRANSACTIONAL_ID: Need(Resource.TRANSACTIONAL_ID, Operation.DESCRIBE, Right.WRITE),
+    Action.USE_TRANSACTIONAL_ID: Need(Resource.TRANSACTIONAL_ID, Operation.WRITE, Right.WRITE),
+    Action.ABORT_TRANSACTION: Need(Resource.CLUSTER, Operation.ALTER, Right.WRITE),
+    Action.DESCRIBE_CLUSTER: Need(Resource.CLUSTER, Operation.DESCRIBE, Right.OPERATE),
+    Action.SEE_CLUSTER_SETTINGS: Need(Resource.CLUSTER, Operation.DESCRIBE_CONFIGS),
+    Action.CONFIGURE_CLUSTER: Need(Resource.CLUSTER, Operation.ALTER_CONFIGS, Right.OPERATE),
+    Action.OPERATE: Need(Resource.CLUSTER, Operation.ALTER, Right.OPERATE),
+    # No grant allows this one, because its holder could give themselves every other permission.
+    Action.CHANGE_ACCESS: Need(Resource.CLUSTER, Operation.ALTER),
+}
+
+
+class Permissions:
+    """The permissions of one caller under one version of the rules.
+
+    Attributes:
+        is_unlimited: whether the caller is a member, or the service is open.
+        has_only_acls: whether the caller is a user for whom ACLs alone decide, as in Kafka. Such a
+            user lacks what comes with any grant, such as the use of groups that nobody reserved.
+    """
+
+    def __init__(self, rules: Rules, who: Who, host: str = "") -> None:
+        user = rules.users.get(who.user)
+        self.is_unlimited = who.is_member or rules.is_open
+        self.has_only_acls = bool(user and not user.grants and (rules.acls or user.passwords))
+        self.acls = AclSet(rules.acls if user else (), who.user, host)
+        self._rules = rules
+        self._who = who
+
+    def allow(self, action: Action, name: str = "", topic: str = "") -> bool:
+        """Decide whether the caller may do this to the channel, group or id called ``name``.
+
+        Args:
+            topic: for a partition, its topic. For a subscription, which counts as a group, the
+                channel that it reads.
+        """
+        if self.is_unlimited:
+            return True
+        if self.acls.all and self.denial(action, name) is not None:
+            return False
+        return self._by_grant(action, name, topic) or self._by_acl(action, name, topic)
+
+    def denial(self, action: Action, name: str) -> Acl | None:
+        """Return an ACL that denies the action, if there is one."""
+        resource, operation, _ = NEEDS[action]
+        if resource is Resource.TOPIC:
+            # This covers every spelling of a partition, without a lookup that could fail.
+            name = name.partition(":")[0]
+        elif resource is Resource.CLUSTER:
+            name = CLUSTER_NAME
+        return self.acls.denial(resource, operation, name)
+
+    @cached_property
+    def reads_everything(self) -> bool:
+        """Whether the caller may read every channel, whatever its name."""
+        acls = self.acls.about(Resource.TOPIC, Operation.READ)
+        if any(acl.is_deny for acl in acls):
+            return False
+        # Only the grant "*" matches the name "*".
+        return self._by_grant(Action.READ, WILDCARD, "") or any(
+            acl.name == WILDCARD and not acl.is_prefix for acl in acls
+        )
+
+    @cached_property
+    def may_get_producer_id(self) -> bool:
+        """Whether the caller may become an idempotent producer."""
+        acls, write = self.acls, (Resource.TOPIC, Operation.WRITE)
+        return (
+            not self.has_only_acls
+            or acls.allows(Resource.CLUSTER, Operation.IDEMPOTENT_WRITE, CLUSTER_NAME)
+            or any(acls.allows(*write, a.name + WILDCARD * a.is_prefix) for a in acls.about(*write))
+        )
+
+    def depends_on_topic(self, name: str) -> bool:
+        """Return whether it matters if the channel ``name`` is a partition."""
+        topic = possible_topic(name)
+        return bool(topic) and (
+            topic in self._allowed_patterns or depends_on_topic(self._rules, self._who, name)
+        )
+
+    def patterns_seen(self) -> list[str]:
+        """Return sorted, non-overlapping patterns that include all channels that the caller sees."""
+        return list(patterns_seen(self._rules, self._who, self._allowed_patterns))
+
+    @cached_property
+    def _allowed_patterns(self) -> frozenset[str]:
+        """The topics on which ACLs allow anything, spelled as in grants."""
+        return frozenset(
+            acl.name + WILDCARD * acl.is_prefix
+            for acl in self.acls.all
+            if acl.resource is Resource.TOPIC and not acl.is_deny and _can_match_a_channel(acl)
+        )
+
+    def _by_acl(self, action: Action, name: str, topic: str) -> bool:
+        resource, operation, _ = NEEDS[action]
+        if action is Action.CREATE and self.acls.allows(Resource.CLUSTER, operation, CLUSTER_NAME):
+            return True
+        names = {Resource.TOPIC: topic or name, Resource.CLUSTER: CLUSTER_NAME}
+        return self.acls.allows(resource, operation, names.get(resource, name))
+
+    def _by_grant(self, action: Action, name: str, topic: str) -> bool:
+        rules, who = self._rules, self._who
+        resource, _, right = NEEDS[action]
+        if self.has_only_acls or action is Action.CHANGE_ACCESS:
+            return False
+        if resource is Resource.GROUP:
+            reads_channel = bool(topic) and self._by_grant(
+                Action.READ, topic, possible_topic(topic)
+            )
+            return reads_channel or may_use_group(rules, who, name)
+        # The cluster's default retention can empty any topic.
+        if action is Action.CONFIGURE_CLUSTER and not self._by_grant(Action.TRIM, WILDCARD, ""):
+            return False
+        if right is not None:
+            return may(rules, who, right, name, topic) is AccessVerdict.YES
+        if resource is Resource.CLUSTER:
+            return is_known(rules, who)
+        return may(rules, who, Right.READ, name, topic) is not AccessVerdict.UNSEEN
+
+
+def check_effect(acl: Acl) -> None:
+    """Refuse a mistyped ACL that would decide nothing. Kafka's own requests accept those.
+
+    Raises:
+        InvalidRequest: Its operation does not exist for its resource, or its name matches nothing.
+    """
+    used = {
+        Operation.ALL,
+        *(one.operation for one in NEEDS.values() if one.resource is acl.resource),
+    }
+    if acl.resource is Resource.CLUSTER:
+        used |= {Operation.CREATE, Operation.CLUSTER_ACTION, Operation.IDEMPOTENT_WRITE}
+    if acl.operation not in used:
+        choices = ", ".join(one for one in Operation if one in used)
+        raise InvalidRequest(f"a {acl.resource} has no operation {acl.operation}: use {choices}")
+    has_inner_wildcard = WILDCARD in acl.name and (acl.is_prefix or acl.name != WILDCARD)
+    if has_inner_wildcard or (acl.resource is Resource.TOPIC and not _can_match_a_channel(acl)):
+        raise InvalidRequest(
+            f"{acl.name!r} would match no {acl.resource}: give one name, or a prefix followed by *"
+        )
+
+
+def _can_match_a_channel(acl: Acl) -> bool:
+    """Kafka accepts names such as the literal ``orders*``, which match no topic."""
+    try:
+        check_name(acl.name, "channel")
+    except InvalidRequest:
+        return acl.name == WILDCARD and not acl.is_prefix
+    return True

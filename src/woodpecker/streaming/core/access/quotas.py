@@ -1,0 +1,152 @@
+"""Limits that the channels of a prefix share, over all members of a cluster. Pure.
+
+Each member judges by itself. Once a second it tells the coordinator what it makes of each quota, and hears what the others do
+(``Use``). So a limit may be passed by what they do in about two seconds, and no more.
+
+A rate is divided: members that want more than they get have equal parts of what the others leave.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
+
+from woodpecker.streaming.core.access.grants import Quota, Rules, quotas_of
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+
+QUOTA = "quota"  # ``Refusal.reason``: the caller is told of ``Overloaded``
+CHECK_QUOTA = "check-quota"  # the kind of ``AppendControl`` that asks whether writing is allowed
+SETTLED_MS = 4_000.0  # what moves from one member to another may count twice for so long
+# Kafka producers wait this much longer than needed. Native producers, which are refused and ask
+# again over the network, would otherwise always find the quota used up.
+YIELD_MS = 250
+
+Named = tuple[str, str]
+"""The name of a channel, and the topic of which it is a partition or ""."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Use:
+    """What members make of the quota of ``names``.
+
+    Attributes:
+        writers: how many of them write. waiting: how many of these would write more.
+        bytes_s: written by those that do not wait.
+        consumers: that are open. kept_bytes: that their channels keep.
+    """
+
+    names: str
+    writers: int = 0
+    waiting: int = 0
+    bytes_s: int = 0
+    consumers: int = 0
+    kept_bytes: int = 0
+
+
+NOTHING = Use(names="")
+_COUNTS = tuple(one.name for one in fields(Use))[1:]
+
+
+def together(told: Iterable[Sequence[Use]]) -> list[Use]:
+    """What several members make of each quota."""
+    found: dict[str, Use] = {}
+    for use in (use for uses in told for use in uses):
+        before = found.get(use.names, Use(names=use.names))
+        sums = {name: getattr(before, name) + getattr(use, name) for name in _COUNTS}
+        found[use.names] = replace(before, **sums)
+    return list(found.values())
+
+
+def share(bytes_s: int, others: Use) -> int:
+    """How fast a member may write under a quota of so much, beside ``others``."""
+    left = (bytes_s - others.bytes_s) // (1 + others.waiting)
+    return max(left, bytes_s // (1 + others.writers), 1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Bucket:
+    """Bytes that were written and not yet worked off at the rate of a quota: up to a second's worth are allowed."""
+
+    owed_bytes: float = 0.0
+    at_ms: float = 0.0
+
+    def left(self, rate: int, now_ms: float) -> float:
+        """Bytes owed by now."""
+        return max(0.0, self.owed_bytes - rate * (now_ms - self.at_ms) / 1000)
+
+    def wait_ms(self, rate: int, now_ms: float) -> int:
+        """How long nothing may be written; 0: a batch may be, however large."""
+        over = self.left(rate, now_ms) - rate
+        return 0 if over <= 0 else int(over * 1000 / rate) + 1
+
+    def with_written(self, size_bytes: int, rate: int, now_ms: float) -> Bucket:
+        """After that."""
+        return Bucket(owed_bytes=self.left(rate, now_ms) + size_bytes, at_ms=now_ms)
+
+
+def rate_problem(
+    names: str, quota: Quota, bucket: Bucket, others: Use, now_ms: float
+) -> Refusal | None:
+    """Why nothing may be written now."""
+    wait_ms = bucket.wait_ms(share(quota.bytes_s, others), now_ms) if quota.bytes_s else 0
+    if not wait_ms:
+        return None
+    text = f"the quota of {names!r} is {quota.bytes_s} bytes a second"
+    return Refusal(kind=ErrorCode.LATER, message=text, after_ms=wait_ms)
+
+
+def kept_problem(names: str, quota: Quota, kept_bytes: int, full_for_ms: float) -> Refusal | None:
+    """Why nothing more may be written, if all members together keep so much, for so long.
+
+    At first it is only put off: a channel that moves may have counted twice.
+    """
+    if not quota.bytes_kept or kept_bytes < quota.bytes_kept:
+        return None
+    text = f"the quota of {names!r} is {quota.bytes_kept} bytes kept: trim or delete channels, or shorten their retention"
+    if full_for_ms < SETTLED_MS:
+        return Refusal(kind=ErrorCode.LATER, message=text, after_ms=1_000)
+    return Refusal(kind=ErrorCode.INVALID, message=text, reason=QUOTA)
+
+
+def consumers_problem(
+    rules: Rules, channel: Named, open_by_channel: Mapping[Named, int], others: Mapping[str, Use]
+) -> Refusal | None:
+    """Why no more may consume the channel."""
+    for names, quota in quotas_of(rules, *channel):
+        if not quota.consumers:
+            continue
+        here = fitting(rules, names, open_by_channel)
+        if here + others.get(names, NOTHING).consumers >= quota.consumers:
+            return _over(
+                names,
+                f"{quota.consumers} consumers, and a native consumer counts once for each partition: "
+                "end some, read fewer partitions, or raise it",
+            )
+    return None
+
+
+def channels_problem(names: str, most: int) -> Refusal:
+    """There would be more than so many."""
+    return _over(names, f"{most} channels, and each partition counts: delete some, or raise it")
+
+
+def fitting(rules: Rules, names: str, counts: Mapping[Named, int]) -> int:
+    """The sum of the counts of channels that the quota of ``names`` is about."""
+    return sum(
+        count
+        for channel, count in counts.items()
+        if any(found == names for found, _ in quotas_of(rules, *channel))
+    )
+
+
+def _over(names: str, text: str) -> Refusal:
+    return Refusal(
+        kind=ErrorCode.INVALID,
+        message=f"the quota of {names!r} is {text}",
+        reason=QUOTA,
+    )
+
+
+def limited(rules: Rules, name: str) -> Iterable[tuple[str, int]]:
+    """Quotas that bound how many channels there are beside ``name``."""
+    return [(names, quota.channels) for names, quota in quotas_of(rules, name) if quota.channels]

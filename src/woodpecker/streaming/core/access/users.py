@@ -1,0 +1,241 @@
+"""Changes of who may do what: each takes the rules as they are, and gives them as they should be. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import TypeVar
+
+from woodpecker.core.ids import check_name
+from woodpecker.core.passes import salt_of
+from woodpecker.core.scram import HASHES, ITERATIONS, salted, stored_of
+from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.streaming.core.access.acls import Acl
+from woodpecker.streaming.core.access.grants import (
+    MOST_ACLS,
+    MOST_GRANTS,
+    MOST_KEYS,
+    MOST_SECRETS,
+    MOST_USERS,
+    Grant,
+    Key,
+    Password,
+    Quota,
+    Right,
+    Rules,
+    User,
+)
+
+NO_QUOTA = Quota()
+MOST_ITERATIONS = 16_384  # as in Kafka
+SALT_MAX_BYTES = 256
+
+T = TypeVar("T")
+
+
+def check_pattern(names: str) -> str:
+    """Names of channels, as grants and quotas give them. Raises: InvalidRequest."""
+    if names != "*":
+        check_name(names.removesuffix("*"), "channel")
+    return names
+
+
+def make_grant(right: str, names: str = "*") -> Grant:
+    """Raises: InvalidRequest: there is no such right, or no such names."""
+    if right not in tuple(Right):
+        raise InvalidRequest(f"right {right!r}: use {', '.join(Right)}")
+    if right == Right.OPERATE and names != "*":
+        raise InvalidRequest(
+            "the operate permission applies to the whole service: grant it without names"
+        )
+    return Grant(right=Right(right), names=check_pattern(names))
+
+
+def with_user(
+    rules: Rules, name: str, *, certificate: str = "", grants: Sequence[Grant] = ()
+) -> Rules:
+    """The user is there, with these grants too. Raises: InvalidRequest: too many, or another has the certificate."""
+    check_name(name, "user")
+    if name not in rules.users:
+        _check_no_overlap(rules, name)
+    user = rules.users.get(name) or User(name=name)
+    other = next((u.name for u in rules.users.values() if u.certificate == certificate), name)
+    if certificate and other != name:
+        raise InvalidRequest(f"the certificate name {certificate!r} belongs to user {other}")
+    if len(rules.users) >= MOST_USERS and name not in rules.users:
+        raise InvalidRequest(f"there are {MOST_USERS} users, which is the limit")
+    user = replace(user, certificate=certificate or user.certificate)
+    return replace(_with(rules, _granted(user, grants)), demands_secret=True)
+
+
+def with_key(rules: Rules, name: str, key: str, now_us: int) -> Rules:
+    """One key more, stored so that neither it nor a proof can be made of it. Raises: NotFound, InvalidRequest."""
+    user = _user(rules, name)
+    if len(user.keys) >= MOST_KEYS:
+        numbers = " and ".join(str(known.number) for known in user.keys)
+        raise InvalidRequest(
+            f"user {name} has keys {numbers}, which is the limit: remove one with `woodpecker user remove {name} "
+            f"--key {user.keys[0].number}`"
+        )
+    salt = salt_of(key)
+    made = Key(
+        number=user.next_key,
+        created_us=now_us,
+        sha256=stored_of(salted(key.encode(), salt, "sha256"), "sha256"),
+        sha512=stored_of(salted(key.encode(), salt, "sha512"), "sha512"),
+    )
+    return _with(
+        rules, replace(user, salt=salt, keys=(*user.keys, made), next_key=user.next_key + 1)
+    )
+
+
+def without_key(rules: Rules, name: str, number: int) -> Rules:
+    """Raises: NotFound."""
+    user = _user(rules, name)
+    left = tuple(key for key in user.keys if key.number != number)
+    if left == user.keys:
+        raise NotFound(f"user {name} has no key {number}; `woodpecker user list` shows them")
+    return _with(rules, replace(user, keys=left))
+
+
+def make_password(mechanism: str, salt: bytes, salted_password: bytes, iterations: int) -> Password:
+    """Return the stored form of a password that is already salted. Raises: InvalidRequest."""
+    hash_name = HASHES[mechanism]
+    if not ITERATIONS <= iterations <= MOST_ITERATIONS:
+        raise InvalidRequest(f"{iterations} iterations: use {ITERATIONS} to {MOST_ITERATIONS}")
+    if not 0 < len(salt) <= SALT_MAX_BYTES:
+        raise InvalidRequest(f"a salt has 1 to {SALT_MAX_BYTES} bytes")
+    if len(salted_password) != hashlib.new(hash_name).digest_size:
+        raise InvalidRequest(f"the salted password has the wrong length for {mechanism}")
+    key = stored_of(salted_password, hash_name)
+    return Password(mechanism=mechanism, salt=salt, iterations=iterations, key=key)
+
+
+def with_password(rules: Rules, name: str, password: Password) -> Rules:
+    """Set the password of one mechanism, and create the user if needed. Raises: InvalidRequest."""
+    rules = with_user(rules, name)
+    user = rules.users[name]
+    passwords = _sorted({one.mechanism: one for one in (*user.passwords, password)})
+    return _with(rules, replace(user, passwords=tuple(passwords.values())))
+
+
+def with_plain_password(rules: Rules, name: str, text: str, new_salt: bytes) -> Rules:
+    """Set a password for all mechanisms. Raises: InvalidRequest.
+
+    SCRAM offers one salt for each user, so the password shares that of the user's keys.
+    """
+    rules = with_user(rules, name)
+    salt = rules.users[name].salt or new_salt
+    rules = _with(rules, replace(rules.users[name], salt=salt))
+    for mechanism, hash_name in HASHES.items():
+        made = make_password(mechanism, salt, salted(text.encode(), salt, hash_name), ITERATIONS)
+        rules = with_password(rules, name, made)
+    return rules
+
+
+def without_passwords(rules: Rules, name: str, mechanisms: Collection[str] = HASHES) -> Rules:
+    """Remove passwords if they exist. A user who had nothing else is removed with the last one."""
+    user = rules.users.get(name)
+    if user is None or not user.passwords:
+        return rules
+    left = tuple(one for one in user.passwords if one.mechanism not in mechanisms)
+    if not (left or user.keys or user.certificate or user.grants):
+        return without_user(rules, name)
+    return _with(rules, replace(user, passwords=left))
+
+
+def with_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
+    """Add the ACLs that are missing. Their users need not exist. Raises: InvalidRequest."""
+    found = tuple(sorted({*rules.acls, *acls}))
+    if len(found) > MOST_ACLS:
+        raise InvalidRequest(
+            f"there would be {len(found)} ACLs, and {MOST_ACLS} are allowed: use prefixes"
+        )
+    return replace(rules, acls=found)
+
+
+def without_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
+    """Remove those of the ACLs that exist."""
+    return replace(rules, acls=tuple(acl for acl in rules.acls if acl not in acls))
+
+
+def without_user(rules: Rules, name: str) -> Rules:
+    """Raises: NotFound."""
+    _user(rules, name)
+    return replace(rules, users={n: user for n, user in rules.users.items() if n != name})
+
+
+def granted(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
+    """Raises: NotFound, InvalidRequest: too many."""
+    return _with(rules, _granted(_user(rules, name), grants))
+
+
+def revoked(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
+    """Raises: NotFound: he has no such grant."""
+    user = _user(rules, name)
+    for grant in grants:
+        if grant not in user.grants:
+            text = (
+                f"user {name} has no grant of {grant.right} on {grant.names!r}; `woodpecker user list` shows the "
+                "user's grants"
+            )
+            raise NotFound(text)
+    return _with(rules, replace(user, grants=tuple(g for g in user.grants if g not in grants)))
+
+
+def with_quota(rules: Rules, names: str, quota: Quota) -> Rules:
+    """The quota of these names is that; one without any limit is none. Raises: InvalidRequest."""
+    check_pattern(names)
+    quotas = {**rules.quotas, names: quota}
+    if quota == NO_QUOTA:
+        del quotas[names]
+    return replace(rules, quotas=_sorted(quotas))
+
+
+def with_secret(rules: Rules, secret: str) -> Rules:
+    """The cluster's newest secret is this one; older ones go on counting. Raises: InvalidRequest: too many."""
+    if secret in rules.secrets:
+        return rules
+    if len(rules.secrets) >= MOST_SECRETS:
+        raise InvalidRequest("an older secret is still valid: end it before the next change")
+    return replace(rules, secrets=(secret, *rules.secrets))
+
+
+def with_newest_secret(rules: Rules) -> Rules:
+    """Older secrets count no longer."""
+    return replace(rules, secrets=rules.secrets[:1])
+
+
+def _check_no_overlap(rules: Rules, name: str) -> None:
+    """Producers are stored as ``USER:PRODUCER``, so users ``a`` and ``a:b`` could fence each other."""
+    for other in rules.users:
+        if name.startswith(f"{other}:") or other.startswith(f"{name}:"):
+            raise InvalidRequest(
+                f"users {name} and {other} would share the names of their producers, because one is the "
+                "other followed by ':': choose another name"
+            )
+
+
+def _user(rules: Rules, name: str) -> User:
+    if name not in rules.users:
+        raise NotFound(f"there is no user {name!r}; `woodpecker user add {name}` makes one")
+    return rules.users[name]
+
+
+def _granted(user: User, grants: Sequence[Grant]) -> User:
+    found = tuple(sorted({*user.grants, *grants}))
+    if len(found) > MOST_GRANTS:
+        raise InvalidRequest(
+            f"user {user.name} would have {len(found)} grants; {MOST_GRANTS} are allowed: give the channels a common "
+            "prefix, and grant that prefix"
+        )
+    return replace(user, grants=found)
+
+
+def _with(rules: Rules, user: User) -> Rules:
+    return replace(rules, users=_sorted({**rules.users, user.name: user}))
+
+
+def _sorted(found: Mapping[str, T]) -> dict[str, T]:
+    return dict(sorted(found.items()))

@@ -1,0 +1,117 @@
+"""The rules of compaction: when it is due, and which messages it may remove.
+
+A channel is *clean* below an offset and *dirty* from there on. A compaction first maps each key of
+the dirty part to its newest offset. It then rewrites the slices, and moves that offset up.
+
+- [C62] A message is removed only for a newer message with the same key, and slices are replaced
+  oldest first. A compaction may therefore stop after any replacement. Messages without a key stay.
+- [C63] A tombstone is removed only by a later compaction than the one that removed the older values
+  of its key, and ``delete.retention.ms`` after it. A batch that cannot be unpacked is kept, and so
+  are all later tombstones, because it may hold a value that they delete.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from woodpecker.streaming.core.archive.records import Policy, Slice
+from woodpecker.streaming.core.tables.archive import Archive
+
+NEVER = 0  # the time on a slice that holds no tombstone which could be removed
+
+
+def is_superseded(offset: int, newest: int) -> bool:
+    """Whether a message may go [C62]. ``newest`` is its key's offset in the key map, or -1."""
+    return offset < newest
+
+
+def tombstones_expired(tombstones_ms: int, *, now_ms: int, delete_retention_ms: int) -> bool:
+    """Whether the clean tombstones of a slice have been kept for long enough.
+
+    Args:
+        tombstones_ms: when the older values of the slice's newest clean tombstone were removed.
+    """
+    return tombstones_ms != NEVER and now_ms >= tombstones_ms + delete_retention_ms
+
+
+def may_drop_tombstone(
+    offset: int, *, clean_to: int, has_expired: bool, follows_unreadable: bool
+) -> bool:
+    """Whether a tombstone that is the newest message of its key may go [C63].
+
+    Args:
+        clean_to: the channel was clean below this offset when this compaction began.
+        has_expired: what ``tombstones_expired`` says of its slice.
+        follows_unreadable: whether an earlier batch of the channel cannot be unpacked.
+    """
+    return offset < clean_to and has_expired and not follows_unreadable
+
+
+def is_due(
+    *,
+    clean_bytes: int,
+    dirty_bytes: int,
+    dirty_age_ms: int,
+    dirty_ratio: float,
+    max_lag_ms: int | None,
+) -> bool:
+    """Whether enough has been written, or long enough ago, to compact a channel.
+
+    Args:
+        dirty_bytes: the size of the dirty part that is older than ``min.compaction.lag.ms``.
+        dirty_age_ms: the time since the oldest dirty message arrived.
+    """
+    if dirty_bytes <= 0:
+        return False
+    is_late = max_lag_ms is not None and dirty_age_ms >= max_lag_ms
+    return is_late or dirty_bytes >= dirty_ratio * (clean_bytes + dirty_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class Due:
+    """Says what a compaction of one channel has to do.
+
+    Attributes:
+        dirty: the slices whose keys are mapped. If there are none, only tombstones are removed.
+        to_read: the slices from which messages may be removed.
+    """
+
+    dirty: tuple[Slice, ...]
+    to_read: tuple[Slice, ...]
+
+
+def what_is_due(archive: Archive, policy: Policy, now_us: int) -> Due | None:
+    """Decide by the clock whether a channel is compacted now."""
+    if not policy.compact:
+        return None
+    first = archive.at_offset(archive.clean_offset)
+    end = len(archive.slices)
+    if policy.min_compaction_lag_ms:
+        end = max(first, archive.at_tick(now_us - policy.min_compaction_lag_ms * 1000 + 1))
+    dirty, older = archive.slices[first:end], archive.slices[:end]
+    dirty_bytes = sum(_dirty_bytes(one, archive.clean_offset) for one in dirty)
+    if dirty and is_due(
+        clean_bytes=sum(one.size_bytes for one in older) - dirty_bytes,
+        dirty_bytes=dirty_bytes,
+        dirty_age_ms=(now_us - dirty[0].first_tick) // 1000,
+        dirty_ratio=policy.min_dirty_ratio,
+        max_lag_ms=policy.max_compaction_lag_ms,
+    ):
+        return Due(dirty, older)
+    expired = tuple(one for one in archive.slices if has_expired(one, policy, now_us))
+    return Due((), expired) if expired else None
+
+
+def has_expired(of: Slice, policy: Policy, now_us: int) -> bool:
+    """Whether the clean tombstones of a slice have been kept for as long as the policy asks."""
+    return tombstones_expired(
+        of.tombstones_us // 1000,
+        now_ms=now_us // 1000,
+        delete_retention_ms=policy.delete_retention_ms,
+    )
+
+
+def _dirty_bytes(of: Slice, clean_offset: int) -> int:
+    """A slice is partly clean if the key map filled up in the middle of it."""
+    dirty = of.end_offset - max(of.first_offset, clean_offset)
+    return -(-of.size_bytes * dirty // (of.end_offset - of.first_offset))

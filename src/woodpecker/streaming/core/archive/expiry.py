@@ -1,0 +1,201 @@
+"""Which messages of a channel have expired by age or size, and how much a channel stores.
+
+[C123] Retention never moves a start past a message that a subscription, a queue or an open
+transaction holds. It counts only committed messages towards a size limit.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct, structs
+
+from woodpecker.streaming.core.archive.kept import left, size_of
+from woodpecker.streaming.core.archive.records import Slice
+from woodpecker.streaming.core.batch_meta import Cut, ExactCut, Trim
+from woodpecker.streaming.core.features import EXACT_STARTS
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.values import Position
+
+NOT_HELD = 1 << 62
+SLACK_MAX_US = 10_000_000
+GRACE_MAX_S = 60
+
+
+class Expiry(Struct, frozen=True, kw_only=True):
+    """The bounds below which a channel's messages may be removed.
+
+    Attributes:
+        tick: older messages have expired by age.
+        seq: messages below it have expired by size.
+        held_seq, held_index: a subscription still needs the messages from this position on.
+        held_offset: a queue still needs those from this offset on.
+        held_tick: neither of them holds an older message.
+    """
+
+    tick: int = -1
+    seq: int = 0
+    held_seq: int = NOT_HELD
+    held_index: int = 0
+    held_offset: int = NOT_HELD
+    held_tick: int = 0
+
+    def covers(self, cut: Cut, last_tick: int) -> bool:
+        """Return whether a cut may be made, given the tick of the last message that it removes."""
+        if last_tick >= self.tick and cut.before > self.seq:
+            return False
+        is_held = removed_end_of(cut) > self._held or cut.offset > self.held_offset
+        return not is_held or last_tick < self.held_tick
+
+    def stops(self, record: Trim | Cut, earlier: Expiry) -> bool:
+        """Return whether a hold that is new since ``earlier`` needs what a record removes [C22]."""
+        if self._held < min(earlier._held, removed_end_of(record)):
+            return True
+        offset = record.offset if isinstance(record, Cut) else NOT_HELD
+        return self.held_offset < min(earlier.held_offset, offset)
+
+    @property
+    def _held(self) -> tuple[int, int]:
+        return self.held_seq, self.held_index
+
+
+def removed_end_of(record: Trim | Cut) -> tuple[int, int]:
+    """Return a seq and an index below which all messages lie that a record removes."""
+    return record.removed_end if isinstance(record, ExactCut) else (record.before, 0)
+
+
+def with_holds(
+    fold: Fold,
+    vcid: int,
+    expiry: Expiry,
+    *,
+    subscribed: Position | None,
+    held_tick: int,
+    dead: int = NOT_HELD,
+) -> Expiry:
+    """Add the holds of a channel's lowest subscription [C22] and of its queues [C90].
+
+    ``dead`` is the offset from which a backup may need the originals of dead letters [C133].
+    """
+    subscribed = subscribed or Position(NOT_HELD)
+    queued = [row.first for row in fold.queues.of_channel(vcid) if row.settings.holds]
+    return structs.replace(
+        expiry,
+        held_seq=subscribed.seq,
+        # Without the index in the record, the next leader would find the subscription out of range.
+        held_index=subscribed.index if fold.features >= EXACT_STARTS else 0,
+        held_offset=min([dead, *queued]),
+        held_tick=held_tick,
+    )
+
+
+def may_expire(fold: Fold, vcid: int, expiry: Expiry) -> bool:
+    """Return False if the fold alone shows that the age in ``expiry`` removes no message."""
+    channel, counted = fold.vchannels.get(vcid), fold.offsets.get(vcid)
+    if channel is None or (counted is not None and counted.start >= counted.next):
+        return False
+    slices = fold.archives.of(vcid).slices
+    first_seq = max(channel.trim_before, slices[0].first_seq if slices else channel.seq)
+    is_held = (expiry.held_seq, expiry.held_index) <= (first_seq, 0) or (
+        counted is not None and expiry.held_offset <= counted.start
+    )
+    tick = min(expiry.tick, expiry.held_tick) if is_held else expiry.tick
+    return tick > (slices[0].first_tick if slices else channel.tick)
+
+
+def slack_us(age_s: int) -> int:
+    """Return how far a start may lag behind an age, so that it need not move for every request."""
+    return min(age_s * 10_000, SLACK_MAX_US)
+
+
+def grace_us(age_s: int) -> int:
+    """Return how long a transaction holds messages after its end, for the consumers that waited."""
+    return min(age_s, GRACE_MAX_S) * 1_000_000
+
+
+def limits_of(fold: Fold, vcid: int) -> tuple[int | None, int | None]:
+    """Return the retention age in seconds and the retention size that are in force.
+
+    The size in a channel's ``Create`` record is never in force, because older versions stored and
+    ignored it. A mirror has no limits, and follows the start of its source instead [C194].
+    """
+    channel, policy = fold.vchannels.get(vcid), fold.policies.of(vcid)
+    if channel is None or not policy.delete or vcid in fold.mirrors:
+        return None, None
+    return channel.retention_age_s, policy.retention_bytes
+
+
+def expiry_of(fold: Fold, vcid: int, now_us: int, committed: range) -> Expiry:
+    """Return what has expired in a channel, without regard to what holds it.
+
+    Args:
+        committed: seqs among which the channel has no open or aborted transaction. The rest of
+            the log counts towards the size only once it is archived, which leaves aborts out.
+    """
+    _, size_bytes = limits_of(fold, vcid)
+    return Expiry(
+        tick=_oldest_tick(fold, vcid, now_us),
+        seq=0 if size_bytes is None else _oversize_below(fold, vcid, size_bytes, committed),
+    )
+
+
+def _oversize_below(fold: Fold, vcid: int, size_bytes: int, committed: range) -> int:
+    """Return the highest known seq above which the channel has at least ``size_bytes``."""
+    archive = fold.archives.of(vcid)
+    marks = [one for one in fold.kept.get(vcid, ()) if committed.start <= one[0] <= committed.stop]
+    newer_bytes = 0
+    for seq, _, total in reversed(marks):
+        if seq < archive.end_seq:
+            break
+        newer_bytes = marks[-1][2] - total
+        if newer_bytes >= size_bytes:
+            return seq
+    excess_bytes, below = archive.content_bytes + newer_bytes - size_bytes, 0
+    for one in archive.slices:
+        excess_bytes -= one.content_bytes
+        if excess_bytes < 0:
+            break
+        below = one.end_seq
+    return below
+
+
+def cut_after(last: Slice) -> ExactCut:
+    """Return the record that removes a slice and everything before it."""
+    end = (last.end_seq - 1, last.end_index) if last.end_index else (last.end_seq, 0)
+    return ExactCut(before=last.end_seq, offset=last.end_offset, removed_end=end)
+
+
+def cut_of(fold: Fold, vcid: int, expiry: Expiry) -> ExactCut | None:
+    """Return the record that raises a channel's start past its expired slices, if any [C53]."""
+    cut = None
+    for one in fold.archives.of(vcid).slices:
+        further = cut_after(one)
+        if not expiry.covers(further, one.last_tick):
+            break
+        cut = further
+    return cut
+
+
+def stored_bytes(fold: Fold, vcid: int, *, earliest: int, now_us: int) -> int:
+    """Return the size of a channel for quotas, in its archive and in the log.
+
+    Expired messages count until the slice or the stretch of the log that holds them has expired.
+    After that they do not count even if a subscription holds them, so that a stalled subscriber
+    cannot stop the producers of a channel with a retention age.
+
+    Args:
+        earliest: the first seq of the log.
+    """
+    in_log = left(fold.kept.get(vcid, ()), earliest, _oldest_tick(fold, vcid, now_us))
+    archive = fold.archives.of(vcid)
+    expired = archive.slices[: archive.at_tick(_oldest_tick(fold, vcid, now_us))]
+    return archive.content_bytes - sum(one.content_bytes for one in expired) + size_of(in_log)
+
+
+def occupied_bytes(fold: Fold, vcid: int, *, earliest: int) -> int:
+    """Like ``stored_bytes``, but also count expired messages that have not been removed yet."""
+    in_log = left(fold.kept.get(vcid, ()), earliest)
+    return fold.archives.of(vcid).content_bytes + size_of(in_log)
+
+
+def _oldest_tick(fold: Fold, vcid: int, now_us: int) -> int:
+    age_s, _ = limits_of(fold, vcid)
+    return -1 if age_s is None else now_us - age_s * 1_000_000

@@ -1,0 +1,176 @@
+"""What a restore may use of a copied pchannel, and what it must correct.
+
+- [C45] A backup succeeds only if each trimmed log comes with a checkpoint that lies within the copy.
+- [C46] After a restore, no consumer group and no subscription stands beyond the end of what it reads. Logs are
+  copied one after another, so a copy may hold a commit of messages that it does not hold. New messages would
+  take their offsets, and the consumer would skip them.
+- [C85] After a restore or a loss, each queue begins a new generation. A worker may still hold a lost
+  message, and its acknowledgement would finish the new message that takes the same offset.
+- [C133] A message that became a dead letter during a backup is restored as rejected, so that its dead letter is
+  sent again. The dead-letter channel may have been copied before the letter arrived.
+- [C61] A backup succeeds only if it contains every object of the archive that the restored fold names.
+  Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
+- [C217] A backup fails if a log is split while it runs. It must contain what each child needs of its
+  ancestors. A restore drops unfinished splits, and all reports of needs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from msgspec import structs
+
+from woodpecker.streaming.core.archive.rules import name_of, needed_from
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.groups.members import ConsumerGroup
+from woodpecker.streaming.core.groups.records import Committed, Group
+from woodpecker.streaming.core.queues.records import QueueProgress, QueueRow, Rejection
+from woodpecker.streaming.core.queues.spans import Spans, count_of, include, missing
+from woodpecker.streaming.core.splits.layout import LayoutRecord, ancestry
+from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.txn.records import PendingOffset
+from woodpecker.streaming.core.values import Position
+
+_EARLIER_REJECTION = Rejection(1, "it was rejected before the backup from which it was restored")
+
+
+def is_within(seq: int, *, earliest: int, tail: int) -> bool:
+    """Whether a log from ``earliest`` to ``tail`` can be folded from a checkpoint at ``seq`` [C45]."""
+    return earliest <= seq <= tail
+
+
+def can_open(checkpoints: Iterable[int], *, earliest: int, tail: int) -> bool:
+    """Whether an owner can open such a log, given the seqs of its checkpoints [C45]."""
+    return earliest == 0 or any(is_within(seq, earliest=earliest, tail=tail) for seq in checkpoints)
+
+
+def missing_objects(fold: Fold, copied: Container[str]) -> list[str]:
+    """The names of the log's own archive objects that the fold lists and a copy lacks [C61]."""
+    own = (name_of(one) for one in fold.archive_objects.values() if not one.stored_in)
+    return [name for name in own if name not in copied]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Contents:
+    """The first readable seq of a log's copy, and the names of its objects."""
+
+    earliest: int
+    objects: Container[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Borrowed:
+    """What a child's copy needs of its ancestors' copies.
+
+    Attributes:
+        low: their logs from this seq up to the split.
+        objects: each object's name, with the pchannel that stores it.
+    """
+
+    low: int
+    objects: Mapping[str, str]
+
+
+def borrowed_by(fold: Fold) -> Borrowed:
+    """Return what a fold uses of its ancestors."""
+    rows = fold.archive_objects.values()
+    objects = {name_of(one): one.stored_in for one in rows if one.stored_in}
+    return Borrowed(low=min(fold.low, needed_from(fold)), objects=objects)
+
+
+def missing_in_ancestors(
+    layout: LayoutRecord, pchannel: str, borrowed: Borrowed, copies: Mapping[str, Contents]
+) -> str | None:
+    """Describe something that a child needs and its ancestors' copies lack, if anything [C217]."""
+    splits = ancestry(layout, pchannel)
+    begins = {split.cession.child: split.seq for split in splits}
+    for split in splits:
+        parent = split.cession.parent
+        first = max(borrowed.low, begins.get(parent, 0))
+        if first < min(split.seq, copies[parent].earliest):
+            return f"seq {first} of {parent}"
+    for name, store in borrowed.objects.items():
+        if name not in copies[store].objects:
+            return f"object {name} of {store}"
+    return None
+
+
+def group_within(group: Group, ends: Mapping[int, int]) -> Group:
+    """The group with no offset beyond the end of its partition; ``ends`` is by vcid [C46]."""
+
+    def within(vcid: int, found: Committed) -> Committed:
+        end = ends.get(vcid, found.offset)
+        return found if found.offset <= end else replace(found, offset=end, leader_epoch=-1)
+
+    return replace(group, offsets=tuple((vcid, within(vcid, one)) for vcid, one in group.offsets))
+
+
+def pending_within(
+    pending: Iterable[PendingOffset], ends: Mapping[int, int]
+) -> tuple[PendingOffset, ...]:
+    """The same for offsets that a transaction may still commit [C46]."""
+    return tuple(
+        one
+        if one.offset <= ends.get(one.vcid, one.offset)
+        else structs.replace(one, offset=ends[one.vcid], leader_epoch=-1)
+        for one in pending
+    )
+
+
+def queue_after_loss(row: QueueRow, now_us: int) -> QueueRow:
+    """The queue in a generation that no worker knows, not even from a reset that was lost [C85].
+
+    Its offsets need no correction, because its records follow its messages in the same log.
+    """
+    return structs.replace(row, generation=max(row.generation + 1, now_us))
+
+
+def subscription_within(record: CursorRecord, fold: Fold) -> CursorRecord:
+    """The subscription with nothing acknowledged beyond the end of the folded log [C46]."""
+    end = Position(fold.next_seq, low=fold.low, term=fold.term)
+    done = min(record.done, end)
+    done = replace(done, term=min(done.term, fold.term))
+    return replace(record, done=done, ranges=tuple(one for one in record.ranges if one[1] < end))
+
+
+def remove_group_members(fold: Fold, now_us: int) -> None:
+    """Make all Kafka consumers join again, and so continue at their restored offsets [C131].
+
+    A group member that kept running would otherwise commit offsets of messages that are lost.
+    """
+    for name, group in fold.groups.items():
+        if group.generation is not None and group.generation.members:
+            empty = replace(group.generation, protocol="", leader="", members=())
+            # The offsets of an empty group expire, counted from its tick.
+            fold.groups[name] = replace(group, generation=empty, tick=now_us)
+    for name, row in fold.consumer_groups.items():
+        if row.members:
+            fold.consumer_groups[name] = ConsumerGroup(epoch=row.epoch)
+            fold.groups[name] = replace(fold.groups[name], tick=now_us)
+
+
+def with_letters_unsent(row: QueueRow, during: Iterable[QueueProgress]) -> QueueRow:
+    """The queue as if it had sent none of the dead letters that these records report [C133]."""
+    current = [record for record in during if record.generation == row.generation]
+    dead: list[tuple[int, int]] = []
+    reasons = Spans[Rejection]()
+    for record in current:
+        for first, end in record.dead:
+            include(dead, first, end)
+        for first, end, rejection in record.rejected:
+            reasons.take(first, end)
+            reasons.put(first, end, rejection)
+    rejected = list(row.rejected)
+    for span in dead:
+        rejected += [(*part, _EARLIER_REJECTION) for part in missing(reasons.rows, *span)]
+        rejected += reasons.take(*span)
+    # The offsets below ``first`` are treated as one more finished range, which begins at -1.
+    finished = [part for one in ((-1, row.first), *row.finished) for part in missing(dead, *one)]
+    return structs.replace(
+        row,
+        first=finished[0][1],
+        finished=tuple(finished[1:]),
+        rejected=tuple(sorted(rejected, key=lambda one: one[0])),
+        dead=max(0, row.dead - count_of(dead)),
+    )

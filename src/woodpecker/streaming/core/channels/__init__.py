@@ -1,0 +1,1 @@
+"""The coordinator's rules for channels: their catalog, partitions, settings and broadcasts."""

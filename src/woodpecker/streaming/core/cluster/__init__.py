@@ -1,0 +1,1 @@
+"""Which members are alive, which one coordinates, and which one owns each log."""

@@ -1,0 +1,1 @@
+"""What a log stores about Kafka's consumer groups and share groups."""

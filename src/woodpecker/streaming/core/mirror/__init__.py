@@ -1,0 +1,1 @@
+"""Topics that hold a copy of another cluster's."""

@@ -1,0 +1,64 @@
+"""How the record of a topic says that it is a mirror, and of what.
+
+Two attributes hold the source, from the topic's creation until all its partitions are promoted.
+They tell the coordinator to create each partition as a mirrored one. Whether a partition accepts a
+write is decided by its log alone (``core/mirror/rules.py``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from woodpecker.streaming.core.channels.topic_attributes import Attributes
+
+MIRROR_PREFIX = "woodpecker.mirror."
+SERVERS = "woodpecker.mirror.servers"
+TOPIC_ID = "woodpecker.mirror.topic-id"
+# The record of a partition above 0 keeps this attribute after promotion.
+_BEGAN_MIRRORED = ("woodpecker.mirror.partition", "created as a mirror")
+# This partition is newer than the mirror, so none of its messages may be skipped [C196].
+ADDED = ("woodpecker.mirror.added", "after the mirror was created")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MirrorSource:
+    """The topic that a mirror copies. It holds no credentials.
+
+    Attributes:
+        servers: the bootstrap addresses of its cluster, separated by commas. They may be changed.
+        topic_id: any text that tells it from other topics of that name. It never changes.
+    """
+
+    servers: str
+    topic_id: str
+
+    @property
+    def attributes(self) -> Attributes:
+        """The attributes that make a new topic a mirror of this one."""
+        return (SERVERS, self.servers), (TOPIC_ID, self.topic_id)
+
+
+def source_of(attributes: Iterable[tuple[str, str]]) -> MirrorSource | None:
+    """Return the source of a topic, or None if it is an ordinary one or was promoted."""
+    found = dict(attributes)
+    if TOPIC_ID not in found:
+        return None
+    return MirrorSource(servers=found.get(SERVERS, ""), topic_id=found[TOPIC_ID])
+
+
+def without_source(attributes: Attributes) -> Attributes:
+    """Return the attributes that remain after promotion."""
+    return tuple(pair for pair in attributes if pair[0] not in (SERVERS, TOPIC_ID))
+
+
+def partition_attributes(of_topic: Attributes, *, is_added: bool) -> Attributes:
+    """Return the attributes for a new partition of a topic."""
+    if source_of(of_topic) is None:
+        return ()
+    return (ADDED, _BEGAN_MIRRORED) if is_added else (_BEGAN_MIRRORED,)
+
+
+def begins_mirrored(attributes: Attributes) -> bool:
+    """Return whether the log must create a topic or a partition as a mirrored one [C190]."""
+    return _BEGAN_MIRRORED in attributes or source_of(attributes) is not None

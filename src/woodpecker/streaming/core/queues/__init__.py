@@ -1,0 +1,1 @@
+"""Work queues, which serve shared subscriptions and Kafka's share groups."""

@@ -1,0 +1,537 @@
+"""Decides which worker gets which messages of one queue, under one leader and in one generation.
+
+It sees only offsets. The driver reads the channel and calls ``admit`` and ``skip``, sends what
+``offer`` proposes and ``lock`` grants, writes what ``progress`` returns, and calls ``confirm`` when
+that is durable. ``queue_rules.py`` and ``queue_keys.py`` describe the rules.
+
+[C85] A native worker's late acknowledgement counts. Only the holder of the lock may do anything
+else with a message, and a Kafka client needs the lock to acknowledge as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from copy import copy
+
+from msgspec.structs import replace
+
+from woodpecker.streaming.core.queues import rules
+from woodpecker.streaming.core.queues.keys import KeyOrder
+from woodpecker.streaming.core.queues.records import (
+    REASON_MAX_CHARS,
+    Disposition,
+    QueueProgress,
+    QueueRow,
+    Rejection,
+    Return,
+)
+from woodpecker.streaming.core.queues.rules import NO_PLACE, Blame, Lock, Loss, Waiting, WorkerTerms
+from woodpecker.streaming.core.queues.spans import Range, Ranges, Spans, count_of, merged, missing
+
+NEVER = 1 << 63  # beyond every offset and time
+_SPANS = (
+    "unread",
+    "ready",
+    "alone",
+    "delayed",
+    "blocked",
+    "locked",
+    "orphaned",
+    "rejecting",
+    "rejected",
+)
+_DICTS = ("terms", "credit", "held", "silent", "reserved")
+_LISTS = ("_finished", "_returned", "_rejected", "_dead")
+
+
+class Deliveries:
+    """The state of a queue's unfinished messages. Each is in exactly one of the nine maps.
+
+    Times are in milliseconds since 1970.
+
+    Args:
+        row: the queue as the log has it. It must be durable before anything is delivered [C83].
+        inherited_end: earlier leaders can have delivered only offsets below this one.
+        reclaim_until_ms: until then nothing is delivered, if there is anything to reclaim [C84].
+
+    Attributes:
+        unread: not yet admitted from the channel. It includes all future offsets.
+        ready, alone: ordinary messages and suspects that wait for a worker.
+        delayed, blocked: wait for their time, and for an earlier message of their key.
+        orphaned: are given up at their deadline, unless their worker reconnects [C140].
+        rejecting, rejected: dead letters before and after their record has become durable.
+        credit: the workers that want messages, and how many. The first has the next turn.
+        held: by worker, the number of its locks.
+        silent: the workers that let a lock expire, and until when they are passed over.
+        reserved: the workers that hold a suspect, and until when they get nothing else, or 0.
+        drain_until_ms: until then suspects wait for a worker that holds nothing. It is ``NEVER``
+            before ``expire`` has started that wait, and 0 when the wait is over [C141].
+        due_ms: ``expire`` has nothing to do before this time.
+    """
+
+    def __init__(self, row: QueueRow, *, inherited_end: int = 0, reclaim_until_ms: int = 0) -> None:
+        self.settings = row.settings
+        self.generation = row.generation
+        self.inherited_end = inherited_end
+        still_open = missing(merged([*row.finished, *row.rejected]), row.first, NEVER)
+        self.unread: Spans[None] = Spans((a, b, None) for a, b in still_open)
+        self.keys = KeyOrder(self.unread.copy()) if row.settings.is_ordered else None
+        self.reclaim_until_ms = reclaim_until_ms if still_open[0][0] < inherited_end else 0
+        self.ready: Spans[Waiting] = Spans()
+        self.alone: Spans[Waiting] = Spans()
+        self.delayed: Spans[Waiting] = Spans()
+        self.blocked: Spans[Waiting] = Spans()
+        self.locked: Spans[Lock] = Spans()
+        self.orphaned: Spans[Lock] = Spans()
+        self.rejecting: Spans[Rejection] = Spans()
+        self.rejected: Spans[Rejection] = Spans(row.rejected)
+        self.terms: dict[int, WorkerTerms] = {}
+        self.credit: dict[int, int] = {}
+        self.held: dict[int, int] = {}
+        self.silent: dict[int, int] = {}
+        self.due_ms = self.reclaim_until_ms or NEVER
+        self.reserved: dict[int, int] = {}
+        self.drain_until_ms = NEVER
+        self._finished: list[Range] = []
+        self._returned: list[tuple[int, int, Return]] = []
+        self._rejected: list[tuple[int, int, Rejection]] = []
+        self._dead: list[Range] = []
+        for first, end, back in row.returned:
+            self.unread.take(first, end)
+            self._wait(first, end, Waiting(back.deliveries, NO_PLACE, back.due_ms, back.is_alone))
+
+    # --- reading the channel ---
+
+    @property
+    def next_unread(self) -> int:
+        """The offset from which the driver must go on reading."""
+        return (self.unread if self.keys is None else self.keys.unread).rows[0][0]
+
+    @property
+    def unfinished(self) -> int:
+        """The number of messages that count towards the limit [C86]."""
+        waiting = self.ready.count + self.alone.count + self.delayed.count + self.blocked.count
+        return waiting + self.running + self.rejecting.count + self.rejected.count
+
+    @property
+    def running(self) -> int:
+        """The number of messages that a worker holds, or may come back for."""
+        return self.locked.count + self.orphaned.count
+
+    def admit(
+        self, first: int, end: int, place: int = NO_PLACE, keys: Sequence[int | None] = ()
+    ) -> None:
+        """Take in the messages from ``next_unread`` on. An ordered queue needs their keys."""
+        fresh = Waiting(0, place)
+        if self.keys is not None:
+            self.keys.add(first, end, keys)
+        for a, b, _ in self.unread.take(first, end):
+            if self.keys is None:
+                self.ready.put(a, b, fresh)
+                continue
+            for offset in range(a, b):
+                target = self.blocked if self.keys.is_blocked(offset) else self.ready
+                target.put(offset, offset + 1, fresh)
+
+    def skip(self, first: int, end: int) -> None:
+        """Finish offsets that hold no message for this queue. Locks stay with their workers."""
+        if self.keys is not None:
+            self.keys.unread.take(first, end)
+        for spans in (
+            self.unread,
+            self.ready,
+            self.alone,
+            self.delayed,
+            self.blocked,
+            self.orphaned,
+        ):
+            self._finished += [row[:2] for row in spans.take(first, end)]
+
+    # --- workers and their credit ---
+
+    def attach(self, worker: int, terms: WorkerTerms) -> None:
+        """Add a worker, without credit."""
+        self.terms[worker], self.held[worker] = terms, 0
+
+    def set_credit(self, worker: int, messages: int) -> None:
+        """Say how many more messages a worker wants."""
+        if messages > 0:
+            self.credit[worker] = messages
+        else:
+            self.credit.pop(worker, None)
+
+    def hear(self, worker: int) -> None:
+        """Take note that a worker is not hung."""
+        self.silent.pop(worker, None)
+
+    def detach(self, worker: int, return_by_ms: int = 0) -> None:
+        """Remove a worker. What it holds comes back, and that delivery is counted [C87].
+
+        Args:
+            return_by_ms: nothing is given up before this time, because the worker may reconnect.
+        """
+        for first, end, lock in self._unlock(worker, 0, NEVER) if self.held[worker] else ():
+            if return_by_ms and self.gives_up(lock, Loss.DISAPPEARED):
+                self.orphaned.put(first, end, replace(lock, deadline_ms=return_by_ms))
+                self.due_ms = min(self.due_ms, return_by_ms)
+            else:
+                self._lose(first, end, lock, Loss.DISAPPEARED)
+        self.credit.pop(worker, None)
+        self.silent.pop(worker, None)
+        del self.terms[worker], self.held[worker]
+
+    def offer(self, start: int = 0) -> tuple[int, int, int, Waiting] | None:
+        """Return whose turn it is and the lowest messages for them, from offset ``start`` on."""
+        if self.reclaim_until_ms:
+            return None
+        if self.alone and (row := self.alone.first_from(start)):
+            first = max(row[0], start)
+            for worker in sorted(self.credit, key=self.held.__getitem__):
+                if self.may_take(worker, is_alone=True):
+                    return worker, first, first + 1, row[2]
+        if row := self.ready.first_from(start):
+            first = max(row[0], start)
+            for worker, credit in self.credit.items():
+                if self.may_take(worker, is_alone=False):
+                    return worker, first, min(row[1], first + credit), row[2]
+        return None
+
+    @property
+    def wants_more(self) -> bool:
+        """Whether a worker would get an ordinary message now, if there were one."""
+        return not self.reclaim_until_ms and any(
+            self.may_take(worker, is_alone=False) for worker in self.credit
+        )
+
+    def may_take(self, worker: int, *, is_alone: bool) -> bool:
+        """Return whether a worker with credit may get a message now [C87, C141].
+
+        While suspects wait, a worker must take one before it gets anything else. Under a steady
+        load no worker would otherwise ever hold nothing.
+        """
+        if worker in self.silent and any(
+            other not in self.silent and (count or other in self.credit)
+            for other, count in self.held.items()
+        ):
+            return False
+        if worker in self.reserved:
+            return not is_alone and not self.reserved[worker]
+        if is_alone:
+            return not self.held[worker] or not self.drain_until_ms
+        return not self.alone
+
+    def lock(self, worker: int, first: int, end: int, now_ms: int) -> int:
+        """Grant an offer or a part of it, end the worker's turn, and return the delivery count."""
+        ((_, _, waiting),) = self.alone.take(first, end) or self.ready.take(first, end)
+        self.set_credit(worker, self.credit.pop(worker) - (end - first))
+        lock = Lock(worker, self._deadline(worker, now_ms), waiting.deliveries + 1, waiting.place)
+        if waiting.is_alone:
+            lock = self._reserve(lock, now_ms)
+        self._hold(first, end, lock)
+        return rules.delivery_count(lock.deliveries, self._max_deliveries(worker))
+
+    def _reserve(self, lock: Lock, now_ms: int) -> Lock:
+        """Keep other messages from a worker that gets a suspect, and return the suspect's lock."""
+        worker = lock.worker
+        if self.held[worker]:
+            until_ms, blame = 0, Blame.EXPIRY
+        elif rules.is_exhausted(lock.deliveries, self._max_deliveries(worker)):
+            until_ms, blame = NEVER, Blame.EVERYTHING
+        else:
+            until_ms, blame = self.end_of_wait(now_ms), Blame.EXPIRY
+        self.reserved[worker] = until_ms
+        self.due_ms = min(self.due_ms, until_ms or NEVER)
+        if self.terms[worker].reports_running:
+            blame = Blame.NOTHING
+        return replace(lock, is_alone=True, blame=blame)
+
+    def end_of_wait(self, now_ms: int) -> int:
+        """Return until when a suspect may hold up other messages [C141]."""
+        return now_ms + rules.alone_wait_ms(self.settings.ack_wait_ms)
+
+    def holds(self, worker: int, first: int, end: int) -> bool:
+        """Return whether a worker holds the locks of a whole range."""
+        own = [row for row in self.locked.within(first, end) if row[2].worker == worker]
+        return count_of(own) == end - first
+
+    def reclaim(self, worker: int, ranges: Iterable[Range], now_ms: int, room: int) -> Ranges:
+        """Lock again what a worker says it still works on. Return what it does not get [C84].
+
+        Args:
+            room: how many messages may be added to the unfinished ones.
+        """
+        refused: list[Range] = []
+        deadline_ms = self._deadline(worker, now_ms)
+        for first, end in ranges:
+            for a, b, lock in self.orphaned.take(first, end):
+                again = self._reserve(replace(lock, worker=worker, deadline_ms=deadline_ms), now_ms)
+                self._hold(a, b, again if self.held[worker] else replace(again, blame=lock.blame))
+            for a, b, waiting in (*self.ready.take(first, end), *self.alone.take(first, end)):
+                deliveries = max(1, waiting.deliveries)
+                self._hold(a, b, Lock(worker, deadline_ms, deliveries, waiting.place))
+            for a, b, _ in self.unread.within(first, min(end, self.inherited_end)):
+                if count := min(b - a, room):
+                    room -= count
+                    self.unread.take(a, a + count)
+                    self._hold(a, a + count, Lock(worker, deadline_ms, 1))
+            own = [row for row in self.locked.within(first, end) if row[2].worker == worker]
+            refused += missing(own, first, end)
+        return merged(refused)
+
+    # --- what workers say ---
+
+    def settle(
+        self, worker: int, disposition: Disposition, ranges: Iterable[Range], now_ms: int,
+        *, delay_ms: int = 0, reason: str = "",
+    ) -> Ranges:  # fmt: skip
+        """Apply what a worker says about messages of this generation. Return what is refused."""
+        refused: list[Range] = []
+        for first, end in ranges:
+            own = self._unlock(worker, first, end, is_final=disposition is not Disposition.EXTEND)
+            for a, b, lock in own:
+                if disposition is Disposition.EXTEND:
+                    self._hold(a, b, self._extended(lock, now_ms, delay_ms))
+                elif disposition is Disposition.ACK or lock.is_finished:
+                    self._finished.append((a, b))
+                elif disposition is Disposition.REJECT:
+                    self._reject(a, b, lock, reason or "rejected by its worker")
+                elif disposition is Disposition.NACK:
+                    self._nack(a, b, lock, delay_ms and now_ms + delay_ms, reason)
+                else:
+                    self._wait(a, b, Waiting(lock.deliveries - 1, lock.place, 0, lock.is_alone))
+            if count_of(own) < end - first:
+                counts = self.counts_without_lock(worker, disposition)
+                for part in missing(own, first, end):
+                    refused += self._acknowledge_late(*part) if counts else [part]
+        return merged(refused) if refused else ()
+
+    def blame(self, worker: int, offset: int, blame: Blame) -> None:
+        """Record what is known about how a worker's program runs one of its messages [C140]."""
+        for first, end, lock in self._unlock(worker, offset, offset + 1, is_final=False):
+            self._hold(first, end, replace(lock, blame=blame))
+
+    def abandon(self, worker: int, ranges: Iterable[Range], loss: Loss) -> None:
+        """Take back messages that a worker's program took, and had not finished when it ended."""
+        for one in ranges:
+            for first, end, lock in self._unlock(worker, *one):
+                self._lose(first, end, lock, loss)
+
+    def gives_up(self, lock: Lock, loss: Loss) -> bool:
+        """Return whether a delivery that ends without an answer makes a dead letter [C140]."""
+        spare = rules.SPARE_DELIVERIES if loss is Loss.CLOSED else 0
+        is_last = rules.is_exhausted(lock.deliveries - spare, self._max_deliveries(lock.worker))
+        return is_last and not lock.is_finished and rules.is_to_blame(lock.blame, loss)
+
+    def counts_without_lock(self, worker: int, disposition: Disposition) -> bool:
+        """Return whether a worker may say this about a message that it does not hold [C85]."""
+        return disposition is Disposition.ACK and not self.terms[worker].needs_lock
+
+    def _acknowledge_late(self, first: int, end: int) -> Ranges:
+        # Every hole costs memory, so a worker cannot make any number of them.
+        inherited_end = self.inherited_end if len(self.unread.rows) < rules.HOLES_MAX else 0
+        refused = merged(
+            [
+                *self.rejecting.within(first, end),
+                *self.rejected.within(first, end),
+                *self.blocked.within(first, end),
+                *self.unread.within(max(first, inherited_end), end),
+            ]
+        )
+        for part in missing(refused, first, end):
+            for spans in (self.unread, self.ready, self.alone, self.delayed, self.orphaned):
+                self._finished += [row[:2] for row in spans.take(*part)]
+            for a, b, lock in self.locked.take(*part):
+                # The other worker is still running it, so the next of its key must wait [C88].
+                self.locked.put(a, b, replace(lock, is_finished=True))
+                self._finished.append((a, b))
+        return refused
+
+    def finish_rejected(self, ranges: Iterable[Range]) -> None:
+        """Finish durably rejected messages, once they are durable in the dead-letter channel."""
+        for first, end in ranges:
+            self._dead += [row[:2] for row in self.rejected.take(first, end)]
+
+    # --- time ---
+
+    def expire(self, now_ms: int) -> None:
+        """End the locks, the delays and the waits that are over."""
+        if now_ms < self.due_ms:
+            return
+        if now_ms >= self.reclaim_until_ms:
+            self.reclaim_until_ms = 0
+        for first, end, waiting in [row for row in self.delayed if row[2].due_ms <= now_ms]:
+            self.delayed.take(first, end)
+            self._wait(first, end, replace(waiting, due_ms=0))
+        self.silent = {worker: until for worker, until in self.silent.items() if until > now_ms}
+        for first, end, lock in [row for row in self.locked if row[2].deadline_ms <= now_ms]:
+            self._unlock(lock.worker, first, end)
+            self._lose(first, end, lock, Loss.EXPIRED)
+            self.silent[lock.worker] = self._deadline(lock.worker, now_ms)
+        for first, end, lock in [row for row in self.orphaned if row[2].deadline_ms <= now_ms]:
+            self.orphaned.take(first, end)
+            self._give_up(first, end, lock, Loss.DISAPPEARED.value)
+        self.due_ms = min(
+            self._end_waits_for_suspects(now_ms),
+            self.reclaim_until_ms or NEVER,
+            min(self.silent.values(), default=NEVER),
+            min([row[2].due_ms for row in self.delayed], default=NEVER),
+            min([row[2].deadline_ms for row in (*self.locked, *self.orphaned)], default=NEVER),
+        )
+
+    def _end_waits_for_suspects(self, now_ms: int) -> int:
+        """Stop holding up messages whose time is over, and return when to look again [C141]."""
+        if not self.alone:
+            self.drain_until_ms = NEVER
+        elif self.drain_until_ms == NEVER:
+            self.drain_until_ms = self.end_of_wait(now_ms)
+        elif self.drain_until_ms <= now_ms:
+            self.drain_until_ms = 0
+        self.reserved = {
+            worker: until if until > now_ms else 0 for worker, until in self.reserved.items()
+        }
+        return min(until or NEVER for until in (self.drain_until_ms, *self.reserved.values()))
+
+    # --- the log ---
+
+    @property
+    def has_progress(self) -> bool:
+        """Whether there is anything to write."""
+        return bool(self._finished or self._returned or self._rejected or self._dead)
+
+    def progress(self, vcid: int, name: str) -> QueueProgress:
+        """Return all that has happened since the last call, as one record [C85]."""
+        record = QueueProgress(
+            channel=vcid,
+            name=name,
+            generation=self.generation,
+            finished=merged(self._finished),
+            returned=tuple(self._returned),
+            rejected=tuple(self._rejected),
+            dead=merged(self._dead),
+        )
+        self._finished, self._returned, self._rejected, self._dead = [], [], [], []
+        return record
+
+    def confirm(self, record: QueueProgress) -> None:
+        """Take note that a record of this generation is durable."""
+        for first, end, _ in record.rejected:
+            for row in self.rejecting.take(first, end):
+                self.rejected.put(*row)
+        if self.keys is None:
+            return
+        for closed in merged([*record.finished, *record.rejected, *record.dead]):
+            # A message that is still locked is recorded as finished again when its lock ends.
+            for part in self.unlocked_parts(*closed):
+                for offset in self.keys.close(*part):
+                    for freed in self.blocked.take(offset, offset + 1):
+                        self.ready.put(*freed)
+
+    def unlocked_parts(self, first: int, end: int) -> list[Range]:
+        """Return the parts of a closed range that let the next messages of their keys go [C88]."""
+        return missing(self.locked.rows, first, end)
+
+    # --- moving messages between the maps ---
+
+    def _deadline(self, worker: int, now_ms: int, lock_ms: int = 0) -> int:
+        return now_ms + (lock_ms or self.terms[worker].lock_ms or self.settings.ack_wait_ms)
+
+    def _max_deliveries(self, worker: int) -> int:
+        # The worker of an orphaned message has left.
+        own = self.terms[worker].max_deliveries if worker in self.terms else 0
+        return own or self.settings.max_deliveries
+
+    def _extended(self, lock: Lock, now_ms: int, lock_ms: int) -> Lock:
+        # A report that the time was running out says nothing about the new deadline.
+        is_outdated = lock.blame is Blame.EXPIRY and self.terms[lock.worker].reports_running
+        blame = Blame.NOTHING if is_outdated else lock.blame
+        return replace(lock, deadline_ms=self._deadline(lock.worker, now_ms, lock_ms), blame=blame)
+
+    def _hold(self, first: int, end: int, lock: Lock) -> None:
+        self.locked.put(first, end, lock)
+        self.held[lock.worker] += end - first
+        self.due_ms = min(self.due_ms, lock.deadline_ms)
+
+    def _unlock(
+        self, worker: int, first: int, end: int, *, is_final: bool = True
+    ) -> list[tuple[int, int, Lock]]:
+        own = [row for row in self.locked.within(first, end) if row[2].worker == worker]
+        for a, b, lock in own:
+            self.locked.take(a, b)
+            self.held[worker] -= b - a
+            if lock.is_alone and is_final:
+                self.reserved.pop(worker, None)
+        return own
+
+    def _wait(self, first: int, end: int, waiting: Waiting) -> None:
+        if waiting.due_ms:
+            self.delayed.put(first, end, waiting)
+            self.due_ms = min(self.due_ms, waiting.due_ms)
+        elif waiting.is_alone:
+            if not self.alone:
+                self.drain_until_ms, self.due_ms = NEVER, 0
+            self.alone.put(first, end, waiting)
+        else:
+            self.ready.put(first, end, waiting)
+
+    def _nack(self, first: int, end: int, lock: Lock, due_ms: int, reason: str) -> None:
+        if rules.is_exhausted(lock.deliveries, self._max_deliveries(lock.worker)):
+            self._give_up(first, end, lock, reason or "its worker sent a nack")
+        else:
+            self._come_back(first, end, Waiting(lock.deliveries, lock.place, due_ms))
+
+    def _lose(self, first: int, end: int, lock: Lock, loss: Loss) -> None:
+        deliveries, limit = lock.deliveries, self._max_deliveries(lock.worker)
+        if lock.is_finished:
+            self._finished.append((first, end))
+        elif self.gives_up(lock, loss):
+            self._give_up(first, end, lock, loss.value)
+        else:
+            # The failures of others do not use up the spare deliveries either.
+            if 0 < limit < deliveries and not rules.is_to_blame(lock.blame, loss):
+                deliveries -= 1
+            is_alone = rules.goes_alone(deliveries, limit)
+            self._come_back(first, end, Waiting(deliveries, lock.place, 0, is_alone))
+
+    def _give_up(self, first: int, end: int, lock: Lock, why: str) -> None:
+        limit = self._max_deliveries(lock.worker)
+        self._reject(first, end, lock, f"max_deliveries ({limit}) reached: {why}")
+
+    def _come_back(self, first: int, end: int, waiting: Waiting) -> None:
+        self._wait(first, end, waiting)
+        back = Return(waiting.deliveries, waiting.due_ms, waiting.is_alone)
+        self._returned.append((first, end, back))
+
+    def _reject(self, first: int, end: int, lock: Lock, reason: str) -> None:
+        if not self.settings.dead_letters:
+            self._dead.append((first, end))
+            return
+        count = rules.delivery_count(lock.deliveries, self._max_deliveries(lock.worker))
+        rejection = Rejection(count, reason[:REASON_MAX_CHARS])
+        self.rejecting.put(first, end, rejection)
+        self._rejected.append((first, end, rejection))
+
+    # --- for the model checker ---
+
+    def copy(self) -> Deliveries:
+        """Return an independent copy."""
+        other = copy(self)
+        for name in (*_SPANS, *_DICTS, *_LISTS):
+            setattr(other, name, getattr(self, name).copy())
+        other.keys = self.keys and self.keys.copy()
+        return other
+
+    def state(self) -> tuple[object, ...]:
+        """Return a hashable value that is equal for equal states."""
+        return (
+            *(tuple(getattr(self, name)) for name in (*_SPANS, *_LISTS)),
+            *(tuple(getattr(self, name).items()) for name in _DICTS),
+            self.keys and self.keys.state(),
+            (
+                self.settings,
+                self.generation,
+                self.inherited_end,
+                self.reclaim_until_ms,
+                self.drain_until_ms,
+                self.due_ms,
+            ),
+        )

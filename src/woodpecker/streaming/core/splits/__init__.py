@@ -1,0 +1,1 @@
+"""Splitting a log, and finding a partition afterwards."""

@@ -1,0 +1,1 @@
+"""Ordinary subscriptions: their acknowledgements and their stored state."""

@@ -1,0 +1,116 @@
+"""The state of an ordinary subscription, and who may change it.
+
+- [C21] Each attach raises the generation, and a commit with an older one is refused. From feature
+  level 5 on, a subscription that is deleted and created again does not reuse a generation.
+- [C22] The log must be kept from the ``low`` of ``done`` on.
+- [C114] A commit that passes no entry of any channel is not written to the log. Its record would
+  move the end of the log and cause the next such commit, so the log would never be idle.
+- The filter never changes. Otherwise the acknowledged ranges would cover undelivered messages.
+
+``core/tables/subscriptions.py`` says where the state is stored.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from operator import itemgetter
+
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.subscriptions.acks import Range
+from woodpecker.streaming.core.values import ANYTHING, Position, Where
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CursorRecord:
+    """One cursor. ``nonce``: of the attach that made this generation."""
+
+    done: Position
+    generation: int = 0
+    holder: str = ""
+    nonce: str = ""
+    ranges: tuple[Range, ...] = ()
+    where: Where = ANYTHING
+
+    @property
+    def low(self) -> int:
+        """Position of the log's cursor: what must be kept of the log to resume [C22]. Never ``done`` itself."""
+        return self.done.low if self.done.low >= 0 else self.done.seq
+
+
+def attached(
+    record: CursorRecord | None,
+    *,
+    start: Position,
+    holder: str,
+    nonce: str,
+    where: Where,
+    deleted_generation: int = 0,
+) -> CursorRecord | Refusal:
+    """The record after an attach, or the refusal; the same one if this attach was done before.
+
+    The filter never changes: ranges would cover what nobody has seen. Who gives none takes the record's.
+
+    Args:
+        start, where: of a new cursor.
+        deleted_generation: the highest generation that an earlier cursor of this name may have had.
+    """
+    generation = max(deleted_generation, 0 if record is None else record.generation) + 1
+    if record is None:
+        return CursorRecord(
+            done=start, generation=generation, holder=holder, nonce=nonce, where=where
+        )
+    if where not in (ANYTHING, record.where):
+        return Refusal(
+            kind=ErrorCode.INVALID,
+            message=f"this cursor has another filter, {record.where}: give the same one, none, or another name",
+        )
+    if record.nonce == nonce:
+        return record
+    return replace(record, generation=generation, holder=holder, nonce=nonce)
+
+
+def committed(
+    record: CursorRecord,
+    *,
+    generation: int,
+    done: Position,
+    ranges: tuple[Range, ...] = (),
+    reset: bool = False,
+    deleted_generation: int = 0,
+) -> CursorRecord | Refusal:
+    """The record after a commit of acknowledgements, or the refusal.
+
+    ``done`` never falls, nor is a range taken back: what comes late changes nothing. ``reset`` sets it anywhere and begins a new
+    generation, so that nothing of the old one can move it.
+    """
+    is_reset_there = not record.nonce and (record.done, record.ranges) == (done, ranges)
+    if reset and generation < record.generation and is_reset_there:
+        # This is the retry of a reset whose answer was lost.
+        return record
+    if generation != record.generation:
+        return Refusal(
+            kind=ErrorCode.FENCED,
+            message=f"generation {generation} of this cursor was replaced by {record.generation}, "
+            f"held by {record.holder!r}; subscribe again",
+        )
+    if reset:
+        generation = max(generation, deleted_generation) + 1
+        return replace(record, done=done, ranges=ranges, generation=generation, nonce="")
+    is_late = done < record.done or (done == record.done and _hold(record.ranges, ranges))
+    return record if is_late else replace(record, done=done, ranges=ranges)
+
+
+def is_idle_move(before: CursorRecord, after: CursorRecord, idle_from: int) -> bool:
+    """Return whether a commit moves only beyond ``idle_from``, where all channels end [C114]."""
+    return before.generation == after.generation and before.done.seq >= idle_from
+
+
+def _hold(ranges: Sequence[Range], others: Sequence[Range]) -> bool:
+    """Whether each of ``others`` lies in one of ``ranges``."""
+    for first, last in others:
+        at = bisect_right(ranges, first, key=itemgetter(0)) - 1
+        if at < 0 or last > ranges[at][1]:
+            return False
+    return True

@@ -1,0 +1,1 @@
+"""Kafka's transactions: their coordinators, participants and records."""

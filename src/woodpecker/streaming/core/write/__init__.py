@@ -1,0 +1,1 @@
+"""What a leader may write to its log, and with which ticks."""

@@ -1,0 +1,120 @@
+"""Producers cannot fill a disk so far that subscribers stop or that no space can be freed."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+from tests.integration.stores.test_full_disk import fill
+
+import woodpecker as wp
+from woodpecker.streaming import standalone
+from woodpecker.streaming.standalone import Standalone
+
+JOBS = [b"%d" % number for number in range(10)]
+QUICK = {
+    "archive_interval_ms": 200,
+    "archive_min_age_ms": 0,
+    "archive_object_bytes": 1 << 20,
+    "archive_slice_bytes": 1 << 20,
+    "free_interval_ms": 200,
+    "free_patience_ms": 0,
+}
+
+
+@asynccontextmanager
+async def a_service(disk):
+    async with (
+        asyncio.timeout(60),
+        wp.connect(disk / "store") as store,
+        Standalone(store) as service,
+        service.connect() as client,
+    ):
+        yield service, client
+
+
+async def create_channels(client):
+    await client.create_channel("large")
+    async with (await client.create_channel("jobs")).producer() as producer:
+        await producer.send_many(JOBS)
+
+
+async def produce_until_refused(service):
+    for size_bytes in (200_000, 100):
+        reason = ""
+        # On a busy machine, a send can also run out of time while there is room.
+        while "no room" not in reason:
+            try:
+                async with (
+                    service.connect(timeout_s=0.5) as client,
+                    (await client.open_channel("large")).producer() as producer,
+                ):
+                    while True:
+                        await producer.send(os.urandom(size_bytes))
+            except wp.WoodpeckerError as error:
+                reason = str(error)
+
+
+async def finish_one_by_one(client, expected):
+    channel = await client.open_channel("jobs")
+    for name, shared in (("ordinary", False), ("queue", True)):
+        found = []
+        for _ in expected:
+            async with channel.subscribe(name, shared=shared) as subscription:
+                message = await anext(aiter(subscription))
+                found.append(message.payload)
+                await subscription.ack(message)
+        # A queue promises no order.
+        assert (sorted(found) if shared else found) == expected
+
+
+async def test_subscribers_continue_when_another_program_has_filled_the_disk(small_disk):
+    async with a_service(small_disk) as (service, client):
+        await create_channels(client)
+        fill(small_disk)
+        await produce_until_refused(service)
+        await finish_one_by_one(client, JOBS[:3])
+        (small_disk / "of-others").unlink()
+
+
+@pytest.mark.parametrize("remedy", ["trim", "delete"])
+async def test_a_disk_that_producers_filled_is_served_and_can_be_freed(
+    small_disk, caplog, monkeypatch, remedy
+):
+    async with a_service(small_disk) as (service, client):
+        await create_channels(client)
+        await produce_until_refused(service)
+        await finish_one_by_one(client, JOBS[:3])
+    monkeypatch.setattr(standalone, "SETTINGS", replace(standalone.SETTINGS, **QUICK))
+    async with a_service(small_disk) as (_, client):
+        while "copying failed" not in caplog.text:
+            await asyncio.sleep(0.1)
+        await finish_one_by_one(client, JOBS[3:6])
+        if remedy == "trim":
+            await (await client.open_channel("large")).trim("latest")
+        else:
+            await client.delete_channel("large")
+        while shutil.disk_usage(small_disk).free < 20 << 20:
+            await asyncio.sleep(0.1)
+        async with (await client.open_channel("jobs")).producer() as producer:
+            await producer.send(b"new")
+        await finish_one_by_one(client, [*JOBS[6:], b"new"])
+
+
+async def test_an_earlier_read_does_not_keep_a_deleted_segment_on_the_disk(small_disk, monkeypatch):
+    settings = replace(
+        standalone.SETTINGS, tail_bytes=1 << 20, free_interval_ms=200, free_roll_bytes=4 << 20
+    )
+    monkeypatch.setattr(standalone, "SETTINGS", settings)
+    async with a_service(small_disk) as (service, client):
+        await client.create_channel("neighbour")
+        large = await client.create_channel("large")
+        await produce_until_refused(service)
+        assert (await large.count()).messages
+        await client.delete_channel("large")
+        while shutil.disk_usage(small_disk).free < 20 << 20:
+            await asyncio.sleep(0.1)
