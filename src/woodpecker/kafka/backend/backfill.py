@@ -16,7 +16,7 @@ from msgspec import structs
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import delay_ms
-from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.core.offsets import BackwardCount
 from woodpecker.streaming.core.read.marks import APART_BYTES, Marking, Part
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.log_batch import pieces_of
@@ -50,25 +50,24 @@ async def _read(leader: PchannelLeader, begin: int) -> Part:
     """Scan from ``begin`` to where counting began, and return the index part for that range."""
     fold, runtime = leader.sequencer.fold, leader.runtime
     end, first = fold.counted_from, fold.first_counted(tick=0)
-    marking, counts = Marking(begin, {}), dict.fromkeys(first, 0)
+    marking = Marking(begin, {})
+    older = BackwardCount(begin, end, {vcid: one.next for vcid, one in first.items()})
     looked = 0
     async with leader.log.read_batches(begin, end, follow=True) as batches:
         async for batch in batches:
             for piece in pieces_of(batch, leader.name):
                 meta = piece.meta
-                vcid, brought = meta.column.vcid, delivered(meta.column.body, meta.count)
-                if brought and vcid in counts and begin <= meta.seq < end:
-                    column = structs.replace(meta.column, offset=counts[vcid])
+                if (preceding := older.add(meta)) is not None:
+                    column = structs.replace(meta.column, offset=preceding)
                     marking.add(structs.replace(meta, column=column), piece.size_bytes)
-                    counts[vcid] += brought
                 looked += 1
                 if looked % PIECES_A_TURN == 0:
                     marking.apart_bytes = max(
-                        APART_BYTES, marking.size_bytes * len(counts) // MOST_MARKS
+                        APART_BYTES, marking.size_bytes * len(first) // MOST_MARKS
                     )
                     await runtime.sleep_ms(0)
     marking.cut(end)
-    return _moved(marking.part(), {vcid: one.next - counts[vcid] for vcid, one in first.items()})
+    return _moved(marking.part(), older.offsets_at_begin())
 
 
 def _moved(part: Part, starts: dict[int, int]) -> Part:

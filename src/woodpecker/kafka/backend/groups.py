@@ -121,13 +121,9 @@ class LedGroupLog:
 
     async def _allow(self, level: int) -> None:
         try:
-            has_level = await self.leader.has_level(level)
-        except WoodpeckerError as error:
-            raise refused_by(error) from error
-        await self._check()
-        if not has_level:
-            text = f"the log of {self.leader.name} has not reached the store's feature level yet"
-            raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
+            await self.leader.require_level(level, "this kind of group")
+        except refusals.Refused as error:
+            raise refused(error.refusal) from error
 
     async def forget(self, group: str, vcids: Sequence[int] | None = None) -> None:
         """Delete committed offsets, or the whole group if ``vcids`` is None. Raises: KafkaRefusal."""

@@ -51,6 +51,12 @@ def first_level(features: Features | None, counters: Counters | None) -> Feature
     return Features(level=LEVEL if is_new else FIRST)
 
 
+def needs_level(what: str, level: int) -> str:
+    """Return the message that refuses a feature below its level."""
+    advice = "upgrade all members, then run `woodpecker cluster upgrade`"
+    return f"{what} needs feature level {level}: {advice}"
+
+
 def too_old(nodes: Iterable[NodeRecord], level: int) -> list[str]:
     """Names of the nodes that are there and do not know ``level``."""
     return sorted(node.node for node in nodes if node.is_up and node.features_max < level)

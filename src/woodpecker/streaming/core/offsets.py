@@ -17,6 +17,8 @@ The sequence numbers of a Kafka producer count records, separately in each chann
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from msgspec import Struct, structs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Gap, Records
@@ -81,6 +83,30 @@ def delivered(body: Body, entries: int) -> int:
     if not body.commit:
         return 0
     return min(1, body.entries) if body.join else body.entries
+
+
+class BackwardCount:
+    """Numbers the messages in a range of the log whose batches carry no offsets [C34].
+
+    Args:
+        offsets: the next offset of each channel at ``end``. Other channels are not counted.
+    """
+
+    def __init__(self, begin: int, end: int, offsets: Mapping[int, int]) -> None:
+        self._begin, self._end, self._offsets = begin, end, offsets
+        self._counts = dict.fromkeys(offsets, 0)
+
+    def add(self, meta: BatchMeta) -> int | None:
+        """Count the next batch. If it has messages, return how many of its channel precede it."""
+        vcid, count = meta.column.vcid, delivered(meta.column.body, meta.count)
+        if not count or vcid not in self._counts or not self._begin <= meta.seq < self._end:
+            return None
+        self._counts[vcid] += count
+        return self._counts[vcid] - count
+
+    def offsets_at_begin(self) -> dict[int, int]:
+        """Return the next offset of each channel at ``begin``, once all batches were added."""
+        return {vcid: offset - self._counts[vcid] for vcid, offset in self._offsets.items()}
 
 
 def counted(before: Offsets, meta: BatchMeta, count: int) -> Offsets:

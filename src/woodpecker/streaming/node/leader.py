@@ -31,7 +31,7 @@ from woodpecker.streaming.core.batch_meta import (
     TableLimits,
     Term,
 )
-from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.features import LEVEL, needs_level
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import LayoutRecord
@@ -59,6 +59,7 @@ from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
+from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
 from woodpecker.streaming.node.subscriptions.registry import Subscriptions
 from woodpecker.streaming.node.told_clock import ToldClock
@@ -200,13 +201,16 @@ class PchannelLeader:
             last = self.sequencer.write_entry(Cede(cession=cession))
         await self.written(last)
 
-    async def follow_level(self) -> None:
+    async def follow_level(self, *, at_once: bool = False) -> None:
         """Write a new term record if the store's feature level was raised after this leader began.
+
+        Without ``at_once``, it reads the store's level at most once a second.
 
         Raises: the error that ended the writer; Unavailable.
         """
         now_ms = self.runtime.monotonic_ms()
-        if self._level >= LEVEL or now_ms < self._level_looked_ms + LOOK_AT_LEVEL_MS:
+        is_due = at_once or now_ms >= self._level_looked_ms + LOOK_AT_LEVEL_MS
+        if self._level >= LEVEL or not is_due:
             return
         self._level_looked_ms = now_ms
         level = await find_level(self.context.records)
@@ -224,6 +228,25 @@ class PchannelLeader:
         if self.sequencer.fold.features < level:
             await self.follow_level()
         return self.sequencer.fold.features >= level
+
+    async def require_level(self, level: int, what: str, *, is_final: bool = False) -> None:
+        """Raise Refused unless the log has a feature level, and this leader still serves it [C49].
+
+        Args:
+            what: names the feature that needs the level.
+            is_final: refuse with INVALID instead of LATER, so that the client does not try again.
+        """
+        try:
+            # A final refusal must not rest on what the level was a second ago.
+            if self.sequencer.fold.features < level:
+                await self.follow_level(at_once=is_final)
+        except WoodpeckerError as error:
+            raise Refused(self.refusal or refusal_from(error)) from error
+        if self.refusal is not None:
+            raise Refused(self.refusal)
+        if self.sequencer.fold.features < level:
+            kind = ErrorCode.INVALID if is_final else ErrorCode.LATER
+            raise Refused(Refusal(kind=kind, message=needs_level(what, level)))
 
     async def record_close(self) -> None:
         """Stop admitting batches, write the close record and wait for it and all earlier batches.

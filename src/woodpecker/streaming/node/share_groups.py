@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
 from woodpecker.streaming.requests import ConfigureShareGroup, ShareGroupSettings
@@ -18,9 +17,7 @@ async def configure_share_group(
     Raises: Refused (MOVED, LATER, UNAVAILABLE, INVALID).
     """
     if changes := dict.fromkeys(request.without) | dict(request.settings):
-        if not await leader.has_level(QUEUES):
-            later = f"the log of {leader.name} has not reached feature level {QUEUES} yet"
-            raise Refused(Refusal(kind=ErrorCode.LATER, message=later))
+        await leader.require_level(QUEUES, "a share group")
         groups = leader.sequencer.fold.share_groups
         if request.settings and (text := room_problem(groups, request.group, has_topics=False)):
             raise invalid(text)

@@ -135,7 +135,7 @@ async def append_control(
             raise Refused(refusal)
         return requests.ControlWritten(position=leader.position)
     if request.kind in _LEVELS:
-        await await_level(leader, *_LEVELS[request.kind])
+        await leader.require_level(*_LEVELS[request.kind])
     judged = _judged(leader, request)
     if isinstance(judged, Refuse):
         await leader.settled()
@@ -160,19 +160,6 @@ async def append_control(
     return requests.ControlWritten(
         position=Position(place.seq, 0, place.tick, place.low, leader.term)
     )
-
-
-async def await_level(leader: PchannelLeader, level: int, what: str) -> None:
-    """Raise Refused unless the log has a feature level, and this leader still serves it [C49]."""
-    try:
-        has_level = await leader.has_level(level)
-    except WoodpeckerError as error:
-        raise Refused(refusal_of(error)) from error
-    if leader.refusal is not None:
-        raise Refused(leader.refusal)
-    if not has_level:
-        text = f"{what} needs feature level {level}: run `woodpecker cluster upgrade`"
-        raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
 
 
 async def _written(leader: PchannelLeader, write: Write, payload: bytes) -> BatchMeta:

@@ -10,7 +10,7 @@ from woodpecker.codec.kafka_records import record_count
 from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, TRANSACTION, Entry
 from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Broadcast, Data, Records
-from woodpecker.streaming.core.offsets import delivered, newest_of
+from woodpecker.streaming.core.offsets import BackwardCount, newest_of
 from woodpecker.streaming.core.read.assembly import Assembly
 from woodpecker.streaming.core.read.isolation import last_stable
 from woodpecker.streaming.core.values import Position
@@ -89,13 +89,12 @@ async def count_older(
     """
     fold = leader.sequencer.fold
     offsets = {vcid: one.next for vcid, one in fold.first_counted(0).items() if vcid in vcids}
+    older = BackwardCount(begin, fold.counted_from, offsets)
     async with aclosing(batches_of(leader, pace, begin, fold.counted_from)) as steps:
         async for step in steps:
             for batch in step:
-                column = batch.meta.column
-                if column.vcid in offsets:
-                    offsets[column.vcid] -= delivered(column.body, batch.meta.count)
-    return offsets
+                older.add(batch.meta)
+    return older.offsets_at_begin()
 
 
 def entry_of(batch: LogBatch, offset: int) -> Entry | None:

@@ -13,7 +13,6 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.txn.records import in_parts
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
-from woodpecker.streaming.node.unary_requests import await_level
 from woodpecker.streaming.requests import Channel
 from woodpecker.streaming.requests.mirror import CommitMirrored, CopiedOffset, MirroredGroup
 
@@ -42,7 +41,7 @@ class GroupRequests:
         topics = {one: topic for one in request.offsets if (topic := await _topic_of(leader, one))}
         wanted = [one for one in topics if one.offset >= 0 and source_of(topics[one].attributes)]
         if wanted:
-            await await_level(leader, MIRRORS, "a mirror")
+            await leader.require_level(MIRRORS, "a mirror")
             _commit(leader, request, wanted)
         stored = dict(fold.groups.get(name, Group()).offsets)
         offsets = [

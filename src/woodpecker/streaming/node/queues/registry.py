@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shlex
 from collections.abc import Callable
 
@@ -11,7 +10,6 @@ from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.queues import rules
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.records import (
-    NEEDS_UPGRADE,
     DeleteQueue,
     QueueSettings,
     StartQueue,
@@ -31,7 +29,6 @@ from woodpecker.streaming.node.read.starts import channel_of
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.sequencer import moved
 
-LEVEL_WAIT_MS = 1_100
 _EARLIEST = Start(form=StartForm.EARLIEST)
 
 
@@ -48,7 +45,6 @@ class Queues:
         self._leader = leader
         self._running: dict[tuple[int, str], Queue] = {}
         self._ended: Refusal | None = None
-        self._looking = asyncio.Lock()
         self._epoch_ms = runtime.now_us() / 1000 - runtime.monotonic_ms()
         self._reclaim_until_ms = self._now_ms() + rules.RECLAIM_MS
         self._inherited_ends = {key: fold.offsets[key[0]].next for key in fold.queues}
@@ -75,7 +71,7 @@ class Queues:
         """
         leader = self._leader
         with as_refusals():
-            await self._check_level()
+            await leader.require_level(QUEUES, "a shared subscription", is_final=True)
             await channel_of(leader, vcid)
             if self.find(vcid, name) is None:
                 if settings is None:
@@ -91,17 +87,6 @@ class Queues:
             raise Refused(refusal)
         assert queue is not None
         return queue
-
-    async def _check_level(self) -> None:
-        leader = self._leader
-        if await leader.has_level(QUEUES):
-            return
-        # A leader looks at the level only once a second. The refusal is final, so it must not
-        # rest on a look from before the upgrade, or on one that another request is still making.
-        await leader.runtime.sleep_ms(LEVEL_WAIT_MS)
-        async with self._looking:
-            if not await leader.has_level(QUEUES):
-                raise invalid(NEEDS_UPGRADE)
 
     async def _create(
         self, vcid: int, name: str, settings: QueueSettings, start: Start | int

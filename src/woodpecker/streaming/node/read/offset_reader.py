@@ -15,7 +15,7 @@ from woodpecker.errors import OutOfRange
 from woodpecker.streaming.codec.slices import PLAIN, Entry
 from woodpecker.streaming.core.archive.search import Wanted, log_begins
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records, TxnRecords
-from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.core.offsets import BackwardCount, delivered
 from woodpecker.streaming.core.read.isolation import Visibility
 from woodpecker.streaming.core.read.marks import Place
 from woodpecker.streaming.core.read.start import channel_in, first_counted_offset
@@ -214,12 +214,12 @@ class OffsetReader:
         if seq >= fold.counted_from:
             return counted[1]
         until, offset = min(counted, await serving.index.offset_from(vcid, seq, counted))
-        reader = ChannelReader(serving, vcid, seq)
+        reader, older = ChannelReader(serving, vcid, seq), BackwardCount(0, until, {vcid: offset})
         while reader.assembly.next_seq < until:
-            metas = [batch.meta for batch in await reader.next_batches() or ()]
-            offset -= sum(delivered(one.column.body, one.count) for one in metas if one.seq < until)
+            for batch in await reader.next_batches() or ():
+                older.add(batch.meta)
             await serving.runtime.sleep_ms(0)
-        return offset
+        return older.offsets_at_begin()[vcid]
 
 
 def has_messages(serving: Serving, meta: BatchMeta, *, committed: bool) -> bool:
