@@ -1,9 +1,10 @@
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
 from woodpecker.app import backup
-from woodpecker.app.backup_ends import plan_alone
+from woodpecker.app.backup.ends import plan_alone
 
 
 @pytest.fixture
@@ -22,9 +23,11 @@ def logs_in_turn(monkeypatch):
 
     The logs then disagree as much as they can, and a restore must still cope with that.
     """
-    copy = backup._copy_pchannel
+    copy = backup.copying._copy_pchannel
 
-    async def copy_to_tail(client, log, path, _):
-        return await copy(client, log, path, {log.name: await plan_alone(client.environment, log)})
+    async def copy_to_tail(client, log, path, plan):
+        later = await plan_alone(client.environment, log)
+        with patch.object(plan, "copies", {log.name: later}):
+            return await copy(client, log, path, plan)
 
-    monkeypatch.setattr(backup, "_copy_pchannel", copy_to_tail)
+    monkeypatch.setattr(backup.copying, "_copy_pchannel", copy_to_tail)

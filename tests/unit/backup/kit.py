@@ -16,7 +16,7 @@ from woodpecker.streaming.transport.memory import MemoryNetwork
 
 async def back_up(store, directory, meanwhile=None, *, after=None):
     """Back up a store. ``meanwhile`` runs once the log ``after``, or the first one, is copied."""
-    copy, pending = backup._copy_pchannel, [meanwhile] if meanwhile else []
+    copy, pending = backup.copying._copy_pchannel, [meanwhile] if meanwhile else []
 
     async def slowly(client, log, *args):
         result = await copy(client, log, *args)
@@ -25,7 +25,7 @@ async def back_up(store, directory, meanwhile=None, *, after=None):
         return result
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(backup, "_copy_pchannel", slowly)
+        patch.setattr(backup.copying, "_copy_pchannel", slowly)
         await backup.back_up(store, directory, lambda *_: None)
 
 

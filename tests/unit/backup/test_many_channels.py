@@ -35,7 +35,7 @@ def test_the_records_of_channels_are_copied_together(tmp_path, no_threads):
 
 
 def test_deleted_channels_cost_a_backup_no_requests(tmp_path, no_threads, monkeypatch):
-    monkeypatch.setattr("woodpecker.app.backup.LISTED_AT_ONCE", 10)
+    monkeypatch.setattr("woodpecker.app.backup.records.LISTED_AT_ONCE", 10)
     monkeypatch.setattr("woodpecker.streaming.metadata.catalog.SAVE_AFTER_CHANGES", 8)
 
     async def work(bucket):

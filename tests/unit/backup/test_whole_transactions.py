@@ -15,7 +15,7 @@ from tests.unit.kafka.service_kit import batch, produce_request
 from tests.unit.kafka.txn_kit import Cluster, a_cluster, a_producer, name_at, state_of
 
 import woodpecker as wp
-from woodpecker.app import backup, backup_ends
+from woodpecker.app import backup
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.backup.ends import Stage, Step, extended
 from woodpecker.streaming.node.txn import participant
@@ -77,7 +77,7 @@ async def test_a_backup_under_continuous_load_has_only_whole_transactions(
         await commit(producer, 1)
         during(monkeypatch, producer, "_ask", before=pause(0.05))
         during(monkeypatch, participant, "_write_own_markers", before=pause(0.2))
-        during(monkeypatch, backup_ends, "acknowledged_tail", before=pause(1))
+        during(monkeypatch, backup.ends, "acknowledged_tail", before=pause(1))
         load = asyncio.create_task(keep_committing())
         await asyncio.sleep(1)
         before = acknowledged[-1]
@@ -91,7 +91,7 @@ async def test_a_backup_under_continuous_load_has_only_whole_transactions(
 @pytest.mark.parametrize("late", ["stream.p0", "stream.p2", "stream.p3"])
 @on_virtual_time
 async def test_one_late_tail_brings_in_the_rest_of_its_transactions(tmp_path, monkeypatch, late):
-    read_tail, numbers = backup_ends.acknowledged_tail, [1, 2]
+    read_tail, numbers = backup.ends.acknowledged_tail, [1, 2]
 
     async def commit_first(env, name, log_id):
         while name == late and numbers:
@@ -104,7 +104,7 @@ async def test_one_late_tail_brings_in_the_rest_of_its_transactions(tmp_path, mo
         for number in range(4):
             await cluster.move(f"p{number}", f"n{3 - number}")
 
-    monkeypatch.setattr(backup_ends, "acknowledged_tail", commit_first)
+    monkeypatch.setattr(backup.ends, "acknowledged_tail", commit_first)
     async with a_cluster() as cluster:
         producer = await a_producer(cluster)
         await back_up(cluster.head.site.client, tmp_path, close_the_segments)

@@ -274,7 +274,7 @@ async def test_a_busy_producer_pays_for_no_proof_and_no_write_of_its_own_for_com
 
 async def restored(cluster, tmp_path, monkeypatch, after, step):
     """Backs the cluster up, runs ``step`` after one log is copied, and restores it elsewhere."""
-    copy = backup._copy_pchannel
+    copy = backup.copying._copy_pchannel
 
     async def copying(client, log, *rest):
         result = await copy(client, log, *rest)
@@ -288,7 +288,7 @@ async def restored(cluster, tmp_path, monkeypatch, after, step):
         return done
 
     monkeypatch.setattr(VirtualLoop, "run_in_executor", without_thread)
-    monkeypatch.setattr(backup, "_copy_pchannel", copying)
+    monkeypatch.setattr(backup.copying, "_copy_pchannel", copying)
     await backup.back_up(cluster.head.site.client, tmp_path / "backup", lambda *_: None)
     new = Cluster(2)
     async with new.site().client as client:

@@ -79,7 +79,8 @@ def backup(ctx: typer.Context, directory: Directory) -> None:
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
-        from woodpecker.app.backup import INDEX, back_up
+        from woodpecker.app.backup import back_up
+        from woodpecker.app.backup.index import INDEX
 
         await back_up(client, directory, reports.take)
         if await _needs_login(client):
