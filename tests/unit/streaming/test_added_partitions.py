@@ -19,6 +19,7 @@ from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.read.places import parse_start
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.coordinator.inheriting import Inheriting
+from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import ChangeChannel, OpenCursor
@@ -171,6 +172,41 @@ async def test_transactions_continue_in_partition_zero():
             await transaction.send(b"0")
         await producer.send_many([b"1", b"2"])
         assert await received(old.partition(0).consume(end="tail")) == [0, 1, 2]
+
+
+@on_virtual_time
+async def test_keys_never_move_back_to_partition_zero():
+    async with an_old_handle(1) as (admin, old), old.producer() as producer:
+        await admin.alter_channel("c", partitions=4)
+        await asyncio.sleep(1)
+        messages = [wp.Message(b"%d" % number, key=b"%d" % number) for number in ALL]
+        for message in messages:
+            await producer.send(message)
+        with pytest.raises(InvalidRequest, match="out of order"):
+            await producer.send_many(messages)
+        with pytest.raises(InvalidRequest, match="out of order"):
+            async with producer.transaction() as transaction:
+                await transaction.send_many(messages)
+        # Messages that belong in partition 0, or in none, are still written atomically.
+        async with producer.transaction() as transaction:
+            await transaction.send(b"no key", key=None)
+            await transaction.send(b"stayed", key=b"a")
+        await producer.send_many([b"no key", b"no key"])
+        for message in messages:
+            await producer.send(message)
+        keyed = [one async for one in old.consume(end="tail") if one.key]
+        assert len(keyed) == 2 * len(ALL) + 1
+        assert all(one.partition == partition_of(one.key, 4) for one in keyed)
+
+
+@on_virtual_time
+async def test_a_producer_that_stays_in_partition_zero_warns_once(caplog):
+    async with an_old_handle(1) as (admin, old), old.producer() as producer:
+        await admin.alter_channel("c", partitions=4)
+        await asyncio.sleep(1)
+        for number in range(2):
+            await producer.send_many([b"%d" % number])
+        assert caplog.text.count("writes only to partition 0") == 1
 
 
 @on_virtual_time

@@ -16,6 +16,7 @@ from tests.unit.kafka.acl_kit import acls
 from tests.unit.streaming.node.test_freeing import NOTHING
 from tests.unit.streaming.split_kit import run_cluster
 from tests.unit.streaming.test_colon_names import read, send
+from tests.unit.streaming.test_producer_names import key_of
 
 from woodpecker.errors import Fenced, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.streaming import frames, requests
@@ -404,3 +405,21 @@ def test_nothing_is_lost_or_doubled_while_streams_break_and_members_die(seed):
         await asyncio.gather(faults, *(check(one, faults) for one in handles))
 
     run_cluster(scenario, seed=seed)
+
+
+@pytest.mark.parametrize("is_whole_first", [False, True])
+def test_a_name_has_one_writer_in_a_partition_that_a_split_has_moved(is_whole_first):
+    async def scenario(cluster):
+        whole = await cluster.client.create_channel("orders", partitions=2)
+        await cluster.grow()
+        part = whole.partition(1)
+        first, second = (whole, part) if is_whole_first else (part, whole)
+        earlier = await first.producer("writer").open()
+        await cluster.split(part.pchannel, n1=[part.vcid])
+        await earlier.send(b"kept", key=key_of(1, 2))
+        await second.producer("writer").open()
+        with pytest.raises(Fenced):
+            await earlier.send(b"late", key=key_of(1, 2))
+        assert await read(part) == [b"kept"]
+
+    run_cluster(scenario)

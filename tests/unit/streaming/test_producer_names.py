@@ -15,6 +15,8 @@ from woodpecker.errors import Fenced
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.write.session import ProducerSession
 from woodpecker.streaming.core import features
+from woodpecker.streaming.core.channels.partitioning import partition_of
+from woodpecker.streaming.node.write.produce_stream import PRODUCER_MAX_CHARS
 from woodpecker.streaming.requests import DescribeTransaction
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -130,3 +132,97 @@ async def test_a_transaction_is_found_by_the_name_that_the_user_gave():
                 pchannel=one.pchannel, producer="billing", epoch=epoch, txn_number=0
             )
             assert (await ask_owner(ann._env, one.pchannel, request, "ask")).state == "committed"
+
+
+def key_of(number, count=4):
+    return next(key for key in map(b"%d".__mod__, range(99)) if partition_of(key, count) == number)
+
+
+@pytest.mark.parametrize("number", [0, 1])
+@pytest.mark.parametrize("is_whole_first", [False, True])
+@pytest.mark.parametrize("is_first_old", [False, True])
+@on_virtual_time
+async def test_a_name_has_one_writer_in_a_partition_whichever_handle_opened_it(
+    number, is_whole_first, is_first_old
+):
+    async with service("o*") as (ann, _, _):
+        whole = await ann.create_channel("one", partitions=4)
+        part, key = whole.partition(number), key_of(number)
+        first, second = (whole, part) if is_whole_first else (part, whole)
+        earlier = await open_producer(first, is_old=is_first_old)
+        for handle in (second, first, second):
+            await earlier.send(b"kept", key=key)
+            later = await open_producer(handle)
+            with pytest.raises(Fenced):
+                await earlier.send(b"late", key=key)
+            earlier = later
+        assert await read(part) == [b"kept"] * 3
+
+
+@on_virtual_time
+async def test_taking_over_one_partition_leaves_the_others_to_their_writer():
+    async with service("o*") as (ann, _, _):
+        channel = await ann.create_channel("one", partitions=4)
+        whole = await open_producer(channel)
+        parts = {number: await open_producer(channel.partition(number)) for number in (0, 1)}
+        for number in range(4):
+            await parts.get(number, whole).send(b"kept", key=key_of(number))
+        assert await read(channel) == [b"kept"] * 4
+
+
+@on_virtual_time
+async def test_a_producer_of_the_whole_channel_aborts_the_transaction_of_a_partition():
+    async with service("o*") as (ann, _, _):
+        channel = await ann.create_channel("one", partitions=4)
+        earlier = await open_producer(channel.partition(1))
+        transaction = await earlier.transaction().__aenter__()
+        await transaction.send(b"aborted")
+        await open_producer(channel)
+        with pytest.raises(Fenced):
+            await transaction.__aexit__(None, None, None)
+        assert await read(channel) == []
+
+
+@on_virtual_time
+async def test_a_partition_that_was_opened_before_the_channel_grew_fences_too():
+    async with service("o*") as (ann, _, _):
+        part = (await ann.create_channel("one")).partition(0)
+        earlier = await open_producer(await ann.alter_channel("one", partitions=4))
+        await open_producer(part)
+        with pytest.raises(Fenced):
+            await earlier.send(b"late", key=key_of(0))
+
+
+@on_virtual_time
+async def test_a_numbered_name_is_another_name_in_a_channel_with_one_partition():
+    async with service("o*") as (ann, _, _):
+        channel = await ann.create_channel("one")
+        numbered = await channel.producer("billing:0").open()
+        await open_producer(channel)
+        await open_producer(channel.partition(0))
+        await numbered.send(b"kept")
+        assert await read(channel) == [b"kept"]
+
+
+@on_virtual_time
+async def test_the_longest_name_opens_one_partition():
+    async with a_town() as (_, client):
+        part = (await client.create_channel("one", partitions=2)).partition(1)
+        async with part.producer("n" * PRODUCER_MAX_CHARS) as producer:
+            await producer.send(b"a")
+        assert await read(part) == [b"a"]
+
+
+@on_virtual_time
+async def test_a_takeover_of_a_partition_outlasts_its_leader():
+    async with a_town() as (town, client):
+        channel = await client.create_channel("one", partitions=4)
+        earlier = await open_producer(channel)
+        later = await open_producer(channel.partition(1))
+        for name in NAMES:
+            await town.stop(name)
+            await town.start(name)
+        with pytest.raises(Fenced):
+            await earlier.send(b"late", key=key_of(1))
+        await later.send(b"kept")
+        assert await read(channel) == [b"kept"]

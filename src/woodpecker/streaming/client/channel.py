@@ -40,6 +40,7 @@ from woodpecker.streaming.client.read.places import (
     parse_stop,
 )
 from woodpecker.streaming.client.subscriptions.subscription import Subscription
+from woodpecker.streaming.client.write.names import PartitionProducer
 from woodpecker.streaming.client.write.partitioned import (
     PartitionedProducer,
 )
@@ -107,7 +108,7 @@ class Channel(ChannelAdmin):
     @property
     def partition_number(self) -> int:
         """The number of the partition, such as 3 for ``orders:3``. It is 0 for a whole channel."""
-        return int(self.name.rpartition(":")[2]) if self._info.topic else 0
+        return self._layout.first_number
 
     @property
     def own_log(self) -> bool:
@@ -152,13 +153,13 @@ class Channel(ChannelAdmin):
         """Return a producer for this channel, to use in ``async with``.
 
         Args:
-            name: A name for the producer. Opening a named producer fences any earlier producer of
-                this channel with the same name, and aborts its open transactions. A producer
-                without a name fences nobody.
+            name: A name for the producer. Opening a named producer fences any earlier producer with
+                the same name in the partitions of this handle, and aborts its open transactions
+                there. A producer without a name fences nobody.
         """
         if self._layout.is_whole:
             return PartitionedProducer(self._env, self._lanes, self._layout, name)
-        return Producer(self._env, self._lanes.produce(self.pchannel), self._info, name)
+        return PartitionProducer(self._env, self._lanes.produce(self.pchannel), self._layout, name)
 
     @overload
     def consume(

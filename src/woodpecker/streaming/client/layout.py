@@ -19,7 +19,7 @@ from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
 from woodpecker.streaming.core.values import NO_STOP, EndForm, Start, StartForm, Stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import Locate, ScopeSubscription
+from woodpecker.streaming.requests import Channels, Locate, ScopeSubscription
 
 REFRESHES_AT_ONCE = 64
 # After a reconnection, only so many idle handles are checked before their next call.
@@ -33,6 +33,7 @@ class Layout:
     """The partitions that one handle covers. Only those of a whole channel ever change.
 
     Attributes:
+        first_number: the number in its channel of the first partition that the handle covers.
         followers: the running readers and producers, each with its unbound method to call after a
             growth. They drop out when they are garbage collected.
     """
@@ -42,6 +43,7 @@ class Layout:
     ) -> None:
         self.partitions = tuple(partitions)
         self.first = partitions[0]
+        self.first_number = int(self.first.name.rpartition(":")[2]) if self.first.topic else 0
         self.is_whole = is_whole
         self.followers: WeakKeyDictionary[Any, Callable[[Any], None]] = WeakKeyDictionary()
         self._env = env
@@ -78,6 +80,17 @@ class Layout:
         if self.is_stale:
             await self._refresh(waits=False)
         return self.partitions
+
+    async def may_have_several(self) -> bool:
+        """Return False only if the channel is known to have a single partition."""
+        first = self.first
+        if first.topic or first.partitions > 1 or len(self.partitions) > 1:
+            return True
+        if self.is_whole:
+            return self.is_stale
+        # A handle to partition 0 is not told when its channel grows.
+        found = await self._locate(waits=False)
+        return found is None or any(one.partitions > 1 for one in found.channels)
 
     async def settle(self, subscription: str, *, waits: bool) -> Sequence[ChannelInfo]:
         """Return the partitions that will not inherit what was just done in partition 0 [C152].
@@ -147,14 +160,18 @@ class Layout:
     async def _refresh(self, *, waits: bool) -> None:
         if not self.is_whole:
             return
-        doubts, request = self._doubts, Locate(names=[self.first.name], cached=True)
-        what = f"look for new partitions of channel {self.first.name!r}"
-        found = await (ask_coordinator if waits else ask_if_reachable)(self._env, request, what)
+        doubts = self._doubts
+        found = await self._locate(waits=waits)
         if found is not None:
             # If the channel was deleted, its leaders say so.
             for first in found.channels:
                 await self._grow_to(first)
             self._resolved = max(self._resolved, doubts)
+
+    async def _locate(self, *, waits: bool) -> Channels | None:
+        request = Locate(names=[self.first.name], cached=True)
+        what = f"look for new partitions of channel {self.first.name!r}"
+        return await (ask_coordinator if waits else ask_if_reachable)(self._env, request, what)
 
     async def _grow_to(self, first: ChannelInfo) -> None:
         if first.vcid == self.first.vcid and first.partitions > len(self.partitions):

@@ -5,15 +5,17 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable
+from reprlib import repr as brief
 from typing import Self
 
-from woodpecker.errors import Overloaded, Unavailable, WoodpeckerError
+from woodpecker.errors import InvalidRequest, Overloaded, Unavailable, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Item, Message, Payload, as_items, as_message
+from woodpecker.streaming.client.write.names import fence_other_form, numbered
 from woodpecker.streaming.client.write.producer import Producer, Transaction
 from woodpecker.streaming.core.channels.partitioning import partition_of
 from woodpecker.streaming.core.values import Position
@@ -37,6 +39,7 @@ class PartitionedProducer(Producer):
         self._tasks = TaskSet(env.runtime)
         self._adding = asyncio.Lock()
         self._keeps_to_first = False
+        self._has_moved_keys = False  # a key has gone to another partition than 0
         self._at = 0  # the partition for messages without a key
         self._sent_bytes = 0  # there
 
@@ -52,11 +55,12 @@ class PartitionedProducer(Producer):
             return await super().open()
         await self._layout.catch_up()
         if self.name and self._info.partitions > 1:
-            self._session_name = f"{self.name}:0"
+            self._session_name = numbered(self.name, 0)
         try:
             await super().open()
             await self._open_added()
-            await self._fence_other_name()
+            if self.name is not None:
+                await self._fence_other_forms(self.name)
         except BaseException:
             await self._leave()
             raise
@@ -66,17 +70,10 @@ class PartitionedProducer(Producer):
             self._layout.followers[self] = PartitionedProducer._on_growth
         return self
 
-    async def _fence_other_name(self) -> None:
-        """Fence a predecessor that knew the channel with another number of partitions.
-
-        In partition 0, the name ends in ":0" only if the handle was opened with several partitions.
-        """
-        # Where names are not scoped to channels, this could fence the producer of another channel.
-        is_scoped = self.session.producer != self._session_name
-        if self.name and len(self._parts) > 1 and is_scoped:
-            other = f"{self.name}:0" if self._session_name == self.name else self.name
-            fencer = await Producer(self._env, self._lane, self._info, other).open()
-            await fencer.close()
+    async def _fence_other_forms(self, name: str) -> None:
+        if await self._layout.may_have_several():
+            parts = self._parts
+            await together(lambda at: fence_other_form(parts[at], name, at), range(len(parts)))
 
     async def _open_added(self) -> None:
         while infos := self._layout.partitions[len(self._parts) :]:
@@ -85,7 +82,7 @@ class PartitionedProducer(Producer):
                     self._env,
                     self._lanes.produce(info.pchannel),
                     info,
-                    self.name and f"{self.name}:{number}",
+                    self.name and numbered(self.name, number),
                 )
                 for number, info in enumerate(infos, len(self._parts))
             ]
@@ -99,6 +96,8 @@ class PartitionedProducer(Producer):
             self._route = None if self._keeps_to_first else self._part_for
 
     def _on_growth(self) -> None:
+        if self._keeps_to_first:
+            self._warn_of_staying()
         self._tasks.spawn(self._follow(), f"new partitions of {self._info.name}")
 
     async def _follow(self) -> None:
@@ -138,6 +137,7 @@ class PartitionedProducer(Producer):
         keys = {None if isinstance(item, bytes) else item.key for item in batch}
         if len(keys) > 1 or None in keys:
             self._need_one("a batch with no common key")
+            self.check_atomic(batch)
         elif batch and self._route is not None:
             part = self._route(batch[0])
         return await Producer.send_many(part, batch, ephemeral=ephemeral)
@@ -155,19 +155,51 @@ class PartitionedProducer(Producer):
         self._need_one("a transaction")
         return super().transaction(keep_alive_s=keep_alive_s)
 
+    def check_atomic(self, messages: list[Item]) -> None:
+        """See ``Producer``."""
+        if not self._has_moved_keys:
+            return
+        count = len(self._parts)
+        for item in messages:
+            key = None if isinstance(item, bytes) else item.key
+            if key is not None and (number := partition_of(key, count)):
+                raise InvalidRequest(
+                    f"channel {self._info.name!r} has grown to {count} partitions, and the key "
+                    f"{brief(key)} now belongs to partition {number}. A transaction or a batch "
+                    "with several keys would write it to partition 0, out of order: use "
+                    "channel.partition(number).producer() for those"
+                )
+
     def _need_one(self, what: str) -> None:
         """Let a program that opened the channel with one partition continue there, or refuse.
 
-        All later messages then go to partition 0 too, so that each key stays in order.
+        All later messages then go to partition 0 too, so that each key stays in order. If keys have
+        already gone to other partitions, they stay there, and ``check_atomic`` refuses them.
         """
         if self._info.partitions > 1:
             self._layout.require_one(what)
+        if self._has_moved_keys or self._keeps_to_first:
+            return
         self._keeps_to_first, self._route = True, None
+        if len(self._layout.partitions) > 1:
+            self._warn_of_staying()
+
+    def _warn_of_staying(self) -> None:
+        _log.warning(
+            "channel %r has grown to %d partitions, but one of its producers writes only to "
+            "partition 0, because it uses transactions or batches without a common key; give "
+            "each partition a producer of its own with channel.partition(number).producer()",
+            self._info.name,
+            len(self._layout.partitions),
+        )
 
     def _part_for(self, item: Item) -> Producer:
         message = as_message(item)
         if message.key is not None:
-            return self._parts[partition_of(message.key, len(self._parts))]
+            number = partition_of(message.key, len(self._parts))
+            if number:
+                self._has_moved_keys = True
+            return self._parts[number]
         if self._sent_bytes >= STICK_BYTES:
             self._at, self._sent_bytes = (self._at + 1) % len(self._parts), 0
         self._sent_bytes += message.size_bytes

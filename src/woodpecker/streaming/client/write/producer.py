@@ -331,6 +331,9 @@ class Producer:
             )
         return size_bytes
 
+    def check_atomic(self, messages: list[Item]) -> None:
+        """Internal: raise InvalidRequest if the key of a message belongs to another partition."""
+
     def keep_alive(self, txn: int) -> None:
         """Internal: send a heartbeat for a transaction."""
         self._lane.keep_alive(self.session, txn)
@@ -429,6 +432,7 @@ class Transaction:
     async def _send(self, messages: list[Item]) -> None:
         if not messages:
             return
+        self._producer.check_atomic(messages)
         size_bytes = self._producer.check_batch(messages)
         await self._producer.session.room.enter(size_bytes)
         try:
