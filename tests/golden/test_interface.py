@@ -120,6 +120,8 @@ def test_pickles(commit) -> None:
         now = attributes(value)
         plain = {key: text for key, text in stored["attributes"].items() if text[-1] not in ")]"}
         assert {key: now[key] for key in plain} == plain
+        if name in ("Message", "SharedMessage"):
+            assert value.partition_number == value.partition
 
 
 def test_each_way_to_break_a_call_is_found() -> None:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Concatenate, Literal, ParamSpec, Self, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, NoReturn, ParamSpec, Self, overload
 
 from woodpecker import blocking
 from woodpecker.app import streaming
@@ -72,6 +72,13 @@ class Subscription(Shown, Handle, Iterator[Message]):
     def __init__(self, inner: subscription_module.Subscription, portal: Portal) -> None:
         self._inner = inner
         self._portal = portal
+
+    # Type checkers would accept every misspelt attribute if they saw this method.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            # A copy that is being made has no attributes yet.
+            raise subscription_module.missing_attribute(vars(self).get("_inner"), name)
 
     def open(self) -> Self:
         """Create the subscription if it is new, and take it over. ``with`` calls this method."""

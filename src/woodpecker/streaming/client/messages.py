@@ -55,11 +55,12 @@ class Message:
     """
 
     _partition: int
+    _partition_number: int  # set only if it differs from ``_partition``
     _offset_shift: int | None  # the offset minus seq and index, which is the same for a whole frame
 
     __slots__ = (
-        "_index", "_low", "_offset_shift", "_partition", "_properties", "_seq", "_term",
-        "is_ephemeral", "key", "payload", "tick", "type",
+        "_index", "_low", "_offset_shift", "_partition", "_partition_number", "_properties",
+        "_seq", "_term", "is_ephemeral", "key", "payload", "tick", "type",
     )  # fmt: skip
 
     def __init__(
@@ -130,15 +131,27 @@ class Message:
 
     @property
     def partition(self) -> int:
-        """The partition that the message came from.
+        """The index of the message's partition among those of the handle that you read through.
 
-        If you read the message through a handle to a single partition, this is always 0. For
-        example, a message that you read through a handle to ``orders:3`` reports 0, not 3.
+        For a handle to a single partition, such as ``orders:3``, this is always 0. To identify a
+        message, use ``partition_number``.
         """
         try:
             return self._partition
         except AttributeError:  # mostly nobody sets it
             return 0
+
+    @property
+    def partition_number(self) -> int:
+        """The number of the message's partition in its channel, such as 3 for ``orders:3``.
+
+        It is the same through every handle, so together with ``offset`` it identifies the message
+        within its channel. In a message that an earlier release pickled, it equals ``partition``.
+        """
+        try:
+            return self._partition_number
+        except AttributeError:
+            return self.partition
 
     @property
     def offset(self) -> int | None:
@@ -187,10 +200,18 @@ class Message:
         return f"Message({len(self.payload)} bytes, key={brief(self.key)}, type={brief(self.type)}{place})"
 
 
-def tell_partition(messages: Iterable[Message], partition: int) -> None:
-    """These came from there."""
-    for message in messages:
-        message._partition = partition  # noqa: SLF001
+def tell_partition(messages: Iterable[Message], index: int, first_number: int) -> None:
+    """Record which of a handle's partitions the messages came from.
+
+    Args:
+        first_number: the number of the handle's first partition. Unless it is 0, there is no other.
+    """
+    if index:
+        for message in messages:
+            message._partition = index  # noqa: SLF001
+    elif first_number:
+        for message in messages:
+            message._partition_number = first_number  # noqa: SLF001
 
 
 Item = Message | bytes

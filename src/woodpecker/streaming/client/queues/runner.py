@@ -101,7 +101,7 @@ class Runner:
                 "subscription %r: the job at offset %d of partition %d failed in delivery %d",
                 self._jobs.name,
                 message.offset,
-                message.partition,
+                message.partition_number,
                 message.delivery_count,
                 exc_info=error,
             )

@@ -157,7 +157,14 @@ class SharedSubscription:
 
     def _add_worker(self, info: ChannelInfo) -> None:
         lane, workers = self._lane_of(info.pchannel), self._buffer.workers
-        worker = Worker(lane, self._buffer, vcid=info.vcid, name=self.name, partition=len(workers))
+        worker = Worker(
+            lane,
+            self._buffer,
+            vcid=info.vcid,
+            name=self.name,
+            partition=len(workers),
+            first_number=self._layout.first_number,
+        )
         lane.add(worker)
         workers.append(worker)
         self._lanes.append(lane)

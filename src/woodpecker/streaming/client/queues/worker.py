@@ -62,16 +62,29 @@ class SharedMessage(Message):
 
     @property
     def partition(self) -> int:
-        """The partition that the message came from.
+        """The index of the message's partition among those of the handle that you read through.
 
-        If you read the message through a handle to a single partition, this is always 0. For
-        example, a message that you read through a handle to ``orders:3`` reports 0, not 3.
+        For a handle to a single partition, such as ``orders:3``, this is always 0. To identify a
+        message, use ``partition_number``.
         """
         try:
             return self._arrival.worker.partition
         except AttributeError:
             # It was unpickled.
             return self._partition
+
+    @property
+    def partition_number(self) -> int:
+        """The number of the message's partition in its channel, such as 3 for ``orders:3``.
+
+        It is the same through every handle, so together with ``offset`` it identifies the message
+        within its channel. In a message that an earlier release pickled, it equals ``partition``.
+        """
+        try:
+            return self._arrival.worker.partition_number
+        except AttributeError:
+            # It was unpickled.
+            return super().partition_number
 
     @property
     def offset(self) -> int:
@@ -82,6 +95,8 @@ class SharedMessage(Message):
         fields = self._fields()
         # This refers to the connection, which stays in this process.
         fields.pop("_arrival", None)
+        if self.partition_number != self.partition:
+            fields["_partition_number"] = self.partition_number
         return None, fields | {"_partition": self.partition}
 
     def __copy__(self) -> Self:
@@ -134,13 +149,21 @@ class Worker:
     """
 
     def __init__(
-        self, sender: Sender, receiver: Receiver, *, vcid: int, name: str, partition: int
+        self,
+        sender: Sender,
+        receiver: Receiver,
+        *,
+        vcid: int,
+        name: str,
+        partition: int,
+        first_number: int = 0,
     ) -> None:
         self.number = 0  # set by the stream
         self.receiver = receiver
         self.vcid = vcid
         self.name = name
         self.partition = partition
+        self.partition_number = first_number + partition
         self.generation = 0
         self.acks: list[int] | None = None
         self.is_on = self.has_joined = self.is_over = False

@@ -127,8 +127,7 @@ class ChannelDeliveries:
             part = self._parts[number]
             if (delivery := part.poll()) is not None:
                 ready.move_to_end(number)
-                if number:
-                    tell_partition(delivery.messages, number)
+                tell_partition(delivery.messages, number, self._layout.first_number)
                 return delivery
             del ready[number]
             if part.consumer.is_over:

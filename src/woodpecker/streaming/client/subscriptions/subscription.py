@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, NoReturn, Self
 
 from woodpecker.core.ids import check_name
 from woodpecker.errors import (
@@ -29,6 +29,8 @@ from woodpecker.streaming.client.subscriptions.partition import EARLIEST, Partit
 from woodpecker.streaming.client.wakeup import Turns
 from woodpecker.streaming.core.values import Position, Start, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
+
+_ONLY_SHARED = frozenset({"run", "stop", "is_stopped", "take", "nack", "extend", "reject", "flush"})
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -79,6 +81,12 @@ class Subscription:
     def __repr__(self) -> str:
         state = f"{len(self._parts)} partitions" if self._parts[1:] else self._parts[0]
         return f"<Subscription {self.name!r} of channel {self._layout.first.name!r}, {state}>"
+
+    # Type checkers would accept every misspelt attribute if they saw this method.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            raise missing_attribute(self, name)
 
     # --- opening and closing ---
 
@@ -220,8 +228,7 @@ class Subscription:
             self._source = self._parts[number]
             if messages := self._source.poll():
                 ready.move_to_end(number)
-                if number:
-                    tell_partition(messages, number)
+                tell_partition(messages, number, self._layout.first_number)
                 self._messages = iter(messages)
             else:
                 del ready[number]
@@ -290,3 +297,16 @@ class Subscription:
     def _only(self) -> PartitionSubscription:
         self._layout.require_one("a position")
         return self._parts[0]
+
+
+def missing_attribute(subscription: Subscription, name: str) -> AttributeError:
+    """Return the error for a missing attribute, with advice if shared subscriptions have it."""
+    text = f"'Subscription' object has no attribute {name!r}"
+    if name in _ONLY_SHARED:
+        channel = subscription._layout.first.name  # noqa: SLF001  a class of this module
+        text += (
+            ", which only a shared subscription has: pass shared=True to subscribe(). If this "
+            "ordinary subscription was opened, it keeps the name until you run "
+            f"`woodpecker subscription delete {channel} {subscription.name}`"
+        )
+    return AttributeError(text)
