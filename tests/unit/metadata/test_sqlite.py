@@ -289,6 +289,8 @@ async def test_a_damaged_database(path):
     with pytest.raises(Corrupt) as caught:
         await store.list("meta/")
     assert caught.value.where == str(path)
+    assert '"Lost metadata" in `woodpecker docs recovery`' in str(caught.value)
+    assert "backup" not in str(caught.value)
     await store.close()
 
 
