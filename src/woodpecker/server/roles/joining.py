@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
+import logging
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,6 +43,8 @@ LOOK_MS = 500.0
 # The time that a killed member's journal gets to sync, deregister and exit.
 JOURNAL_END_MS = 30_000.0
 CLAIM_MS = 5_000.0  # The time that a process gets from claiming a name to serving.
+
+_log = logging.getLogger("woodpecker.streaming")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,11 +174,13 @@ class Joining:
                 return False
             if sighting is not None and sighting.version != seen.version and seen.record.is_up:
                 return True
-            record = seen.record
+            record, is_first_look = seen.record, sighting is None
             sighting = looked(sighting, seen.version, self._runtime.monotonic_ms())
             found = self._standing(record, answer, sighting.silent_ms)
             if found is not MemberPresence.UNSURE:
                 return found is MemberPresence.LIVES
+            if is_first_look:
+                _announce_wait(record.node, record.address, max(self._session_ms, record.ttl_ms))
             await self._runtime.sleep_ms(LOOK_MS)
 
     def _standing(self, record: NodeRecord, answer: Answer, still_ms: float) -> MemberPresence:
@@ -238,10 +243,17 @@ class Joining:
             await link.close()
             if link.welcome.node == name:
                 return address
+        _announce_wait(f"the journal of {name}", address, seen.record.dead_after_ms)
         is_alive = await is_written(
             self._store, keys.node(name), self._runtime, seen.record.dead_after_ms
         )
         return address if is_alive else None
+
+
+def _announce_wait(what: str, address: str, patience_ms: float) -> None:
+    _log.info(
+        "waiting up to %.0f s to see if %s still runs at %s", patience_ms / 1000, what, address
+    )
 
 
 def _in_use(name: str, address: str) -> Conflict:
