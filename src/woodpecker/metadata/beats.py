@@ -25,6 +25,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 
 GOODBYE_S = 3.0
 GOODBYE_TRIES = 3
+FAILURES_OF_AN_OUTAGE = 3
 
 R = TypeVar("R")
 
@@ -55,6 +56,8 @@ class Heartbeat(ABC, Generic[R]):
         # The last write has failed or has an unknown outcome, so ``_version`` may be stale.
         self._is_unsure = False
         self._proven_ms = 0.0
+        # Why several heartbeats in a row have failed, or "".
+        self.fault = ""
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -99,11 +102,13 @@ class Heartbeat(ABC, Generic[R]):
             await self._runtime.sleep_ms(pause_ms)
             try:
                 lost = await self._beat()
-                failures = 0
+                failures, self.fault = 0, ""
             except WoodpeckerError as error:
                 failures += 1
                 if failures == 1:
                     self.LOG.warning("%s cannot renew its record: %s", self._what, error)
+                if failures >= FAILURES_OF_AN_OUTAGE:
+                    self.fault = str(error)
         self.LOG.error("%s stops: %s", self._what, lost)
         self._on_lost(lost)
 

@@ -298,12 +298,14 @@ class StreamingRole:
         """The reason why the node is not ready, or "".
 
         A node is ready once a coordinator knows it, so that channels can move to it during a
-        rolling restart.
+        rolling restart. A single server must also be able to write, because no other takes over.
         """
         node = None if self.member is None else self.member.node
-        return (
-            "no coordinator knows this node yet" if node is not None and not node.is_known else ""
-        )
+        if node is None:
+            return ""
+        if self._settings.stream is None and (fault := node.storage_fault):
+            return fault
+        return "" if node.is_known else "no coordinator knows this node yet"
 
     def status(self) -> dict[str, Any]:
         """Return the status of the coordinator and the node."""

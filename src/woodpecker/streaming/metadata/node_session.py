@@ -65,6 +65,11 @@ class StreamNodeSession:
         """Time since the last beat that was surely written; grows while the metadata store is away."""
         return self._hold.proof_age_ms
 
+    @property
+    def fault(self) -> str:
+        """Why the last few heartbeats have failed, or ""."""
+        return self._hold.fault
+
     async def register(
         self,
         *,

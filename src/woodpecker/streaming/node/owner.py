@@ -99,6 +99,8 @@ class PchannelOwner:
         self.leader: PchannelLeader | None = None  # set while it is starting, serving or closing
         # Why the last few openings could not write to the log. Empty once one has.
         self.write_faults: deque[str] = deque(maxlen=KEPT_WRITE_FAULTS)
+        # Why the store or a disk has failed the opening, until one succeeds. Damage does not count.
+        self.fault = ""
         self._context = context
         self._on_change = on_change
         self._progress = Progress()
@@ -261,6 +263,9 @@ class PchannelOwner:
             _log.error("%s cannot be opened: %s", self.name, error)
             if isinstance(cause := error.__cause__, Corrupt):
                 self._context.observer.event(names.Event.CORRUPT, log=self.name, where=cause.where)
+                self.fault = ""
+            elif cause is not None:
+                self.fault = str(error)
             return machine.Broke(reason=str(error))
         return None
 
@@ -272,6 +277,7 @@ class PchannelOwner:
             try:
                 return await work()
             except Unavailable as error:
+                self.fault = str(error)
                 if runtime.monotonic_ms() >= until_ms:
                     raise CannotOpen(str(error)) from error
             except WoodpeckerError as error:
@@ -400,8 +406,10 @@ class PchannelOwner:
             await leader.record_term(cessions)
         except WoodpeckerError as error:
             _log.warning("%s: its term record was not written: %s", self.name, error)
-            self.write_faults.append(str(error))
+            self.fault = str(error)
+            self.write_faults.append(self.fault)
             return await self._check_ownership()
+        self.fault = ""
         self.write_faults.clear()
         return machine.TermRecorded()
 

@@ -188,6 +188,15 @@ class StreamingNode:
         return self._statuses.is_known
 
     @property
+    def storage_fault(self) -> str:
+        """Why this node cannot write to its store or to one of its logs, or ""."""
+        # Open segments take writes while etcd is down, so its heartbeats prove nothing about them.
+        if self._session.fault and not self._context.records.store.can_announce:
+            return self._session.fault
+        failing = (one for one in self._owners.values() if one.fault and one.machine.is_wanted)
+        return next((f"log {one.log_name} cannot be opened: {one.fault}" for one in failing), "")
+
+    @property
     def owners(self) -> dict[str, PchannelOwner]:
         """The owners by pchannel name, for tests and tools."""
         return self._owners
