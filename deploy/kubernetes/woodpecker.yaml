@@ -60,10 +60,11 @@ spec:
     matchLabels: {app: woodpecker}
   template:
     metadata:
-      labels: {app: woodpecker}
+      labels:
+        app: woodpecker
       annotations:
-        prometheus.io/scrape: "true"
         prometheus.io/port: "7400"
+        prometheus.io/scrape: "true"
     spec:
       # Kubernetes would otherwise set variables that begin with WOODPECKER_, as settings do.
       enableServiceLinks: false

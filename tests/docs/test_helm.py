@@ -23,8 +23,8 @@ EVERYTHING = (
 )
 
 
-def rendered(values):
-    objects = list(yaml.safe_load_all(helm("template", "events", "--set", values)))
+def rendered(values, *options):
+    objects = list(yaml.safe_load_all(helm("template", "events", "--set", values, *options)))
     (members,) = (one for one in objects if one["kind"] == "StatefulSet")
     return objects, members, members["spec"]["template"]["spec"]
 
@@ -42,6 +42,31 @@ def test_the_plain_manifests_are_current(path):
 def test_an_unknown_value_is_refused_by_name():
     with pytest.raises(ValueError, match="enabled"):
         rendered("tls.enabled=true")
+
+
+def test_pods_take_labels_annotations_tolerations_and_a_node_selector(tmp_path):
+    values = {
+        "podLabels": {"azure.workload.identity/use": "true"},
+        "podAnnotations": {"team": "logs", "prometheus.io/scrape": "false"},
+        "tolerations": [{"key": "dedicated", "operator": "Exists", "effect": "NoSchedule"}],
+        "nodeSelector": {"pool": "storage"},
+    }
+    (file := tmp_path / "values.yaml").write_text(yaml.safe_dump(values))
+    _, members, pod = rendered("members=3", "--values", file)
+    metadata = members["spec"]["template"]["metadata"]
+    assert metadata["labels"] == {"app": "events"} | values["podLabels"]
+    assert metadata["annotations"] == {"prometheus.io/port": "7400"} | values["podAnnotations"]
+    assert members["spec"]["selector"] == {"matchLabels": {"app": "events"}}
+    assert (pod["tolerations"], pod["nodeSelector"]) == (values["tolerations"], {"pool": "storage"})
+
+
+@pytest.mark.parametrize(
+    ("values", "said"),
+    [("podLabels.app=other", "podLabels cannot set app"), ("podLabels.use=true", "podLabels/use")],
+)
+def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
+    with pytest.raises(ValueError, match=said):
+        rendered(values)
 
 
 def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():

@@ -14,6 +14,14 @@ existingSecret: woodpecker
 # An existing service account whose role gives access to the bucket.
 serviceAccountName: ""
 
+# On AKS, a pod gets that role only with the label azure.workload.identity/use: "true".
+podLabels: {}
+podAnnotations: {}
+
+# These choose the machines, and are passed to the pods as they are.
+nodeSelector: {}
+tolerations: []
+
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Naming one turns TLS on.
   existingSecret: ""

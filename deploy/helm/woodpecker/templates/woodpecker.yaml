@@ -39,10 +39,14 @@ spec:
     matchLabels: {app: {{ .Release.Name }}}
   template:
     metadata:
-      labels: {app: {{ .Release.Name }}}
+      {{- if hasKey .Values.podLabels "app" }}
+      {{- fail "podLabels cannot set app, because the chart finds its pods by that label" }}
+      {{- end }}
+      labels:
+        {{- merge (dict "app" .Release.Name) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "7400"
+        {{- $scraping := dict "prometheus.io/scrape" "true" "prometheus.io/port" "7400" }}
+        {{- mergeOverwrite $scraping .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       # Kubernetes would otherwise set variables that begin with WOODPECKER_, as settings do.
       enableServiceLinks: false
@@ -52,6 +56,12 @@ spec:
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{ toJson . }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations: {{ toJson . }}
       {{- end }}
       {{- if or .Values.separateMachines .Values.zones.only }}
       # Two members on one machine could lose acknowledged messages together. Remove this rule only
