@@ -21,6 +21,7 @@ MADE = Path(__file__).resolve().parents[3] / ".cache" / "servers" / "bin"  # Onl
 _SOURCES = {
     "etcd": "apt install etcd-server",
     "weed": "SeaweedFS, from conda-forge or github.com/seaweedfs/seaweedfs/releases",
+    "minio": "minio-server, from conda-forge",
     "rclone": "1.65 or newer, from conda-forge or rclone.org/downloads",
     "fake-gcs-server": "go install github.com/fsouza/fake-gcs-server@latest",
 }

@@ -24,12 +24,14 @@ HEAP = "-Xmx1g"
 POM = """<project>
 <modelVersion>4.0.0</modelVersion>
 <groupId>bench</groupId><artifactId>kafka</artifactId><version>1</version><packaging>pom</packaging>
+<dependencyManagement><dependencies>{}</dependencies></dependencyManagement>
 <dependencies>{}</dependencies>
 </project>
 """
 DEPENDENCY = """<dependency>
 <groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>
 {}</dependency>"""
+IMPORT = "<type>pom</type><scope>import</scope>"
 # Kafka's tools depend on Kafka Connect and its web server, which none of the tools that we run use.
 EXCLUSIONS = {
     "kafka-tools": """<exclusions><exclusion>
@@ -83,19 +85,19 @@ async def kafka_jars(
     return await maven_jars(cache, coordinates)
 
 
-async def maven_jars(cache: Path, coordinates: Sequence[str]) -> Path:
+async def maven_jars(cache: Path, coordinates: Sequence[str], *, versions_from: str = "") -> Path:
     """The directory with the jars of each ``GROUP:ARTIFACT:VERSION`` and its dependencies.
 
-    It is named after the last artifact, and appears whole or not at all.
+    It is named after the last artifact, and appears whole or not at all. ``versions_from``
+    names a POM, in the same form, that chooses the versions of the dependencies.
     """
     jars = cache / "-".join(coordinates[-1].split(":")[1:])
     if not await asyncio.to_thread(jars.is_dir):
-        maven = find_program(
-            "mvn", "give --kafka HOST:PORT, or install mvn, which fetches its jars"
-        )
+        maven = find_program("mvn", "name a running broker, or install mvn, which fetches its jars")
         os.makedirs(cache, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=cache) as scratch:
-            await _done([maven, *_fetch(Path(scratch), coordinates)], FETCH_TIMEOUT_S)
+            fetch = _fetch(Path(scratch), coordinates, versions_from)
+            await _done([maven, *fetch], FETCH_TIMEOUT_S)
             try:
                 os.rename(Path(scratch, "jars"), jars)
             except OSError as error:
@@ -105,14 +107,15 @@ async def maven_jars(cache: Path, coordinates: Sequence[str]) -> Path:
     return jars
 
 
-def _fetch(scratch: Path, coordinates: Sequence[str]) -> list[str]:
+def _fetch(scratch: Path, coordinates: Sequence[str], versions_from: str) -> list[str]:
     """What Maven has to do, in ``scratch``."""
     pom = scratch / "pom.xml"
     dependencies = (
         DEPENDENCY.format(group, artifact, version, EXCLUSIONS.get(artifact, ""))
         for group, artifact, version in (one.split(":") for one in coordinates)
     )
-    pom.write_text(POM.format("".join(dependencies)))
+    imported = DEPENDENCY.format(*versions_from.split(":"), IMPORT) if versions_from else ""
+    pom.write_text(POM.format(imported, "".join(dependencies)))
     goal = ["dependency:copy-dependencies", "-DincludeScope=runtime"]
     return ["-q", "-B", "-f", str(pom), *goal, f"-DoutputDirectory={scratch / 'jars'}"]
 

@@ -1,0 +1,83 @@
+"""Shows that a cut loses what was not synced. Otherwise the other scenarios would prove nothing."""
+
+from __future__ import annotations
+
+import mmap
+import os
+import subprocess
+
+import pytest
+from tests.power import log_load
+from tests.power.disk import ForeignMount
+from tests.power.history import Lost
+
+import woodpecker as wp
+
+OLD, NEW = b"o" * (1 << 20), b"n" * (1 << 20)
+
+
+def _overwrite_and_cut(machine, disk):
+    """Return what is left of a direct overwrite that was not synced."""
+    path = disk.path / f"overwritten-{machine.cuts}"
+    with path.open("wb", buffering=0) as file:
+        file.write(OLD)
+        os.fsync(file.fileno())
+    os.fsync(folder := os.open(disk.path, os.O_RDONLY))
+    os.close(folder)
+    with mmap.mmap(-1, len(NEW)) as aligned:
+        aligned.write(NEW)
+        fd = os.open(path, os.O_WRONLY | os.O_DIRECT)
+        for offset in range(0, len(NEW), 1 << 15):
+            os.pwrite(fd, memoryview(aligned)[offset : offset + (1 << 15)], offset)
+        os.close(fd)
+    (unsynced := disk.path / "unsynced").write_bytes(NEW)
+    machine.cut()
+    assert not unsynced.exists() or NEW[:1] not in unsynced.read_bytes(), "an unsynced file is left"
+    return path.read_bytes()
+
+
+def unsynced_writes(machine, _cuts):
+    """An unsynced file vanishes, and an unsynced overwrite is torn, undone or kept by the drive."""
+    disk = machine.add_disk()
+    assert set(_overwrite_and_cut(machine, disk)) == set(b"on"), "the overwrite was not torn"
+    assert _overwrite_and_cut(machine, disk) == OLD, "the overwrite was not undone"
+    assert _overwrite_and_cut(machine, disk) == NEW, "the drive has lost what it was to keep"
+
+
+def log_without_syncs(machine, _cuts):
+    """The check finds a lost entry in a log whose ``fdatasync`` does nothing."""
+    machine.always_lose("lost")
+    disk = machine.add_disk()
+    # Every other sync flushes the drive too, so a single cut may happen to lose nothing.
+    for attempt in range(20):
+        store = disk.path / f"store-{attempt}"
+        machine.history.path.write_text("")
+        with wp.blocking.connect(store) as client:
+            client.create_log("first")
+        machine.start_load(log_load, store, "syncs=no")
+        machine.wait_for_progress(["cursor"])
+        machine.cut(flushes=3)
+        try:
+            log_load.check(machine.history, store)
+        except (Lost, wp.Corrupt) as error:
+            print(f"the check says: {error}")
+            if str(error).startswith("lost entries"):
+                return
+    raise AssertionError("a log without syncs has lost no entry")
+
+
+def foreign_mounts(machine, _cuts):
+    """A disk refuses to shut down any other file system. Both others here are the test's own."""
+    disk, other, memory = machine.add_disk(), machine.add_disk(), machine.directory / "memory"
+    memory.mkdir()
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", memory], check=True)
+    for path in (other.path, memory):
+        fd = os.open(path, os.O_RDONLY)
+        with pytest.raises(ForeignMount, match=str(path)):
+            disk.shut_down(fd)
+        os.close(fd)
+        (path / "still writable").touch()
+    subprocess.run(["umount", memory], check=True)
+
+
+SCENARIOS = (unsynced_writes, log_without_syncs, foreign_mounts)

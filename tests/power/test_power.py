@@ -1,0 +1,99 @@
+"""Runs the scenarios of this folder: a few cuts in the integration tier, and the rest in the slow one."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tests.processes import clean_env, running
+
+from woodpecker.host.programs import require_program
+
+pytestmark = [pytest.mark.integration, pytest.mark.timeout(1800)]
+
+PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs", "btrfs": "btrfs-progs"}
+CONTROLS = ["unsynced_writes", "log_without_syncs"]
+
+
+def check(scenario, file_system="ext4", cuts=1):
+    if sys.platform != "linux" or os.geteuid() != 0:
+        pytest.skip("cutting the power needs root on Linux: run the tests as root")
+    if not all(map(os.path.exists, ("/dev/fuse", "/dev/loop-control"))):
+        pytest.skip("cutting the power needs /dev/fuse and loop devices")
+    for program, package in ((f"mkfs.{file_system}", PACKAGES[file_system]), ("ip", "iproute2")):
+        if shutil.which(program) is None:
+            pytest.skip(f"needs {program}: apt install {package}")
+    options = [f"--file-system={file_system}", f"--cuts={cuts}"]
+    argv = [sys.executable, "-m", "tests.power", scenario, *options]
+    root = Path(__file__).parents[2]
+    with running(argv, cwd=root, env=clean_env(), stderr=subprocess.STDOUT, text=True) as process:
+        output, _ = process.communicate()
+    assert process.returncode == 0, output
+    print(output)
+
+
+@pytest.mark.parametrize("control", CONTROLS)
+def test_a_cut_loses_what_was_not_synced(control):
+    check(control)
+
+
+def test_no_other_file_system_can_be_shut_down():
+    check("foreign_mounts")
+
+
+@pytest.mark.parametrize(("scenario", "cuts"), [("file_log", 2), ("server", 1)])
+def test_a_few_cuts_lose_nothing(scenario, cuts):
+    check(scenario, cuts=cuts)
+
+
+@pytest.mark.parametrize(
+    "scenario",
+    [
+        "unreadable_metadata",
+        "dead_store",
+        pytest.param("dead_buffer", marks=pytest.mark.slow),
+        pytest.param("dead_journal", marks=pytest.mark.slow),
+    ],
+)
+def test_a_failing_disk_is_reported(scenario):
+    check(scenario)
+
+
+@pytest.mark.slow
+def test_a_member_says_what_it_waits_for_after_a_reboot():
+    check("silent_predecessor")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("file_system", ["xfs", "btrfs"])
+@pytest.mark.parametrize("control", CONTROLS)
+def test_the_controls_hold_on_other_file_systems(control, file_system):
+    check(control, file_system)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("scenario", "file_system", "cuts"),
+    [
+        *(("file_log", file_system, 6) for file_system in PACKAGES),
+        *(("commands", file_system, 1) for file_system in PACKAGES),
+        ("object_log", "ext4", 3),
+        ("object_log", "xfs", 3),
+        ("server", "ext4", 4),
+        ("server", "xfs", 4),
+        ("first_start", "ext4", 4),
+        ("first_start", "xfs", 4),
+        ("buffer", "ext4", 3),
+        ("quorum", "ext4", 3),
+        ("quorum", "xfs", 2),
+        ("splits", "ext4", 1),
+    ],
+)
+def test_many_cuts_lose_nothing(scenario, file_system, cuts):
+    if scenario in ("buffer", "quorum"):
+        require_program("minio")
+    check(scenario, file_system, cuts)
