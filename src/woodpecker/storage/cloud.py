@@ -97,6 +97,7 @@ class CloudObjectStore:
             {"Storage-Class": settings.storage_class} if settings.storage_class else None
         )
         self._root = f"{settings.path}/" if settings.path else ""
+        self._located = replace(settings, endpoint=cloud_config.endpoint_of(settings, self._env))
         self._sorted = cloud_config.sorts_listings(settings, self._env)
         self._under_way = 0
         self._idle = asyncio.Event()
@@ -435,13 +436,12 @@ class CloudObjectStore:
 
     def _map_read(self, error: BaseException, request: BucketRequest) -> WoodpeckerError:
         what = f"listing of /{request.key}" if request.operation == "list" else request.key
-        return cloud_errors.map_read(error, what, self._settings, is_let_in=self._session.is_let_in)
+        return cloud_errors.map_read(error, what, self._located, self._session.login)
 
     def _map_write(
         self, error: BaseException, key: str, session: CloudSession, *, etag: str = ""
     ) -> WoodpeckerError:
-        is_let_in = session.is_let_in
-        return cloud_errors.map_write(error, key, self._settings, etag=etag, is_let_in=is_let_in)
+        return cloud_errors.map_write(error, key, self._located, session.login, etag=etag)
 
     @asynccontextmanager
     async def _tracked(self) -> AsyncIterator[None]:

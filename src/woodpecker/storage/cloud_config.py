@@ -34,6 +34,14 @@ _WEB = ("http://", "https://")
 _S3_ENDPOINTS = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT")
 _GCS_KEYS = ("GOOGLE_SERVICE_ACCOUNT_KEY", "GOOGLE_BEARER_TOKEN")
 _GCS_ACCOUNTS = (*_GCS_KEYS, "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH")
+_KEY_VARIABLES = {
+    "gs": (*_GCS_ACCOUNTS, "GOOGLE_APPLICATION_CREDENTIALS"),
+    "az": (
+        "AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY", "AZURE_STORAGE_MASTER_KEY",
+        "AZURE_STORAGE_SAS_KEY", "AZURE_STORAGE_SAS_TOKEN", "AZURE_STORAGE_TOKEN",
+        "AZURE_CLIENT_SECRET", "AZURE_STORAGE_CLIENT_SECRET",
+    ),
+}  # fmt: skip
 _ARCHIVES: Mapping[str, tuple[str, ...]] = {
     "s3": ("GLACIER", "DEEP_ARCHIVE"),
     "gs": (),
@@ -91,6 +99,11 @@ def open_store(
         return _azure(settings, env, retry_config)
     except (BaseError, ValueError, OSError) as error:
         reason = str(error).split("\n", 1)[0]
+        if "unknown variant" in reason and settings.scheme == "gs":
+            reason += (
+                "; give the key file of a service account, or unset "
+                "GOOGLE_APPLICATION_CREDENTIALS to use the machine's identity"
+            )
         raise InvalidRequest(f"{settings.url}: the settings are refused: {reason}") from error
 
 
@@ -105,21 +118,36 @@ def sorts_listings(settings: StoreSettings, env: Mapping[str, str]) -> bool:
     S3 and GCS promise it. Compatible services often sort directories first, and so does Azure in accounts
     with hierarchical names, unless the user knows better.
     """
-    compatible = settings.scheme in ("az", *SERVICES) or _endpoint(settings, env)
+    compatible = settings.scheme in ("az", *SERVICES) or endpoint_of(settings, env)
     return not is_express(settings) and (settings.sorted_listing or not compatible)
 
 
 def place_of(settings: StoreSettings, env: Mapping[str, str]) -> tuple[str, str, str]:
     """Which place a URL means: one bucket name may stand for buckets of several servers."""
-    return settings.url, _endpoint(settings, env).rstrip("/"), settings.account
+    return settings.url, endpoint_of(settings, env).rstrip("/"), settings.account
 
 
-def _endpoint(settings: StoreSettings, env: Mapping[str, str]) -> str:
+def endpoint_of(settings: StoreSettings, env: Mapping[str, str]) -> str:
     """Return the endpoint of the options, else of the environment, else of the AWS files."""
     if settings.endpoint or settings.scheme != "s3":
         return settings.endpoint
     named = _first(*(env.get(name) for name in _S3_ENDPOINTS))
     return named or read_location(settings.profile, env).endpoint
+
+
+def has_keys(settings: StoreSettings, env: Mapping[str, str]) -> bool:
+    """Return whether requests need no role, because credentials are given or none are sent."""
+    given = (
+        settings.access_key_id,
+        settings.service_account,
+        settings.account_key,
+        settings.sas_token,
+    )
+    if settings.anonymous or any(given) or settings.scheme in SERVICES:
+        return True
+    if settings.scheme == "s3":
+        return bool(_keys(settings, env).access_key_id)
+    return any(env.get(name) for name in _KEY_VARIABLES[settings.scheme])
 
 
 def is_loopback(endpoint: str) -> bool:
@@ -139,7 +167,7 @@ def _s3(
     headers: Mapping[str, str] | None = None,
 ) -> S3Store:
     profile = _keys(settings, env)
-    endpoint = _endpoint(settings, env)
+    endpoint = endpoint_of(settings, env)
     region = _first(settings.region, env.get("AWS_REGION"), env.get("AWS_DEFAULT_REGION"))
     if not region and settings.scheme == "s3":
         region = _region_of_files(settings, env, endpoint)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from urllib.parse import unquote, urlsplit
 
 from obstore.exceptions import (
     AlreadyExistsError,
@@ -40,7 +41,13 @@ _MESSAGE = re.compile(r"<Message>([^<\n]{1,300})")
 _KIND = re.compile(r"HttpError \{\s*kind: (\w+)")
 _DELETED = re.compile(r"<Deleted>\s*<Key>([^<&]+)</Key>")
 _ENDPOINT = re.compile(r"https?://[^/\s?]+")
-_ASKED = re.compile(r"Error performing \w+ (https?://[^/\s]+)(\S*) in ")
+_ASKED = re.compile(r"Error performing \w+ (https?://\S+|REDACTED) in ")
+_TOKEN_FAILED = re.compile(
+    r"Error performing token request|Error getting token response|token file |get-access-token'"
+    r"|Invalid AssumeRoleWithWebIdentity response"
+)
+_TOKEN_SERVICE = "the token service"  # noqa: S105  not a password
+_STS_TRY_LATER = ("Throttling", "IDPCommunicationError", "InvalidIdentityToken")
 # S3 answers a request to the wrong region with a 301 without Location, whose status the SDK drops.
 _BARE_REDIRECT = "BareRedirect"
 NO_BULK_DELETE = (
@@ -79,10 +86,17 @@ _BY_CODE: Mapping[str, tuple[bool, str]] = {
 
 _CREDENTIALS_HELP = {
     "s3": "set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION (or AWS_PROFILE)",
-    "gs": "set GOOGLE_APPLICATION_CREDENTIALS or the option service_account",
+    "gs": "set GOOGLE_APPLICATION_CREDENTIALS or the option service_account to the key file of a "
+    "service account",
     "az": "set AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY (or a SAS token)",
     "oss": "set OSS_ACCESS_KEY_ID, OSS_ACCESS_KEY_SECRET and OSS_REGION",
     "cos": "set COS_SECRET_ID, COS_SECRET_KEY and COS_REGION",
+}
+_ROLE_HELP = {
+    "s3": "check that the machine's role can be reached: a container on EC2 needs a hop limit of "
+    "2 (aws ec2 modify-instance-metadata-options --http-put-response-hop-limit 2)",
+    "gs": "check that the metadata server, which gives the machine's identity, can be reached",
+    "az": "check that the metadata service, which gives the machine's identity, can be reached",
 }
 _CREATE_BUCKET = {
     "s3": "aws s3 mb s3://{}",
@@ -95,6 +109,19 @@ _CREATE_BUCKET = {
 
 class BucketNotFound(NotFound):
     """Not an object but the whole bucket is missing."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Login:
+    """What is known about the credentials of a failed request.
+
+    Attributes:
+        is_let_in: they have worked before, so a refusal may be temporary.
+        has_keys: they were given, so the SDK does not ask for the machine's role.
+    """
+
+    is_let_in: bool
+    has_keys: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -183,32 +210,67 @@ def lacks_bulk_delete(error: InvalidRequest, settings: StoreSettings) -> bool:
     return is_s3 and cause is not None and take_apart(cause).status == 501
 
 
-def _of_credentials(failure: Failure, settings: StoreSettings) -> str:
-    """Where credentials were asked for, if it is that what failed; else ""."""
+def _issuer_that_failed(failure: Failure, settings: StoreSettings, *, has_keys: bool) -> str:
+    """Return who was asked for credentials if that request is the one that failed, or else ""."""
     asked = _ASKED.search(failure.text)
-    if asked is None or settings.bucket in asked[0]:
+    url = asked[1] if asked else ""
+    if _TOKEN_FAILED.search(failure.text.partition(" - ")[0]):
+        return found[0] if (found := _ENDPOINT.match(url)) else _TOKEN_SERVICE
+    # Only for S3 does the SDK fail to say so. There it hides only the URL of STS, whereas for Azure
+    # it hides that of every request with a SAS token.
+    if settings.scheme != "s3" or not url:
         return ""
-    return asked[1]
+    if (found := _ENDPOINT.match(url)) is None:
+        return _TOKEN_SERVICE
+    return "" if has_keys or _is_of_bucket(url, settings) else found[0]
 
 
-def map_refusal(
-    error: BaseException, failure: Failure, settings: StoreSettings, *, is_let_in: bool = False
+def _is_of_bucket(url: str, settings: StoreSettings) -> bool:
+    """Return whether a URL lies at the endpoint of an S3 bucket."""
+    asked, endpoint = urlsplit(url), urlsplit(settings.endpoint)
+    host = asked.hostname or ""
+    if not settings.endpoint:
+        return host.endswith(".amazonaws.com")
+    if host not in (endpoint.hostname, f"{settings.bucket.lower()}.{endpoint.hostname}"):
+        return False
+    if asked.port and endpoint.port and asked.port != endpoint.port:
+        return False
+    is_in_path = not (settings.cname or settings.virtual_host)
+    return not is_in_path or settings.bucket in unquote(asked.path).split("/")
+
+
+def _map_credentials(
+    failure: Failure, settings: StoreSettings, login: Login
 ) -> WoodpeckerError | None:
-    """The error of a call that was not carried out for a known reason; else None.
-
-    Args:
-        is_let_in: the credentials have worked before: when they are refused now, others may come.
-    """
-    where = settings.url
-    asked = _of_credentials(failure, settings)
-    if asked:
-        if is_let_in or (failure.status and failure.may_pass):
-            return Unavailable(
-                f"{where}: {asked} gives no credentials now ({failure.reason}); try again later"
-            )
-        return InvalidRequest(
-            f"{where}: no credentials found; {_CREDENTIALS_HELP[settings.scheme]}"
+    """Return the error of a request that was never sent for lack of credentials, or else None."""
+    issuer = _issuer_that_failed(failure, settings, has_keys=login.has_keys)
+    if not issuer:
+        return None
+    # A metadata service that cannot be reached means that this machine has no role.
+    is_absent = not failure.status and issuer != _TOKEN_SERVICE
+    if login.is_let_in or failure.code in _STS_TRY_LATER or (failure.may_pass and not is_absent):
+        return Unavailable(
+            f"{settings.url}: {issuer} gives no credentials now ({failure.reason}); try again later"
         )
+    answer = f" ({issuer} answers {failure.reason})" if failure.status else ""
+    advice = _CREDENTIALS_HELP[settings.scheme]
+    if failure.kind == "Timeout":
+        advice += f", or {_ROLE_HELP[settings.scheme]}"
+    return InvalidRequest(f"{settings.url}: no credentials found{answer}; {advice}")
+
+
+def _advice_after_timeout(error: BaseException, settings: StoreSettings, login: Login) -> str:
+    """Our own time limit does not show whether the bucket or the metadata service was silent."""
+    if not isinstance(error, TimeoutError) or login.is_let_in or login.has_keys:
+        return ""
+    return f". No keys are set and no request has succeeded yet, so {_ROLE_HELP[settings.scheme]}"
+
+
+def _map_refusal(
+    error: BaseException, failure: Failure, settings: StoreSettings, *, is_let_in: bool
+) -> WoodpeckerError | None:
+    """Return the error of a call that the bucket refused for a known reason, or else None."""
+    where = settings.url
     if any(mark in failure.text for mark in _BUCKET_MISSING):
         create = _CREATE_BUCKET[settings.scheme].format(settings.bucket)
         return BucketNotFound(
@@ -253,42 +315,46 @@ def _map_status(
 
 
 def map_read(
-    error: BaseException, what: str, settings: StoreSettings, *, is_let_in: bool = False
+    error: BaseException, what: str, settings: StoreSettings, login: Login
 ) -> WoodpeckerError:
-    """The error of a read, listing or deletion."""
+    """The error of a read, listing or deletion. ``settings`` must have the endpoint in use."""
     failure = take_apart(error)
-    refusal = map_refusal(error, failure, settings, is_let_in=is_let_in)
+    if (unsent := _map_credentials(failure, settings, login)) is not None:
+        return unsent
+    refusal = _map_refusal(error, failure, settings, is_let_in=login.is_let_in)
     if refusal is not None:
         return refusal
     if isinstance(error, FileNotFoundError) or failure.status == 404:
         return NotFound(f"{settings.url}: no object {what}")
-    return Unavailable(f"{settings.url}: {what}: {failure.reason}; try again later")
+    advice = _advice_after_timeout(error, settings, login)
+    return Unavailable(f"{settings.url}: {what}: {failure.reason}; try again later{advice}")
 
 
 def map_write(
     error: BaseException,
     key: str,
     settings: StoreSettings,
+    login: Login,
     *,
     etag: str = "",
-    is_let_in: bool = False,
 ) -> WoodpeckerError:
     """The error of a ``create`` (no etag), ``replace`` (etag) or stream write of ``key``."""
     failure = take_apart(error)
+    if (unsent := _map_credentials(failure, settings, login)) is not None:
+        return unsent
     where = f"{settings.url}: {key}"
     if failure.code in _BY_CODE:  # some come with the status of a failed condition
-        refusal = map_refusal(error, failure, settings, is_let_in=is_let_in)
+        refusal = _map_refusal(error, failure, settings, is_let_in=login.is_let_in)
         assert refusal is not None
         return refusal
-    if failure.code in _TAKEN:
-        return AlreadyExists(f"{where}: the object already exists")
-    if failure.status == 409 and settings.scheme != "az":
+    is_taken = failure.code in _TAKEN
+    if failure.status == 409 and settings.scheme != "az" and not is_taken:
         # a rival write is under way, and it may fail: the key may be taken or free (Azure says so
         # when the key is taken)
         return OutcomeUnknown(f"{where}: {failure.reason}; read the object before writing again")
-    if isinstance(error, AlreadyExistsError):
+    if is_taken or isinstance(error, AlreadyExistsError):
         return AlreadyExists(f"{where}: the object already exists")
-    refusal = map_refusal(error, failure, settings, is_let_in=is_let_in)
+    refusal = _map_refusal(error, failure, settings, is_let_in=login.is_let_in)
     if refusal is not None:
         return refusal
     absent = isinstance(error, FileNotFoundError) or failure.status == 404
@@ -296,4 +362,5 @@ def map_write(
         return Conflict(f"{where}: the object is not at version {etag}")
     if failure.status == 0 and failure.kind == "Connect":
         return Unavailable(f"{where}: {failure.reason}; nothing was sent: try again later")
-    return OutcomeUnknown(f"{where}: {failure.reason}; it may or may not be written")
+    advice = _advice_after_timeout(error, settings, login)
+    return OutcomeUnknown(f"{where}: {failure.reason}; it may or may not be written{advice}")

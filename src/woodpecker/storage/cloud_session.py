@@ -52,6 +52,11 @@ class CloudSession:
         """For requests that ``send`` cannot make."""
         return self._store
 
+    @property
+    def login(self) -> cloud_errors.Login:
+        """What is needed to explain a failure of the credentials."""
+        return cloud_errors.Login(is_let_in=self.is_let_in, has_keys=self._has_keys)
+
     async def send(self, request: Callable[[cloud_config.SdkStore], Awaitable[T]]) -> T:
         """Make one request, and once more after a refusal that new credentials may end."""
         used = self._store
@@ -87,5 +92,6 @@ class CloudSession:
             checksum=self._has_checksums,
             creates=self._creates,
         )
+        self._has_keys = cloud_config.has_keys(self._settings, self._env)
         self._store = keep_after_fork(store)
         self._opened_ms = self._runtime.monotonic_ms()

@@ -6,6 +6,7 @@ import asyncio
 from functools import partial
 
 import pytest
+from tests.docs.pages import blocks
 from tests.integration.stores.whole_life import live
 
 import woodpecker as wp
@@ -47,6 +48,15 @@ async def test_memory():
 
 async def test_bucket(seaweed):
     await live(partial(wp.connect, s3(seaweed, "bare")), "object")
+
+
+def test_the_readmes_example_and_a_whole_life_through_a_custom_domain(seaweed, capsys):
+    # This endpoint stands for the server's bucket, so no request has the name "acme-streams".
+    url = s3(seaweed, "domain").replace("s3://bucket/", "s3://acme-streams/") + "&cname=true"
+    url = url.replace(seaweed.endpoint, f"{seaweed.endpoint}/bucket")
+    exec(blocks("README.md", "python")[0].replace("/tmp/woodpecker-quickstart", url), {})
+    assert capsys.readouterr().out == "0 b'paid'\n1 b'packed'\n2 b'shipped'\n"
+    asyncio.run(live(partial(wp.connect, url.replace("/domain?", "/domain-life?")), "object"))
 
 
 async def test_bucket_with_a_buffer_directory(seaweed, tmp_path, monkeypatch):

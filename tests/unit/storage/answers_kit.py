@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import http.server
+import ssl
 import threading
 from collections.abc import Callable
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 
@@ -42,7 +43,7 @@ class Answers:
 
 
 @contextmanager
-def serving(answer: Callable[[Request], Answer]):
+def serving(answer: Callable[[Request], Answer], tls: ssl.SSLContext | None = None):
     """Serve until the block ends."""
     answers = Answers(answer)
 
@@ -65,15 +66,22 @@ def serving(answer: Callable[[Request], Answer]):
 
         do_GET = do_PUT = do_POST = do_HEAD = do_DELETE = handle_any  # noqa: N815
 
+        def handle(self) -> None:
+            # A client that has run out of time closes its connection.
+            with suppress(ConnectionError):
+                super().handle()
+
         def log_message(self, *_: object) -> None:
             pass
 
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     server.daemon_threads = True
     server.socket.listen(128)
+    if tls is not None:
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
     thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
     thread.start()
-    answers.endpoint = f"http://127.0.0.1:{server.server_port}"
+    answers.endpoint = f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
     try:
         yield answers
     finally:

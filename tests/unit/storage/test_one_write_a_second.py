@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections import Counter
+
 import pytest
 from tests.unit.storage.bucket_lives import archive_soon, life_of_a_log, life_of_a_service
 from tests.unit.storage.virtual_bucket import URL, VirtualBucket, now_s, sdk_error
@@ -58,6 +61,32 @@ async def test_an_idle_service_is_not_refused(monkeypatch: pytest.MonkeyPatch) -
             await runtime.sleep_ms(MINUTES * 60 * SECOND_MS)
             assert not bucket.refused
             await producer.send(b"second")
+
+
+@pytest.mark.parametrize(("topics", "partitions"), [(1, 1), (1, 3), (30, 3)])
+@on_virtual_time
+async def test_a_creation_writes_no_key_more_often_than_the_manual_says(
+    monkeypatch, topics, partitions
+) -> None:
+    bucket = OneWriteASecond(monkeypatch)
+    async with (
+        app.connect(URL, runtime=bucket.runtime) as client,
+        Standalone(client) as service,
+        service.connect() as streaming,
+    ):
+        await streaming.create_channel("first")
+        await bucket.runtime.sleep_ms(5 * SECOND_MS)
+        bucket.requests.clear()
+        bucket.refused.clear()
+        names = [f"orders-{number}" for number in range(topics)]
+        await asyncio.gather(
+            *(streaming.create_channel(one, partitions=partitions) for one in names)
+        )
+        written = Counter(one.key for one in bucket.requests if one.method == "PUT")
+        written -= Counter(bucket.refused)
+        assert {count for key, count in written.items() if "orders" in key} <= {2, 3}
+        assert sum("orders" in key for key in written) == topics * partitions
+        assert 1 <= written["meta/channels/head"] < 10
 
 
 @on_virtual_time
