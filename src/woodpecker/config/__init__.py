@@ -12,10 +12,12 @@ import os
 import re
 import tomllib
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, cast
 
+from woodpecker.app.store.urls import as_url
 from woodpecker.config import paths
 from woodpecker.config.table import PREFIX, SETTINGS, Setting, Value, bounds_text
 from woodpecker.core.amounts import other_forms, whole_number
@@ -130,7 +132,10 @@ def load(
         chosen["store"] = Chosen(value=directory.as_uri(), source="default", rank=3)
     if file is not None:
         chosen.update(_from_file(file))
+    # The store that the file names, and the one that the environment would select without flags.
+    stores = {2: _store_of(chosen["store"], file, cwd)}
     chosen.update(_from_environment(environ))
+    stores[1] = _store_of(chosen["store"], file, cwd)
     chosen.update(
         {
             name: Chosen(value=_checked(name, value, "flag"), source="flag", rank=0)
@@ -142,7 +147,7 @@ def load(
         raise InvalidRequest(
             "no store was given, and this user has no home directory for the default store: give --store, or set HOME"
         )
-    _drop_strangers(chosen)
+    _drop_those_of_other_stores(chosen, stores, _store_of(chosen["store"], file, cwd))
     for name in paths.PATHS:
         one = chosen[name]
         if isinstance(one.value, str) and one.source != "default":
@@ -314,14 +319,37 @@ def parse_option(name: str, value: object) -> Value:
     return number
 
 
-def _drop_strangers(chosen: dict[str, Chosen]) -> None:
-    """A metadata or buffer setting must not meet a store that was named closer to the user."""
-    store = chosen["store"]
+def _store_of(store: Chosen, file: Path | None, cwd: Path) -> str | None:
+    """Return a store's URL in a form that can be compared, or None if nobody has named one."""
+    if store.source == "default":
+        return None
+    text = str(store.value)
+    if file is not None and store.source == str(file):
+        text = paths.beside(file, "store", text, cwd)
+    # A URL that is invalid is reported when it is used.
+    with suppress(InvalidRequest):
+        text = as_url(text)
+    return text.rstrip("/")
+
+
+def _drop_those_of_other_stores(
+    chosen: dict[str, Chosen], stores: Mapping[int, str | None], in_use: str | None
+) -> None:
+    """Drop a metadata or buffer setting that was given for another store than the one in use.
+
+    Args:
+        stores: by rank, the store that the settings of that rank were given for.
+    """
     for name in _OF_ONE_STORE:
         other = chosen[name]
-        if other.value is not None and other.rank > store.rank:
+        if other.value is not None and stores.get(other.rank) not in (None, in_use):
             ignored = f"default ({other.source} belongs to the store named there)"
             chosen[name] = Chosen(value=None, source=ignored, rank=3)
+            if other.source == SETTINGS[name].variable:
+                paths.warn_once(
+                    f"woodpecker: {other.source} is ignored, because --store replaces the store "
+                    f"that it was set for; give --{name} if it applies to this store too"
+                )
 
 
 def _check_together(chosen: dict[str, Chosen]) -> None:

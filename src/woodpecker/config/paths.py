@@ -57,7 +57,7 @@ def beside(file: Path, name: str, text: str, cwd: Path) -> str:
         return text
     if not _exists(earlier / "objects" if name == "store" else earlier):
         return str(meant)
-    _warn_once(
+    warn_once(
         f"woodpecker: {file}: {name} = {text!r} means {meant}, but {earlier} exists and is used as "
         "before; write the path in full"
     )
@@ -69,6 +69,6 @@ def _exists(path: str | Path) -> bool:
 
 
 @cache
-def _warn_once(text: str) -> None:
-    """A command may load its settings several times."""
+def warn_once(text: str) -> None:
+    """Log a warning only once, because a command may load its settings several times."""
     _log.warning("%s", text)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from woodpecker.app.store.urls import as_url
-from woodpecker.config import SETTINGS, Config, load
+from woodpecker.config import SETTINGS, Config, load, paths
 from woodpecker.core.options import BOUNDS
 from woodpecker.errors import InvalidRequest
 from woodpecker.storage.cloud_profile import read_profile
@@ -191,6 +192,43 @@ def test_metadata_of_one_store_never_meets_another(home: Path) -> None:
     assert "belongs to the store named there" in _source(config, "metadata")
     config = _load(home, {"store": "/tmp/other", "metadata": "etcd://h:1/q"})
     assert config["metadata"] == "etcd://h:1/q"
+
+
+def _sample(setting) -> str:
+    """Return a valid value that is not the default."""
+    candidates = [str(setting.low), str(setting.high), *setting.bounds.replace(",", " ").split()]
+    for text in [*reversed(candidates), "/some/where"]:
+        with suppress(InvalidRequest):
+            if load({"store": "/s", setting.name: text}, {})[setting.name] != setting.default:
+                return text
+    raise AssertionError(setting.name)
+
+
+@pytest.mark.parametrize("others", [{}, {"store": "/given/by/flag"}])
+def test_every_variable_works_like_its_flag(home: Path, others) -> None:
+    for setting in SETTINGS.values():
+        if setting.name not in others:
+            text = _sample(setting)
+            by_flag = _load(home, {**others, setting.name: text})
+            by_variable = _load(home, others, **{setting.variable: text})
+            assert by_variable[setting.name] == by_flag[setting.name], setting.name
+
+
+@pytest.mark.parametrize("name", ["metadata", "buffer"])
+def test_a_setting_follows_the_store_unless_it_was_given_for_another(home, name, caplog) -> None:
+    paths.warn_once.cache_clear()
+    variable = SETTINGS[name].variable
+    environ = {variable: "file:///fast", "WOODPECKER_STORE": "/data/"}
+    assert _load(home, {"store": "file:///data"}, **environ)[name] == "file:///fast"
+    assert not caplog.messages
+    assert _load(home, {"store": "/other"}, **environ)[name] is None
+    assert f"{variable} is ignored" in caplog.text
+    file = home / "cwd/woodpecker.toml"
+    file.write_text(f'{name} = "file:///fast"\n')
+    assert _load(home, {"store": "/other"})[name] == "file:///fast"
+    assert _load(home, WOODPECKER_STORE="/other")[name] == "file:///fast"
+    file.write_text('store = "/data"\n')
+    assert _load(home, {"store": "/other"}, **{variable: "file:///fast"})[name] is None
 
 
 def test_contradictions_are_refused(home: Path) -> None:
