@@ -16,7 +16,8 @@ class StreamSettings:
     # The number of shared pchannels in a new store. None: ``first_pchannels`` at first, and more
     # when nodes outnumber them.
     pchannels: int | None = None
-    # A channel never changes its log, so the first member creates logs for the next two as well.
+    # A channel moves to another log only by a split, which an operator must start. The first member
+    # therefore creates logs for the next two as well.
     first_pchannels: int = 3
     vchannels_per_pchannel: int = 100_000
     message_max_bytes: int = 64 * MIB

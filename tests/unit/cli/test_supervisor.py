@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from unittest.mock import patch
 
 from woodpecker.cli.common.systemd import Supervisor
 
@@ -27,6 +28,11 @@ async def test_ready_then_the_watchdog_then_the_end(tmp_path, monkeypatch) -> No
 
 async def test_without_systemd_nothing_is_said(monkeypatch) -> None:
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
-    supervisor = Supervisor()
-    supervisor.ready()
-    supervisor.ends()
+    monkeypatch.setenv("WATCHDOG_USEC", "30000")
+    tasks = asyncio.all_tasks()
+    with patch.object(socket, "socket") as new_socket:
+        supervisor = Supervisor()
+        supervisor.ready()
+        assert asyncio.all_tasks() == tasks
+        supervisor.ends()
+    new_socket.assert_not_called()

@@ -1,8 +1,9 @@
-"""A group of consumers, classic protocol: who is in it, and when its members divide the partitions anew. Pure.
+"""The pure rules of a consumer group in the classic protocol: its membership and its rebalances.
 
-EMPTY -> JOINING -> SYNCING -> STABLE, and back to JOINING whenever somebody comes, leaves, is silent for too long, or
-wants something else. JOINING ends when all members have joined again and no promised id is open, or when the longest
-rebalance time-out is over; who did not come is removed. In SYNCING all wait for the assignments that the leader makes.
+A group goes from EMPTY through JOINING and SYNCING to STABLE. It returns to JOINING whenever a
+member joins, leaves, times out or changes its subscription. JOINING ends when all members have
+rejoined and no member id is pending, or when the longest rebalance timeout has passed. Members that
+did not rejoin are then removed. In SYNCING, all members wait for the group leader's assignments.
 
 ``step`` takes an event and returns the next state and the effects to carry out, in order. A
 ``Record`` must be durable before the replies after it are sent, so that the next coordinator knows
@@ -48,7 +49,11 @@ Step = tuple[LiveGroup, tuple[Effect, ...]]
 
 
 def step(group: LiveGroup, event: Event, now_ms: float, *, first_wait_ms: int = 3000) -> Step:
-    """The next state and what to do. ``first_wait_ms``: how long an empty group waits for more members."""
+    """Return the group's next state, and the effects to carry out.
+
+    Args:
+        first_wait_ms: how long an empty group waits for more members after the first has joined.
+    """
     rules = _Rules(group, now_ms, first_wait_ms)
     match event:
         case Join():
@@ -65,13 +70,13 @@ def step(group: LiveGroup, event: Event, now_ms: float, *, first_wait_ms: int = 
 
 
 def _common(members: Iterable[LiveMember]) -> set[str]:
-    """Protocols that all support; those of members that are not known do not count."""
+    """Return the protocols that all members support, ignoring members whose protocols are unknown."""
     sets = [{name for name, _ in one.protocols} for one in members if one.protocols]
     return set.intersection(*sets) if sets else set()
 
 
 def _limit_error(group: LiveGroup, event: Join) -> Error:
-    """A member that passes a limit is refused before it can keep the others from rebalancing."""
+    """Refuse a member that would exceed a limit, before it can keep the others from rebalancing."""
     protocol = max((name.encode() for name, _ in event.protocols), key=len)
     names = (event.fresh_id, event.instance, event.client, event.host, event.protocol_type)
     if len("".join(names).encode()) + len(protocol) > NAMES_MAX_BYTES:
@@ -83,7 +88,7 @@ def _limit_error(group: LiveGroup, event: Join) -> Error:
 
 
 class _Rules:
-    """One step: ``group`` and ``effects`` are its result."""
+    """Applies one event, and leaves the result in ``group`` and ``effects``."""
 
     def __init__(self, group: LiveGroup, now_ms: float, first_wait_ms: int) -> None:
         self.group = group
@@ -162,7 +167,7 @@ class _Rules:
             self._add(event, event.fresh_id)
 
     def _return(self, event: Join, before: LiveMember) -> None:
-        """A static member is back under a new id. Nobody else notices, unless it wants something else now."""
+        """Give a returning static member its new id, and rebalance only if its protocol differs."""
         group = self.group
         self._fence(before)
         member = self._wanting(event, replace(before, id=event.fresh_id))
@@ -177,11 +182,11 @@ class _Rules:
             self._wait_for_others(member, event.call)
             return
         self._record()
-        # With the old leader's id nobody takes himself for the leader, and divides what is divided.
+        # The reply names the old leader, so that this member does not compute new assignments.
         self._reply(event.call, self._joined(member, leader=group.leader))
 
     def _fence(self, member: LiveMember) -> None:
-        """Whoever still waits under the old id of a static member was replaced."""
+        """Fail the requests that still wait under the old id of a static member."""
         self._reply(member.joining, Joined(error=Error.FENCED_INSTANCE_ID, member=member.id))
         self._reply(member.syncing, Synced(error=Error.FENCED_INSTANCE_ID))
 
@@ -225,7 +230,7 @@ class _Rules:
         self._rebalance()
 
     def _rebalance(self) -> None:
-        """All members must join again; what waits for an assignment hears it at once."""
+        """Make all members rejoin, and tell those that wait for an assignment at once."""
         group = self.group
         if group.phase is not Phase.JOINING:
             for member in group.members.values():
@@ -254,7 +259,10 @@ class _Rules:
             self._complete()
 
     def _complete(self) -> None:
-        """The next generation: of those who joined, and static members, who may be starting again."""
+        """Start the next generation with the members that have rejoined.
+
+        Static members stay too, because they may only be restarting.
+        """
         members = self.group.members
         self._drop(
             *[key for key, one in members.items() if one.joining is None and not one.instance]
@@ -331,7 +339,7 @@ class _Rules:
                 self._tell(key)
 
     def _tell(self, key: str) -> None:
-        """A member its assignment; if this coordinator does not know it, the leader must make new ones."""
+        """Send a member its assignment, or rebalance if this coordinator does not know it."""
         member = self.group.members[key]
         if member.assignment is None:
             self._rebalance()
@@ -339,7 +347,7 @@ class _Rules:
             self._reply(member.syncing, Synced(assignment=member.assignment))
             self._put(self._alive(replace(member, syncing=None)))
 
-    # --- life and death ---
+    # --- heartbeats, leaving and timeouts ---
 
     def beat(self, event: Beat) -> None:
         error = member_error(self.group, event.member, event.instance)
@@ -364,7 +372,7 @@ class _Rules:
         error = member_error(self.group, key, event.instance)
         if not error:
             self._remove(key)
-        # The last one to leave has left for the next coordinator, too.
+        # The reply follows the record, so that the next coordinator also knows of the departure.
         self._reply(event.call, error)
 
     def _remove(self, *ids: str) -> None:
@@ -376,7 +384,7 @@ class _Rules:
         self._drop(*ids)
         self._rebalance()
         if self.group.phase is Phase.JOINING:
-            # The next coordinator takes them for dead at once: the others neither wait for them nor miss a rebalance.
+            # With a session timeout of 0, the next coordinator removes them at once and rebalances.
             members = {one.id: one for one in gone} | dict(self.group.members)
             self.effects.append(Record(to_record(replace(self.group, members=members))))
 
@@ -397,7 +405,7 @@ class _Rules:
 
 
 def _chosen(members: Iterable[LiveMember]) -> str:
-    """The protocol that most members like best among those that all support."""
+    """Return the protocol that most members prefer, among those that all support."""
     members = list(members)
     common = _common(members)
     liked = (next((name for name, _ in one.protocols if name in common), "") for one in members)

@@ -1,6 +1,7 @@
-"""A direct connection: the frames of one stream on a socket of their own, each behind its length (u32, big-endian).
+"""A direct connection carries the frames of one stream on a socket of its own.
 
-It costs less processor time than gRPC does in Python. ``grpc_route.py`` says when a stream uses one.
+Each frame follows its length, a big-endian u32. In Python this costs less CPU time than gRPC.
+``grpc_route.py`` decides when a stream uses such a connection.
 """
 
 from __future__ import annotations
@@ -15,22 +16,22 @@ from typing import cast
 from woodpecker.host.sockets import keep_alive
 
 _LENGTH = Struct(">I")
-LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # of the buffer
-JOINED_BYTES = 64 << 10  # up to here a copy costs less than a system call
-HELD_BYTES = 4 << 10  # of small frames that wait for the next one
+LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # sizes of the receive buffer
+JOINED_BYTES = 64 << 10  # up to this size, a copy costs less than a system call
+HELD_BYTES = 4 << 10  # small frames may wait for the next one, up to this total
 IDLE_S = 5
 PROBE_S = 5
-DEAD_MS = 60_000  # also of a peer that lives and reads nothing
+DEAD_MS = 60_000  # also applies to a peer that is alive but reads nothing
 
 
 class Direct(asyncio.BufferedProtocol):
-    """One task reads, one writes. Both raise ConnectionError once the connection is lost."""
+    """One task may read while another writes. Both get a ConnectionError if the connection is lost."""
 
     def __init__(self) -> None:
         self.lost = asyncio.Event()
         self._transport: asyncio.Transport | None = None
         self._buffer = memoryview(bytearray(LEAST_BYTES))
-        self._start = self._end = 0  # of what came and was not read
+        self._start = self._end = 0  # the bytes that have arrived but are not read yet
         self._wanted = 0
         self._unsent = b""
         self._is_deaf = self._is_between_frames = False
@@ -39,7 +40,7 @@ class Direct(asyncio.BufferedProtocol):
         self._writable = asyncio.Event()
 
     async def read(self, max_bytes: int) -> memoryview:
-        """The next frame, good until the next call."""
+        """Return the next frame, which is valid until the next call."""
         # One timer serves many frames, because a timer costs as much as a small frame.
         if self._shrinking is None and len(self._buffer) > LEAST_BYTES:
             self._shrinking = asyncio.get_running_loop().call_later(IDLE_S, self._shrink)
@@ -54,7 +55,7 @@ class Direct(asyncio.BufferedProtocol):
         return await self._take(size_bytes)
 
     async def write(self, frame: bytes, *, has_more: bool = False) -> None:
-        """Send it as soon as the network has taken those before.
+        """Send a frame as soon as the network has accepted the earlier ones.
 
         Args:
             has_more: another frame follows at once, so small ones may share its system call.
@@ -71,13 +72,13 @@ class Direct(asyncio.BufferedProtocol):
             transport.write(head + frame)
 
     def stop_listening(self) -> None:
-        """Drop what comes from now on; only so is the peer's end seen behind it."""
+        """Discard all further input, because the peer's close is noticed only after its data."""
         self._is_deaf = True
         self._start = self._end = 0
         self._open().resume_reading()
 
     def abort(self) -> None:
-        """End it at once, or as soon as it is made. Idempotent."""
+        """Close the connection at once, or as soon as it is established. Idempotent."""
         if self._transport is not None and not self.lost.is_set():
             if not self._transport.is_closing():
                 _shut_down(self._transport.get_extra_info("socket"))
@@ -101,13 +102,13 @@ class Direct(asyncio.BufferedProtocol):
         return self._buffer[self._start - size_bytes : self._start]
 
     def _shrink(self) -> None:
-        """Give a large buffer back. A busy connection grows it again, once in ``IDLE_S`` at most."""
+        """Release a large buffer. A busy connection regrows it at most once in ``IDLE_S``."""
         self._shrinking = None
         if self._is_between_frames and not self._end:
             self._buffer = memoryview(bytearray(LEAST_BYTES))
 
     def _make_room(self, size_bytes: int) -> None:
-        """A large frame gets room as its bytes come, not as its length says."""
+        """Grow the buffer as a frame's bytes arrive, without trusting the length that it declares."""
         held, room = self._buffer[self._start : self._end], len(self._buffer)
         if held and self._start + size_bytes <= room:
             return
@@ -118,7 +119,7 @@ class Direct(asyncio.BufferedProtocol):
         self._buffer[: len(held)] = held
         self._start, self._end = 0, len(held)
 
-    # --- what the loop tells ---
+    # --- callbacks of the event loop ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -156,7 +157,7 @@ class Direct(asyncio.BufferedProtocol):
 
 
 def _shut_down(sock: socket.socket | None) -> None:
-    """Closing alone tells the peer nothing while a forked child has the socket too."""
+    """Shut a socket down, because closing does not notify the peer while a forked child holds it."""
     if sock is not None:
         with suppress(OSError), socket.socket(fileno=os.dup(sock.fileno())) as same:
             same.shutdown(socket.SHUT_RDWR)

@@ -1,4 +1,4 @@
-"""Making a direct connection: the server's port with its tickets, and the client's side (``grpc_route.py``)."""
+"""Sets up direct connections, on the server's side and the client's. See ``grpc_route.py``."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _log = logging.getLogger("woodpecker.streaming")
 
 
 class DirectPort:
-    """Takes a connection for each stream whose client shows the ticket of its call."""
+    """Accepts a connection from each client that presents the ticket of its gRPC stream."""
 
     def __init__(self, runtime: Runtime, access: Access, settings: GrpcSettings) -> None:
         self._runtime = runtime
@@ -34,14 +34,17 @@ class DirectPort:
         self._greeting: dict[Direct, asyncio.Task[None]] = {}
 
     async def listen(self, beside: str, port: int) -> None:
-        """At the host of the gRPC address ``beside``; port 0: any. Raises: InvalidRequest: it is in use."""
+        """Listen on the host of the gRPC address ``beside``. Port 0 picks a free port.
+
+        Raises: InvalidRequest: the port is in use.
+        """
         host, _, grpc_port = beside.rpartition(":")
         # The call has checked the client's certificate.
         context = lasting_context(replace(self._access, tls_ca=None), server_context)
         try:
             self._server = await asyncio.get_running_loop().create_server(
                 self._accept,
-                None if host == "[::]" else host.strip("[]"),  # as gRPC does: IPv4 too
+                None if host == "[::]" else host.strip("[]"),  # like gRPC, accept IPv4 too
                 port,
                 ssl=context,
                 ssl_handshake_timeout=None if context is None else self._handshake_s,
@@ -56,7 +59,7 @@ class DirectPort:
 
     @contextmanager
     def offer(self, route: GrpcRoute) -> Iterator[str]:
-        """The header for a stream, good once and for so long; "": nobody listens."""
+        """Yield a stream's offer, which is valid once within this block, or "" without a port."""
         ticket, answer = self._runtime.token(), self._runtime.token()
         self._offers[ticket.encode()] = route, answer.encode()
         try:
@@ -65,7 +68,7 @@ class DirectPort:
             self._offers.pop(ticket.encode(), None)
 
     async def close(self) -> None:
-        """Free the port; connections that belong to a stream end with it."""
+        """Release the port. A connection that belongs to a stream ends with that stream."""
         if self._server is not None:
             self._server.close()
         for direct in self._greeting:
@@ -90,9 +93,9 @@ class DirectPort:
 
 
 async def connect(address: str, offer: str, access: Access, timeout_ms: int) -> Direct | None:
-    """Take up the offer of the server at ``address``; None: its stream stays with gRPC."""
+    """Accept the offer of the server at ``address``, or return None if the stream stays on gRPC."""
     host, _, port = address.rpartition(":")
-    # Behind a proxy or a forwarded port, the direct port of this host is somebody else's.
+    # Behind a proxy or a forwarded port, the direct port on this host belongs to someone else.
     if not offer.startswith(f"{port} "):
         return None
     direct, found = Direct(), None

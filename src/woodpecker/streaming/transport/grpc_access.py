@@ -1,4 +1,4 @@
-"""TLS of the gRPC transport, from the same files as the LogStore nodes', read again when they change."""
+"""TLS for gRPC. It uses the same files as the LogStore nodes, and reloads them when they change."""
 
 from __future__ import annotations
 
@@ -13,25 +13,30 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context, server_context, state_of
 
 HEADER = "authorization"
-INNER = "wp-inner"  # a process of the service asks, which has looked at who asks it
+INNER = "wp-inner"  # the caller is a member, which has already authorized its own client
 FOR = "wp-for"  # the caller whose request a member forwards
-SPEAKS = "wp-proofs"  # in refusals: the server knows proofs; those of 73890b9 want the token
+SPEAKS = "wp-proofs"  # marks a server that accepts proofs; those of 73890b9 need the token
 
 _log = logging.getLogger("woodpecker.access")
 
 
 def client_credentials(access: Access) -> grpc.ChannelCredentials | None:
-    """For connections; None: not encrypted. Raises: InvalidRequest: a file holds something else."""
+    """Return a client's credentials, or None without TLS.
+
+    Raises: InvalidRequest: a TLS file is invalid.
+    """
     if not access.has_tls:
         return None
-    client_context(access)  # says what is wrong with a file; gRPC only fails later
+    client_context(access)  # reports an invalid file now, whereas gRPC would fail only later
     return grpc.ssl_channel_credentials(*_pems(access))
 
 
 def server_credentials(access: Access) -> grpc.ServerCredentials | None:
-    """For a server; with ``tls_ca`` it takes only clients with a certificate signed by that, unless it asks for none.
+    """Return a server's credentials, or None without TLS.
 
-    Raises: InvalidRequest: no certificate, or a file holds something else.
+    With ``tls_ca``, clients need a certificate from that CA, unless client certificates are off.
+
+    Raises: InvalidRequest: the server has no certificate, or a TLS file is invalid.
     """
     if not access.has_tls:
         return None
@@ -39,21 +44,21 @@ def server_credentials(access: Access) -> grpc.ServerCredentials | None:
     files = _ServerFiles(access)
     first = files.look()
     assert first is not None
-    look: Any = files.look  # grpc takes None for "as before", which its types do not say
-    # Grpc for Python knows no "if there is one".
+    look: Any = files.look  # gRPC accepts None for "unchanged", although its types do not say so
+    # gRPC for Python cannot make a client certificate optional.
     asks = access.tls_ca is not None and access.asks_certificates
     return grpc.dynamic_ssl_server_credentials(first, look, require_client_authentication=asks)
 
 
 class _ServerFiles:
-    """Certificates as they are; gRPC asks at each handshake, in a thread of its own."""
+    """Supplies the current certificates. gRPC asks at each handshake, from a thread of its own."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
         self._seen: object = None
 
     def look(self) -> grpc.ServerCertificateConfiguration | None:
-        """What they hold; None: the same as the last time, or nothing that can be used."""
+        """Return the files' certificates, or None if they are unchanged or unusable."""
         state = state_of(self._access)
         if state == self._seen:
             return None

@@ -1,7 +1,8 @@
-"""How many values a frame may have, looked at before it is taken apart.
+"""Limits the number of values in a frame before the frame is parsed.
 
-The size of a frame does not bound what it costs: an empty payload is two bytes on the wire, and many times as
-much in memory. So whoever serves strangers counts values first, along the descriptors, allocating nothing.
+A frame's size does not bound its cost: an empty payload takes two bytes on the wire, and many times
+as much in memory. A server therefore counts the values of untrusted frames first, guided by the
+descriptors, and without allocating anything.
 """
 
 from __future__ import annotations
@@ -19,18 +20,18 @@ FIXED_BYTES = {1: 8, 5: 4}
 ONE_BYTE = 127  # a varint up to here
 
 
-Inner = dict[int, Any]  # by field number: the ``Inner`` of a message; None: numbers, packed
+Inner = dict[int, Any]  # by field number, a nested message's ``Inner``, or None if packed
 
 
 class Parser:
-    """Makes messages of one type of what strangers send."""
+    """Parses untrusted bytes into messages of one type."""
 
     def __init__(self, message: type[Message]) -> None:
         self._message = message
         self._inner = inner_of(message.DESCRIPTOR)
 
     def __call__(self, data: bytes | memoryview) -> Message:
-        """The message. Raises: Refused(INVALID): it has too many values, or is not well formed."""
+        """Return the message. Raises: Refused(INVALID): it has too many values, or is malformed."""
         check_values(data, self._inner)
         try:
             return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
@@ -39,7 +40,7 @@ class Parser:
 
 
 def inner_of(descriptor: Any) -> Inner:  # a Descriptor, of either implementation
-    """What ``check_values`` must know of messages of this type, none of which contains itself."""
+    """Return the layout that ``check_values`` needs. The message type must not be recursive."""
     found: Inner = {}
     for field in descriptor.fields:
         if field.message_type is not None:
@@ -50,11 +51,11 @@ def inner_of(descriptor: Any) -> Inner:  # a Descriptor, of either implementatio
 
 
 def check_values(data: bytes | memoryview, inner: Inner, most: int = VALUES_MAX) -> None:
-    """Whether a message on the wire has at most so many values, counted in all that it contains.
+    """Check that an encoded message has at most ``most`` values, including nested ones.
 
-    Raises: Refused(INVALID): it has more, or is not well formed.
+    Raises: Refused(INVALID): it has more, or is malformed.
     """
-    if len(data) <= most:  # a value takes a byte at least
+    if len(data) <= most:  # every value takes at least one byte
         return
     try:
         left = _count(bytes(data), 0, len(data), inner, most)
@@ -66,9 +67,9 @@ def check_values(data: bytes | memoryview, inner: Inner, most: int = VALUES_MAX)
 
 
 def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> int:
-    """What is left of ``left`` after the fields from ``at`` to ``end``; below 0: too many.
+    """Return ``left`` minus the values from ``at`` to ``end``. It is negative if there are too many.
 
-    Numbers of one byte, which most are, cost no call: this may look at millions.
+    This may visit millions of values, so the common one-byte varints are decoded inline.
     """
     while at < end and left >= 0:
         tag = data[at]
@@ -98,7 +99,7 @@ def _count(data: bytes, at: int, end: int, inner: Inner, left: int) -> int:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """A number, and where it ends. Raises: IndexError: it does not; Refused."""
+    """Return a varint and the offset after it. Raises: IndexError: it is truncated. Refused."""
     value = 0
     for shift in range(0, 70, 7):
         byte = data[at]

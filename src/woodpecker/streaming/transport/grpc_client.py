@@ -1,4 +1,4 @@
-"""``Dialer`` over gRPC: one channel per address, made when it is used."""
+"""A ``Dialer`` over gRPC, which opens one channel for each address when it is first used."""
 
 from __future__ import annotations
 
@@ -35,14 +35,12 @@ from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import StreamKind, ended
 
 CAPACITY = 2  # frames that wait beside gRPC's own buffers
-NO_METHOD = (
-    "/woodpecker.streaming/None"  # nobody serves it: no harm is done if such a call gets through
-)
-CUT = "Socket closed"  # what gRPC says of a server that wants TLS
+NO_METHOD = "/woodpecker.streaming/None"  # no server has this method, so a call that gets through does no harm
+CUT = "Socket closed"  # gRPC's error if a client without TLS reaches a server with TLS
 PROBE_TIMEOUT_S = 1.0
 # Closing a channel ends its watches at once, unless a stream on it is still referenced somewhere.
 WATCH_END_S = 0.1
-# What a server answers that does not know the call, or the caller; all else is said by who is before it.
+# A server gives these for an unknown method or caller. Any other status means that it was not reached.
 ANSWERS = (
     grpc.StatusCode.UNIMPLEMENTED,
     grpc.StatusCode.UNAUTHENTICATED,
@@ -59,11 +57,11 @@ _log = logging.getLogger("woodpecker.access")
 
 
 class GrpcDialer:
-    """``Dialer``.
+    """The ``Dialer`` that connects through gRPC.
 
     Args:
-        keyring: of a process of the service; None: this is a client.
-    Raises: InvalidRequest: a TLS file holds something else, or ``access.key`` is none.
+        keyring: the keys of a member's process, or None in a client.
+    Raises: InvalidRequest: a TLS file or ``access.key`` is invalid.
     """
 
     def __init__(
@@ -83,7 +81,9 @@ class GrpcDialer:
         self._files = state_of(access)
         self.identity = Identity(runtime, access, keyring)
         self._channels: dict[str, grpc.aio.Channel] = {}
-        self._former: list[grpc.aio.Channel] = []  # with certificates that were replaced since
+        self._former: list[
+            grpc.aio.Channel
+        ] = []  # opened with certificates that have since changed
         self._tasks = TaskSet(runtime)
         self._watches = TaskSet(runtime)
         self._streams: dict[int, GrpcStream] = {}
@@ -107,7 +107,7 @@ class GrpcDialer:
     # --- for endpoints and streams ---
 
     def channel(self, address: str) -> grpc.aio.Channel:
-        """The one to ``address``. Raises: Refused(UNAVAILABLE): this dialer is closed."""
+        """Return the channel to ``address``. Raises: Refused(UNAVAILABLE): the dialer is closed."""
         if self.is_closed:
             text = f"{address}: this client is closed; nothing was sent"
             raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
@@ -134,7 +134,7 @@ class GrpcDialer:
         await asyncio.shield(asyncio.gather(watch, return_exceptions=True))
 
     def _look_at_files(self) -> None:
-        """What is opened from now on uses the certificates that are there now; streams go on as they are."""
+        """Reload changed certificates for new channels. Running streams keep their channels."""
         files = state_of(self.access)
         if files == self._files:
             return
@@ -151,7 +151,7 @@ class GrpcDialer:
         self._channels = {}
 
     async def why_refused(self, address: str, cause: str) -> str:
-        """What is wrong with TLS or the certificate of one side, which gRPC does not tell; "": nothing."""
+        """Return what is wrong with TLS on either side, or "". gRPC does not report that."""
         host, _, port = address.rpartition(":")
         host = host.strip("[]")
         if self._credentials is not None:
@@ -166,7 +166,10 @@ class GrpcDialer:
         read: Coroutine[Any, Any, None],
         *others: Coroutine[Any, Any, None],
     ) -> None:
-        """Tasks of a stream, which is cut with the dialer. ``read`` ends with the call, the others with it."""
+        """Start the tasks of a stream, which is aborted when the dialer closes.
+
+        ``read`` ends with the call, and the other tasks are then cancelled.
+        """
         self._made += 1
         number = self._made
         self._streams[number] = stream
@@ -176,7 +179,7 @@ class GrpcDialer:
             try:
                 await read
             finally:
-                # gRPC never ends a write of a call that is cut while it connects
+                # gRPC never finishes a write if its call is cancelled while it connects.
                 await cancel_and_wait(*tasks)
                 del self._streams[number]
 
@@ -184,7 +187,7 @@ class GrpcDialer:
 
 
 class GrpcEndpoint:
-    """``Endpoint`` at an address."""
+    """The ``Endpoint`` at one gRPC address."""
 
     def __init__(self, dialer: GrpcDialer, address: str) -> None:
         self.address = address
@@ -237,11 +240,11 @@ class GrpcEndpoint:
             task = asyncio.current_task()
             if not self._dialer.is_closed or (task is not None and task.cancelling()):
                 raise
-            raise ended(what) from None  # gRPC cancels who waits when a channel is closed
+            raise ended(what) from None  # closing a channel cancels its pending calls
         return method.decode_reply(reply)  # type: ignore[no-any-return]  # the request's reply
 
     async def _connect(self, channel: grpc.aio.Channel, what: str, timeout_ms: int) -> None:
-        """Until the channel stands, so that what surely was not sent is known to be so."""
+        """Wait until the channel is connected, so that a failure proves that nothing was sent."""
         cause, backoff = "it is not answered", Backoff(self._dialer.runtime)
         try:
             async with asyncio.timeout(timeout_ms / 1000):
@@ -271,7 +274,10 @@ class GrpcEndpoint:
 
 
 async def _why_not(channel: grpc.aio.Channel) -> str:
-    """Why a channel does not stand, which gRPC tells only who calls; "": it should stand by now."""
+    """Return why a channel is not connected, or "" if it is by now.
+
+    gRPC reports the reason only in the error of a call, so this makes one.
+    """
     probe: Any = channel.unary_unary(NO_METHOD)
     try:
         await keep_after_fork(probe(b"", timeout=PROBE_TIMEOUT_S))
@@ -284,8 +290,8 @@ async def _why_not(channel: grpc.aio.Channel) -> str:
 class GrpcStream:
     """The client's end of a stream.
 
-    gRPC ends a whole call when one read or write of it is cancelled, so both are done by tasks of the
-    stream, and who sends and receives waits at a pipe.
+    gRPC ends the whole call if one of its reads or writes is cancelled. The stream's own tasks
+    therefore read and write, and callers exchange frames with them through pipes.
     """
 
     def __init__(self, dialer: GrpcDialer, method: StreamMethod, address: str, what: str) -> None:
@@ -350,7 +356,7 @@ class GrpcStream:
                 raise
 
     def _refuse(self, why: str) -> None:
-        """Nobody waits for ever for the answer to what was never sent."""
+        """Fail the stream, so that nobody waits for the response to a frame that was never sent."""
         self._out.cut()
         self._into.close(Refused(Refusal(kind=ErrorCode.INVALID, message=why)))
         self._call.cancel()
@@ -372,7 +378,7 @@ class GrpcStream:
         except asyncio.CancelledError:
             if not self._call.cancelled():
                 raise
-            if not self._into.is_closed:  # else for a reason that is still to be told
+            if not self._into.is_closed:  # a closed pipe still has its error to deliver
                 self._into.cut()
         finally:
             self._out.cut()
@@ -381,6 +387,6 @@ class GrpcStream:
     def _refusal(self, error: grpc.aio.AioRpcError) -> Refusal:
         found = refusal_of(error, self.what)
         if self._identity.is_to_try_again(self._address, error):
-            # As if it was cut: the next one gets through.
+            # Report a broken connection, so that the caller reconnects, which will now succeed.
             return replace(found, kind=ErrorCode.UNKNOWN)
         return found

@@ -1,8 +1,9 @@
-"""Frames, requests and replies as messages of ``woodpecker.streaming.v1``, and back.
+"""Converts frames, requests and replies to and from the messages of ``woodpecker.streaming.v1``.
 
-A dataclass and its message have the same name (requests end in ``Request`` there) and the same fields, so
-the converters are made from the descriptors, once. A field with a default other than zero is ``optional``
-there: not set means the default. Columns are handed over whole.
+A dataclass and its protobuf message have the same fields and the same name, except that the
+messages of requests end in ``Request``. The converters are therefore generated once from the
+descriptors. A field whose default is not zero is ``optional`` in protobuf, where unset means that
+default. Columns are copied as a whole.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from woodpecker.streaming.v1 import (
 
 Put = Callable[[Any, Any], None]  # (message, value): sets one field
 Get = Callable[[Any], Any]  # message -> value of one field
-Shape = tuple[Put, Get]  # of a whole message
+Shape = tuple[Put, Get]  # fills and reads a whole message
 
 FILES = (
     values_pb2,
@@ -59,7 +60,7 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "Disposition": (Disposition, None),
     "StartForm": (StartForm, None),
     "EndForm": (EndForm, None),
-    "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # of a newer server: nothing is known
+    "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # for a code from a newer server
 }
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
 _MISSING = object()
@@ -70,7 +71,7 @@ PAYLOADS = 1  # number of the field in ``Messages``
 
 
 def varint(value: int) -> bytes:
-    """A number as protobuf writes it."""
+    """Encode a number as a protobuf varint."""
     found = bytearray()
     while value > 127:  # seven bits a byte
         found.append(value & 127 | 128)
@@ -80,7 +81,7 @@ def varint(value: int) -> bytes:
 
 
 def head_of(number: int, size_bytes: int) -> bytes:
-    """What stands before the ``size_bytes`` of a field that is a message, bytes or text."""
+    """Return the tag and length that precede a message, bytes or string field."""
     return varint(number << TAG_BITS | LENGTH_DELIMITED) + varint(size_bytes)
 
 
@@ -91,7 +92,8 @@ def join(path: Sequence[tuple[int, bytes]], payloads: Sequence[bytes]) -> bytes:
     times as long for 4 MiB.
 
     Args:
-        path: from the outside in: number of the field, and all else that its message holds, on the wire.
+        path: for each level from the outside in, the field's number and the encoded other fields of
+            its message.
     """
     sizes = list(map(len, payloads))
     heads = {size: head_of(PAYLOADS, size) for size in set(sizes)}
@@ -132,12 +134,12 @@ _shapes: dict[str, Shape] = {}
 
 
 def invalid(text: str) -> Refused:
-    """What came does not say what was meant."""
+    """Return the refusal of an invalid frame or request."""
     return Refused(Refusal(kind=ErrorCode.INVALID, message=text))
 
 
 def shape_of(descriptor: Descriptor) -> Shape:
-    """How a message of this type is filled and read."""
+    """Return the functions that fill and read a message of this type."""
     if descriptor.full_name not in _shapes:
         _shapes[descriptor.full_name] = _make_shape(descriptor)
     return _shapes[descriptor.full_name]
@@ -182,7 +184,7 @@ def _default(field: dataclasses.Field[Any]) -> Any:
 
 
 def _pair_shape(descriptor: Descriptor) -> Shape:
-    """Of a message that stands for a tuple of its fields."""
+    """Return the shape of a message that stands for a tuple of its fields."""
     parts = [_field(field, _MISSING) for field in descriptor.fields]
 
     def fill(message: Any, value: Any) -> None:
@@ -217,7 +219,7 @@ def _is_plain(field: FieldDescriptor) -> bool:
 
 
 def _is_many(field: FieldDescriptor) -> bool:
-    whole, owner = DescriptorProto(), field.containing_type  # all versions of protobuf have it so
+    whole, owner = DescriptorProto(), field.containing_type  # works with every version of protobuf
     assert owner is not None, field.name
     owner.CopyToProto(whole)
     return whole.field[field.index].label == FieldDescriptorProto.LABEL_REPEATED
@@ -364,7 +366,7 @@ def _properties(message: Any) -> tuple[values.Properties, ...]:
 
 
 class FrameCodec:
-    """Frames of one direction of a stream."""
+    """Encodes and decodes the frames of one direction of a stream."""
 
     def __init__(self, wrapper: Descriptor) -> None:
         self.message: type[Message] = GetMessageClass(wrapper)
@@ -384,7 +386,7 @@ class FrameCodec:
             self._numbers[field.name] = field.number
 
     def encode(self, frame: Any) -> bytes:
-        """On the wire."""
+        """Return the frame's bytes on the wire."""
         message: Any = self.message()
         name, fill = self._puts[type(frame)]
         inner = getattr(message, name)
@@ -405,9 +407,9 @@ class FrameCodec:
         return join(path, payloads)
 
     def decode(self, message: Any) -> Any:
-        """The frame; None: one that is not known here and may be ignored.
+        """Return the frame, or None if its kind is unknown and may be ignored.
 
-        Raises: Refused(INVALID): it makes no sense, or is required and not known.
+        Raises: Refused(INVALID): it is invalid, or its kind is unknown but required.
         """
         name = message.WhichOneof("frame")
         if name is not None:
@@ -419,7 +421,7 @@ class FrameCodec:
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class StreamMethod:
-    """A stream of the services; ``up``: from client to server."""
+    """A streaming method of the services. ``up`` is the direction from client to server."""
 
     path: str
     up: FrameCodec
@@ -438,23 +440,23 @@ class UnaryMethod:
         self._reply = shape_of(reply)
 
     def encode_request(self, request: Request[Any]) -> Message:
-        """As a message."""
+        """Convert a request to its protobuf message."""
         message = self.request_message()
         self._request[0](message, request)
         return message
 
     def decode_request(self, message: Message) -> Request[Any]:
-        """From a message. Raises: Refused(INVALID)."""
+        """Convert a protobuf message to a request. Raises: Refused(INVALID)."""
         return self._request[1](message)  # type: ignore[no-any-return]  # made from descriptors
 
     def encode_reply(self, reply: object) -> Message:
-        """As a message."""
+        """Convert a reply to its protobuf message."""
         message = self.reply_message()
         self._reply[0](message, reply)
         return message
 
     def decode_reply(self, message: Message) -> Any:
-        """From a message. Raises: Refused(INVALID)."""
+        """Convert a protobuf message to a reply. Raises: Refused(INVALID)."""
         return self._reply[1](message)
 
 
@@ -477,13 +479,13 @@ _REFUSAL = shape_of(values_pb2.DESCRIPTOR.message_types_by_name["Refusal"])
 
 
 def encode_refusal(refusal: Refusal) -> bytes:
-    """For the trailer of a stream or call that is refused."""
+    """Encode a refusal for the trailer of a stream or call."""
     message = values_pb2.Refusal()
     _REFUSAL[0](message, refusal)
     return message.SerializeToString()
 
 
 def decode_refusal(data: bytes) -> Refusal:
-    """From such a trailer. Raises: google.protobuf.message.DecodeError."""
+    """Decode the refusal in a trailer. Raises: google.protobuf.message.DecodeError."""
     refusal: Refusal = _REFUSAL[1](values_pb2.Refusal.FromString(data))
     return refusal

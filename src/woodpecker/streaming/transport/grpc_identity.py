@@ -1,4 +1,4 @@
-"""What a client shows with each call: a proof that it knows a key, made anew for each."""
+"""Authenticates a client's calls, each with a fresh proof that the client knows its key."""
 
 from __future__ import annotations
 
@@ -23,13 +23,14 @@ Headers = tuple[tuple[str, str], ...]
 
 
 class Identity:
-    """Of one dialer.
+    """The credentials of one dialer.
 
-    Servers of 73890b9 want a token that never changes. They get it over TLS, where they have proven who they are, or from
-    processes of the service, which find them by its records; nobody else shows it.
+    Servers of 73890b9 need a fixed token instead of a proof. A client sends it only over TLS, which
+    authenticates the server. A member also sends it without TLS, because it takes the addresses
+    from the service's own records.
 
     Args:
-        keyring: of a process of the service; None: this is a client.
+        keyring: the keys of a member's process, or None in a client.
     """
 
     def __init__(self, runtime: Runtime, access: Access, keyring: Keyring | None) -> None:
@@ -63,7 +64,7 @@ class Identity:
         return ((HEADER, text), *self._inner)
 
     def is_to_try_again(self, address: str, error: grpc.aio.AioRpcError) -> bool:
-        """Whether a server there refused only because it is older; remembered from then on."""
+        """Return whether a server refused only because it needs the token, and remember that."""
         if error.code() is not grpc.StatusCode.UNAUTHENTICATED or address in self._old:
             return False
         speaks = any(name == SPEAKS for name, _ in error.trailing_metadata() or ())

@@ -1,13 +1,14 @@
-"""How the frames of a busy stream move from their gRPC call to a direct connection, in order.
+"""Moves the frames of a busy stream from its gRPC call to a direct connection, keeping their order.
 
-1. A client that can do so sends the header ``wp-direct``. A server with a direct port answers with an offer in
-   the same header: ``<gRPC port> <direct port> <ticket> <answer>``.
-2. Once the stream is busy, the client connects, sends the ticket as a frame, and gets the answer as one. If that
-   fails, the stream stays where it is.
-3. Each side sends ``LEAVING`` by gRPC before its first direct frame; the client does so first.
-4. An empty frame leads back to gRPC, which tells how the stream ends.
+1. A client that supports this sends the header ``wp-direct``. A server with a direct port responds
+   with an offer in the same header: ``<gRPC port> <direct port> <ticket> <answer>``.
+2. Once the stream is busy, the client connects, sends the ticket as a frame, and receives the
+   answer as a frame. If that fails, the stream stays on gRPC.
+3. Each side sends ``LEAVING`` over gRPC before its first direct frame. The client does so first.
+4. An empty frame switches back to gRPC, which reports how the stream ends.
 
-The call stays open, and says who the client is. Whichever of the two is cut takes the other with it.
+The call stays open, because it identifies the client. If either connection breaks, the other is
+closed too.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from woodpecker.streaming.transport.direct import Direct
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
 HEADER = "wp-direct"
-LEAVING = b"\xf8\x7f\x01"  # to protobuf: field 2047, which no frame has
+LEAVING = b"\xf8\x7f\x01"  # in protobuf this is field 2047, which no frame has
 # Workers exchange many small frames, and gRPC costs CPU time for each, whatever its size.
 WORK_FRAME_BYTES = 8 << 10
 # So does a producer that sends single messages.
@@ -30,12 +31,14 @@ PRODUCE_FRAME_BYTES = 1 << 10
 
 
 class GrpcRoute:
-    """Encoded frames of one side of ``call``. One task reads, one writes; both may raise ConnectionError.
+    """Reads and writes the encoded frames of one side of ``call``.
+
+    One task may read while another writes. Both can get a ConnectionError.
 
     Args:
         least_frame_bytes: a smaller frame counts as this much towards ``busy``.
     Attributes:
-        busy: set when so much has passed that a direct connection pays.
+        busy: set once the stream has carried enough to make a direct connection worthwhile.
     """
 
     def __init__(
@@ -50,18 +53,18 @@ class GrpcRoute:
         self._reads: Direct | None = None
         self._writes: Direct | None = None
         self._is_client = is_client
-        # A server waits for its client, which may have given the connection up.
+        # A server switches only after its client, which may have abandoned the direct connection.
         self._may_leave = is_client
         self._is_cut = False
 
     def attach(self, direct: Direct) -> None:
-        """Ticket and answer were right."""
+        """Adopt a direct connection whose ticket and answer have been verified."""
         self._direct = direct
         if self._is_cut:
             direct.abort()
 
     async def read(self) -> bytes | memoryview | None:
-        """The next frame, good until the next call; None: the other side has closed."""
+        """Return the next frame, which is valid until the next call, or None at the stream's end."""
         while True:
             if self._reads is not None:
                 if frame := await self._reads.read(self._settings.max_frame_bytes):
@@ -77,7 +80,7 @@ class GrpcRoute:
             self._reads, self._may_leave = self._direct, True
 
     async def write(self, frame: bytes, *, has_more: bool = False) -> None:
-        """Send one; ``has_more`` is as for ``Direct.write``. Raises: ValueError: it is too large."""
+        """Send a frame. See ``Direct.write`` for ``has_more``. Raises: ValueError: it is too large."""
         if self._writes is None and self._direct is not None and self._may_leave:
             await self._call.write(LEAVING)
             self._writes = self._direct
@@ -89,13 +92,13 @@ class GrpcRoute:
             await self._writes.write(frame, has_more=has_more)
 
     async def end_writing(self) -> None:
-        """Lead the other side back to the call. A server returns when its client has read everything."""
+        """Switch the peer back to the gRPC call. A server waits until its client has read all frames."""
         if self._writes is None:
             return
         if self._is_client:
             await self._writes.write(b"")
             return
-        with suppress(ConnectionError):  # the client then sees a cut
+        with suppress(ConnectionError):  # the client then sees a broken stream
             self._writes.stop_listening()
             await self._writes.write(b"")
             await self._writes.lost.wait()

@@ -1,4 +1,4 @@
-"""Services over gRPC, with reflection, TLS and a token."""
+"""Serves the streaming services over gRPC, with reflection, TLS and authentication."""
 
 from __future__ import annotations
 
@@ -47,17 +47,17 @@ from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import Services, StreamKind, ended, failed
 
 CAPACITY = 2  # frames that wait beside gRPC's own buffers
-# gRPC tells of a cancelled call first as of one whose client has closed, then, at once, of the cancellation.
+# gRPC reports a cancelled call first as closed by its client, and a moment later as cancelled.
 CLOSE_PAUSE_MS = 50
-GOODBYE_S = 0.5  # for clients to be told; without it gRPC shouts at them
+GOODBYE_S = 0.5  # the time to notify clients of a shutdown, without which gRPC logs errors
 
 
 class GrpcServer:
-    """One address. It is taken at once, and served from ``start`` on.
+    """A server that binds its address at once, and answers calls after ``start``.
 
     Args:
-        address: ``host:port``; port 0: any that is free.
-    Raises: InvalidRequest: the address is in use or not ours; a TLS file holds something else.
+        address: ``host:port``. Port 0 picks a free port.
+    Raises: InvalidRequest: the address is in use or not local, or a TLS file is invalid.
     """
 
     def __init__(
@@ -93,7 +93,7 @@ class GrpcServer:
                 if credentials is None
                 else self._server.add_secure_port(address, credentials)
             )
-        except RuntimeError as error:  # gRPC tells no more than where its log would be
+        except RuntimeError as error:  # gRPC's error gives no reason
             text = f"cannot listen on {address}: it is in use, or belongs to another machine; give another port "
             raise InvalidRequest(
                 text + "(--port or --listen), or stop the process that uses it"
@@ -101,7 +101,10 @@ class GrpcServer:
         return port
 
     async def start(self, services: Services, direct_port: int | None = None) -> None:
-        """Serve; with ``direct_port`` (0: any) also direct connections. Raises: InvalidRequest: it is in use."""
+        """Start serving. With ``direct_port``, also accept direct connections. Port 0 picks one.
+
+        Raises: InvalidRequest: that port is in use.
+        """
         if direct_port is not None:
             await self._direct.listen(self.address, direct_port)
         self._services = services
@@ -113,20 +116,20 @@ class GrpcServer:
         self._has_served = True
 
     async def close(self) -> None:
-        """Cut all streams and calls, wait for what served them, free the port."""
+        """Abort all streams and calls, wait for their handlers, and release the port."""
         self._stop_watching()
         if not self._has_served:
-            await self._server.start()  # or gRPC would not let go of the port
+            await self._server.start()  # gRPC releases the port only of a server that has started
         for end in list(self._ends.values()):
             end.cut()
         await cancel_and_wait(*self._tasks)
         await self._direct.close()
         await self._server.stop(GOODBYE_S)
 
-    # --- for the methods ---
+    # --- called by the method handlers ---
 
     async def admit(self, context: grpc.aio.ServicerContext[Any, Any], path: str) -> None:
-        """Look at who calls, on the headers alone; ``PRINCIPAL`` is set. Ends the call of one who may not."""
+        """Authenticate a call by its headers and set ``PRINCIPAL``, or abort the call."""
         headers: Any = context.invocation_metadata() or ()
         shown = [value for name, value in headers if name == HEADER]
         names: Any = context.auth_context().get("x509_common_name", ())
@@ -150,7 +153,10 @@ class GrpcServer:
         PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner).acting_for(caller))
 
     def _recheck_permissions(self) -> None:
-        """Who is known no longer is cut off; with a newer secret or key he comes again."""
+        """Abort the streams whose credentials are no longer valid.
+
+        Their clients can reconnect with a newer secret or key.
+        """
         for end in list(self._ends.values()):
             if not self._authorizer.is_current(end.principal):
                 end.cut()
@@ -158,7 +164,7 @@ class GrpcServer:
     async def answer(
         self, method: UnaryMethod, data: bytes, context: grpc.aio.ServicerContext[Any, Any]
     ) -> Any:
-        """Serve a unary call: to its end, whether the caller still wants to know it or not."""
+        """Serve a unary call. The request runs to its end even if the caller cancels."""
         try:
             request = method.decode_request(method.parse_request(data))
             task = self._tasks.spawn(self._services.answer(request), f"answer {method.path}")
@@ -212,12 +218,12 @@ class GrpcServer:
             end.finish(None)
         except Refused as error:
             end.finish(error)
-        except Exception as error:  # noqa: BLE001  the client is told, the log says why
+        except Exception as error:  # noqa: BLE001  the client gets an error, and the cause is logged
             end.finish(failed(kind, error))
 
 
 class _ServerEnd:
-    """The server's end of a stream; it lives on when the call is cancelled under it."""
+    """The server's end of a stream, which stays usable after its gRPC call is cancelled."""
 
     def __init__(self, route: GrpcRoute, method: StreamMethod, what: str, first_ms: int) -> None:
         self.principal: Principal = PRINCIPAL.get()
@@ -243,12 +249,12 @@ class _ServerEnd:
         self._route.cut()
 
     def finish(self, reason: Refused | None) -> None:
-        """The service is done: the client hears no more than what was sent, and why."""
+        """End the stream after the frames that were already sent, with ``reason`` as its error."""
         self._out.close(reason)
         self._into.refuse()
 
     async def read(self, runtime: Runtime) -> None:
-        """Hand on what the client sends."""
+        """Pass the client's frames on to the service."""
         try:
             up = self._method.up
             data = await self._first()
@@ -266,7 +272,7 @@ class _ServerEnd:
             self.cut()
 
     async def _first(self) -> Any:
-        """What the client begins with. Raises: Refused: nothing came in time."""
+        """Return the client's first frame. Raises: Refused: it did not arrive in time."""
         try:
             async with asyncio.timeout(self._first_ms / 1000):
                 return await self._route.read()
@@ -275,7 +281,7 @@ class _ServerEnd:
             raise Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text)) from None
 
     async def write(self) -> None:
-        """Send what the service hands over, to its end. Raises: Refused: its end."""
+        """Send the service's frames until it ends. Raises: Refused: it ended with an error."""
         try:
             while (frame := await self._out.take()) is not None:
                 await self._route.write(
@@ -295,7 +301,7 @@ async def _refuse(context: grpc.aio.ServicerContext[Any, Any], error: Refused) -
 
 
 def host_of(peer: str) -> str:
-    """The address in what gRPC calls a peer: ``ipv4:127.0.0.1:5``, ``ipv6:%5B::1%5D:5``."""
+    """Return the host of a gRPC peer such as ``ipv4:127.0.0.1:5`` or ``ipv6:%5B::1%5D:5``."""
     return unquote(peer.partition(":")[2]).rpartition(":")[0].strip("[]") or peer
 
 
@@ -304,7 +310,7 @@ def _text(value: str | bytes) -> str:
 
 
 class _Methods(grpc.GenericRpcHandler):
-    """Finds what serves a path."""
+    """Finds the handler for a method's path."""
 
     def __init__(self, server: GrpcServer, names: Sequence[str]) -> None:
         self._found: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
@@ -334,7 +340,7 @@ def _stream_handler(server: GrpcServer, kind: StreamKind) -> grpc.RpcMethodHandl
 
 
 def _unary_handler(server: GrpcServer, method: UnaryMethod) -> grpc.RpcMethodHandler[Any, Any]:
-    """Reads the one message itself: gRPC would wait for it without end."""
+    """Return a handler that reads the request itself, because gRPC would wait for it forever."""
 
     async def behave(_: Any, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         await server.admit(context, method.path)
@@ -359,7 +365,7 @@ def _unary_handler(server: GrpcServer, method: UnaryMethod) -> grpc.RpcMethodHan
 def _reflection_handler(
     server: GrpcServer, names: Sequence[str], path: str
 ) -> grpc.RpcMethodHandler[Any, Any]:
-    """Tells what is served here, to those who are let in."""
+    """Return a handler that describes the services to authenticated callers."""
     servicer: Any = reflection.aio.ReflectionServicer(names)
 
     async def behave(asked: Any, context: grpc.aio.ServicerContext[Any, Any]) -> AsyncIterator[Any]:

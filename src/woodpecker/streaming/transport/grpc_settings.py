@@ -1,4 +1,4 @@
-"""Settings of the gRPC transport, the same names for both sides."""
+"""The settings of the gRPC transport, which clients and servers share."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ Options = tuple[tuple[str, int], ...]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GrpcSettings:
-    """Defaults suit a data centre.
+    """Limits and timeouts, with defaults that suit a data centre.
 
     Attributes:
-        max_frame_bytes: largest frame, request or reply: above ``message_max_bytes`` of the service.
-        keepalive_ms: a connection that has been silent for so long is asked whether it lives.
-        keepalive_timeout_ms: without an answer for so long it is dead.
+        max_frame_bytes: the largest frame, request or reply. It must exceed the service's
+            ``message_max_bytes``.
+        keepalive_ms: a connection is pinged after it has been idle for this long.
+        keepalive_timeout_ms: the connection is closed if a ping gets no response within this time.
         idle_ms: the server closes a connection that has had no call or stream for this long.
-        handshake_ms: until a new connection must have spoken TLS and HTTP/2; a silent one ends then.
-        request_ms: until the request of a call, or the first frame of a stream, must be there.
-        connection_streams: open at once on one connection; further ones are refused.
-        reconnect_ms: longest pause between two tries to connect.
-        connect_ms: what one try may take: TLS over a slow link needs four round trips and more.
-        direct_from_bytes: a stream that has carried so much asks for a direct connection.
+        handshake_ms: the time in which a new connection must complete TLS and HTTP/2.
+        request_ms: the time in which a call's request, or a stream's first frame, must arrive.
+        connection_streams: the most streams that one connection may have open.
+        reconnect_ms: the longest pause between two attempts to connect.
+        connect_ms: the limit for one attempt. TLS needs at least four round trips.
+        direct_from_bytes: a stream that has carried this much asks for a direct connection.
     """
 
     max_frame_bytes: int = 80 * MIB
@@ -37,7 +38,7 @@ class GrpcSettings:
     direct_from_bytes: int = 256 << 10
 
     def client_options(self) -> Options:
-        """Of channels."""
+        """Return gRPC's options for a client's channels."""
         return (
             *self._common(),
             ("grpc.enable_retries", 0),  # the caller knows what may be sent again
@@ -51,7 +52,7 @@ class GrpcSettings:
         )
 
     def server_options(self) -> Options:
-        """Of servers."""
+        """Return gRPC's options for a server."""
         return (
             *self._common(),
             ("grpc.server_handshake_timeout_ms", self.handshake_ms),

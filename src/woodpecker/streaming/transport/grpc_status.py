@@ -1,7 +1,7 @@
-"""Refusals as gRPC statuses, and statuses as refusals: the one place where they meet.
+"""Converts between refusals and gRPC statuses.
 
-A refusal travels whole in the trailer ``wp-refusal-bin``; the status beside it is for clients that look no
-further. A status without that trailer was made by gRPC itself, on either side or on the way.
+The trailer ``wp-refusal-bin`` holds the whole refusal, and the status serves clients that do not
+read it. A status without that trailer comes from gRPC itself or from a proxy.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.transport.grpc_frames import decode_refusal, encode_refusal
 
 TRAILER = "wp-refusal-bin"
-LONGEST_DETAILS = 1000  # headers are short
+LONGEST_DETAILS = 1000  # gRPC limits the size of headers
 
 STATUS: Mapping[ErrorCode, StatusCode] = {
     ErrorCode.MOVED: StatusCode.FAILED_PRECONDITION,
@@ -39,7 +39,7 @@ STATUS: Mapping[ErrorCode, StatusCode] = {
     ErrorCode.UNAVAILABLE: StatusCode.UNAVAILABLE,
 }
 
-# Said by gRPC itself before anything was handed to a service.
+# gRPC returns these before a request has reached a service.
 _BEFORE = {
     StatusCode.UNAUTHENTICATED: ErrorCode.DENIED,
     StatusCode.PERMISSION_DENIED: ErrorCode.DENIED,
@@ -48,19 +48,22 @@ _BEFORE = {
 
 
 def status_of(refusal: Refusal) -> tuple[StatusCode, str, tuple[tuple[str, bytes], ...]]:
-    """Code, details and trailers that tell of a refusal."""
+    """Return the status code, details and trailers for a refusal."""
     details = refusal.message[:LONGEST_DETAILS]
     return STATUS[refusal.kind], details, ((TRAILER, encode_refusal(refusal)),)
 
 
 def cause_of(error: AioRpcError) -> str:
-    """Why there is no connection, without what gRPC says around it."""
+    """Return why a connection failed, without the text that gRPC adds around the cause."""
     details = error.details() or error.code().name
     return details.rpartition("last error: ")[2].removeprefix("UNKNOWN: ")
 
 
 def refusal_of(error: AioRpcError, what: str) -> Refusal:
-    """What a failed call or stream means; ``what``: it, for people. UNKNOWN unless it is said otherwise."""
+    """Return the refusal for a failed call or stream, which ``what`` names in the message.
+
+    The outcome is UNKNOWN unless the error proves otherwise.
+    """
     for name, value in error.trailing_metadata() or ():
         if name == TRAILER and isinstance(value, bytes):
             try:

@@ -1,8 +1,8 @@
-"""Dialers and streams within one process: for standalone, for tests, for the simulator.
+"""Dialers and streams within one process, for ``Standalone``, the tests and the simulator.
 
-Frames are handed over as they are, in order, at most ``CAPACITY`` of one direction not yet taken. Everything
-a server does runs in the context in which it was made, so a simulated process that was stopped or killed
-neither receives nor answers.
+Frames are passed on unencoded and in order, and at most ``CAPACITY`` of them wait in each
+direction. A server's work runs in the context in which the server was created, so a simulated
+process that is stopped or killed neither receives nor responds.
 """
 
 from __future__ import annotations
@@ -34,11 +34,13 @@ Way = tuple[str, str]  # from whom to whom
 
 
 class MemoryNetwork:
-    """Everybody reachable from one another. ``runtime`` is the world's: it draws all that is chance.
+    """A network in which everyone can reach everyone. All its randomness comes from ``runtime``.
 
     Attributes:
-        delay_ms: least and most of what a frame, request or reply takes; none passes another of its stream.
-        dead_after_ms: a stream that is held up in one direction for this long is cut for both sides.
+        delay_ms: the shortest and longest delay of a frame, request or reply. The frames of one
+            stream keep their order.
+        dead_after_ms: a stream that is blocked in one direction for this long is aborted on both
+            sides.
     """
 
     def __init__(self, runtime: Runtime) -> None:
@@ -52,7 +54,7 @@ class MemoryNetwork:
     def serve(
         self, address: str, services: Services, *, runtime: Runtime | None = None
     ) -> MemoryServer:
-        """Serve at ``address``; tasks are ``runtime``'s. Raises: Refused(EXISTS): it is taken."""
+        """Serve at ``address``, with tasks of ``runtime``. Raises: Refused(EXISTS): it is in use."""
         if address in self._servers:
             raise Refused(Refusal(kind=ErrorCode.EXISTS, message=f"{address} is in use"))
         server = MemoryServer(self, address, services, runtime or self.runtime)
@@ -60,13 +62,13 @@ class MemoryNetwork:
         return server
 
     def dialer(self, source: str = "client", caller: Principal = INSIDE) -> MemoryDialer:
-        """A dialer of somebody, who is known as ``caller``; several may go by one name."""
+        """Return a dialer that is authenticated as ``caller``. Several may share one ``source``."""
         return MemoryDialer(self, source, caller)
 
-    # --- bad times ---
+    # --- faults ---
 
     def hold(self, source: str, target: str) -> None:
-        """Nothing gets from ``source`` to ``target`` any more; neither side is told."""
+        """Block all traffic from ``source`` to ``target``, without notifying either side."""
         self._held.add((source, target))
         doomed = [line for line in self._lines if (source, target) in line.ways]
 
@@ -78,57 +80,57 @@ class MemoryNetwork:
         asyncio.get_running_loop().call_later(self.dead_after_ms / 1000, give_up)
 
     def release(self, source: str, target: str) -> None:
-        """The way is free again; what was held up arrives."""
+        """Unblock the traffic, and deliver what was held back."""
         self._held.discard((source, target))
         for line in list(self._lines):
             line.wake()
 
     def snap(self, source: str, target: str) -> None:
-        """Cut all streams and calls between the two; what is on its way is lost."""
+        """Abort all streams and calls between the two, losing whatever is in flight."""
         for line in list(self._lines):
             if line.ways[0] in ((source, target), (target, source)):
                 line.cut()
 
     def crash(self, name: str) -> None:
-        """``name`` is gone: what it serves, and all streams and calls from and to it."""
+        """Remove the server ``name``, and abort all streams and calls from and to it."""
         self._servers.pop(name, None)
         for line in list(self._lines):
             if name in line.ways[0]:
                 line.cut()
 
-    # --- for what is below ---
+    # --- for the classes below ---
 
     def is_held(self, way: Way) -> bool:
-        """Whether frames are held up."""
+        """Return whether traffic in this direction is blocked."""
         return way in self._held
 
     def draw_delay_s(self) -> float:
-        """How long the next frame takes."""
+        """Return a random delay for the next frame."""
         least, most = self.delay_ms
         if most <= least:
             return least / 1000
         return (least + (most - least) * self.runtime.random()) / 1000
 
     def server_at(self, address: str) -> MemoryServer | None:
-        """Who serves there."""
+        """Return the server at an address, or None."""
         return self._servers.get(address)
 
     def forget_server(self, server: MemoryServer) -> None:
-        """It has closed; another may be there already."""
+        """Remove a server that has closed, unless another has already taken its address."""
         if self._servers.get(server.address) is server:
             del self._servers[server.address]
 
     def add(self, line: _Line) -> None:
-        """A stream or call has begun."""
+        """Register a stream or call that has begun."""
         self._lines.append(line)
 
     def remove(self, line: _Line) -> None:
-        """It has ended."""
+        """Forget a stream or call that has ended."""
         if line in self._lines:
             self._lines.remove(line)
 
     def lines_of(self, dialer: object) -> list[_Line]:
-        """Streams and calls that somebody made."""
+        """Return the open streams and calls of a dialer."""
         return [line for line in self._lines if line.maker is dialer]
 
 
@@ -148,7 +150,7 @@ class MemoryServer:
         self._made = 0
 
     def start(self, line: _Line, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Run ``work`` as this server's own; ``line`` ends with the server."""
+        """Run ``work`` in this server's context. ``line`` is aborted when the server closes."""
         self._made += 1
         number = self._made
 
@@ -162,7 +164,7 @@ class MemoryServer:
         task.add_done_callback(forget)
 
     async def close(self) -> None:
-        """Cut all streams and calls and wait for what served them."""
+        """Abort all streams and calls, and wait for their handlers."""
         self._network.forget_server(self)
         for line in list(self._lines.values()):
             line.cut()
@@ -254,7 +256,7 @@ async def _serve(services: Services, kind: StreamKind, stream: MemoryStream[Any,
         await services.stream(kind)(stream)
     except Refused as error:
         refused = error
-    except Exception as error:  # noqa: BLE001  the client is told, the log says why
+    except Exception as error:  # noqa: BLE001  the client gets an error, and the cause is logged
         refused = failed(kind, error)
     except asyncio.CancelledError:
         stream.cut()
@@ -293,14 +295,14 @@ class MemoryStream(Generic[Out, In]):
         self._line.cut()
 
     def end(self, refused: Refused | None) -> None:
-        """The server is done: the client hears no more than what was sent, and why."""
+        """End the stream after the frames that were already sent, with ``refused`` as its error."""
         self._out.close(refused)
         self._into.refuse()
         self._line.settle()
 
 
 class _Line:
-    """What is between the two ends of a stream or call."""
+    """The connection between the two ends of a stream or call."""
 
     def __init__(self, network: MemoryNetwork, way: Way, what: str, maker: MemoryDialer) -> None:
         self.ways = (way, way[::-1])
@@ -311,37 +313,37 @@ class _Line:
         network.add(self)
 
     def ends(self) -> tuple[MemoryStream[Any, Any], MemoryStream[Any, Any]]:
-        """The client's and the server's."""
+        """Return the client's end and the server's end."""
         return (
             MemoryStream(self, self._there, self._back),
             MemoryStream(self, self._back, self._there),
         )
 
     def cut(self) -> None:
-        """Both directions end; what is on its way is lost."""
+        """Abort both directions, losing whatever is in flight."""
         self._network.remove(self)
         self._there.cut()
         self._back.cut()
 
     def settle(self) -> None:
-        """Forget it once both sides have closed."""
+        """Remove the connection from the network once both sides have closed."""
         if self._there.is_closed and self._back.is_closed:
             self._network.remove(self)
 
     def wake(self) -> None:
-        """What held frames up may be over."""
+        """Make both directions check whether they are still blocked."""
         self._there.wake()
         self._back.wake()
 
 
 class _Way(Pipe[Frame]):
-    """A pipe whose frames take as long as the network says."""
+    """A pipe that delays its frames as the network dictates."""
 
     def __init__(self, network: MemoryNetwork, way: Way, ended: Callable[[], Refused]) -> None:
         super().__init__(CAPACITY, ended)
         self._network = network
         self._way = way
-        self._dues: deque[float] = deque()  # of each frame: from when it may be taken
+        self._dues: deque[float] = deque()  # the time from which each frame may be taken
         self._last_due = 0.0
 
     def close(self, reason: Refused | None = None) -> None:

@@ -1,4 +1,4 @@
-"""``Dialer`` of a process that serves something itself: what is here is reached without a network."""
+"""A ``Dialer`` that reaches the services of its own process without the network."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from woodpecker.streaming.ports import Dialer, Endpoint
 
 
 class NearbyDialer:
-    """Endpoints in this process by ``near``, all others by ``far``.
+    """Uses ``near`` for the endpoints in this process, and ``far`` for all others.
 
     Args:
-        here: addresses of what this process serves; may grow.
+        here: the addresses that this process serves. More may be added later.
     """
 
     def __init__(self, near: Dialer, far: Dialer, here: Collection[str]) -> None:

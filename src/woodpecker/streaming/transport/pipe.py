@@ -13,11 +13,12 @@ Frame = TypeVar("Frame")
 
 
 class Pipe(Generic[Frame]):
-    """Of one sender's side and one receiver's; one event loop.
+    """A queue from the sending side of a stream to the receiving side. Use it on one event loop.
 
     Args:
-        capacity: frames not yet taken; who puts more waits.
-        ended: makes what is raised on both sides when it was cut, and in ``put`` once it is closed.
+        capacity: how many frames may wait. ``put`` blocks while the pipe is full.
+        ended: creates the error that both sides get after ``cut``, and that ``put`` raises after
+            ``close``.
     """
 
     def __init__(self, capacity: int, ended: Callable[[], Refused]) -> None:
@@ -38,7 +39,7 @@ class Pipe(Generic[Frame]):
         return bool(self._frames)
 
     async def put(self, frame: Frame) -> None:
-        """Hand over; waits while there is no room. Raises: Refused(UNKNOWN): closed, refused or cut."""
+        """Add a frame once there is room. Raises: Refused(UNKNOWN): closed, refused or cut."""
         async with self._turn:
             while self._takes_more and len(self._frames) >= self._capacity:
                 await self._change(None)
@@ -48,7 +49,10 @@ class Pipe(Generic[Frame]):
             self.wake()
 
     async def take(self) -> Frame | None:
-        """The next frame; None: closed after the last one. Raises: Refused: closed for a reason, or cut."""
+        """Return the next frame, or None after the last one.
+
+        Raises: Refused: the pipe was cut, or closed with a reason.
+        """
         while not self._is_cut:
             wait_s = self._wait_s()
             if wait_s is None or wait_s > 0:
@@ -64,7 +68,10 @@ class Pipe(Generic[Frame]):
         raise self._ended()
 
     def close(self, reason: Refused | None = None) -> None:
-        """After what was put: None is taken, or ``reason`` raised. Idempotent; the first one counts."""
+        """Let ``take`` return None, or raise ``reason``, after the waiting frames.
+
+        Only the first call has an effect.
+        """
         if not self.is_closed:
             self.is_closed = True
             self._reason = reason
@@ -72,7 +79,7 @@ class Pipe(Generic[Frame]):
             self.wake()
 
     def refuse(self) -> None:
-        """Nobody takes any more: what waits is dropped."""
+        """Drop the waiting frames and accept no more, because the receiver has stopped."""
         self._takes_more = False
         self._frames.clear()
         self.wake()
@@ -83,13 +90,13 @@ class Pipe(Generic[Frame]):
         self.refuse()
 
     def wake(self) -> None:
-        """Whoever waits looks again."""
+        """Make all waiting tasks check the pipe again."""
         waiting, self._waiting = self._waiting, []
         for future in waiting:
             if not future.done():
                 future.set_result(None)
 
-    # --- for a subclass in which frames take time ---
+    # --- for a subclass that delays frames ---
 
     def _append(self, frame: Frame) -> None:
         self._frames.append(frame)
@@ -98,7 +105,7 @@ class Pipe(Generic[Frame]):
         return self._frames.popleft()
 
     def _wait_s(self) -> float | None:
-        """Until there is something to take, or the end; None: nobody knows."""
+        """Return the time until a frame or the end can be taken, or None if that is unknown."""
         return 0 if self._frames or self.is_closed else None
 
     async def _change(self, wait_s: float | None) -> None:

@@ -1,4 +1,4 @@
-"""What is served at one address: some of the services, found by stream or by request."""
+"""The services at one address, and the dispatch of streams and requests to them."""
 
 from __future__ import annotations
 
@@ -40,12 +40,12 @@ class StreamKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Services:
-    """Those that one process offers; None: not here.
+    """The services that one process offers. Those that it lacks are None.
 
     Attributes:
-        prove: shows which store it has.
-        reach: tells whom it reaches.
-        guard: judges callers; None: all may do everything.
+        prove: proves which store the process uses.
+        reach: reports which other members it can reach.
+        authorizer: checks the callers' permissions. With None, everyone may do everything.
     """
 
     handler: HandlerServer | None = None
@@ -56,8 +56,8 @@ class Services:
     authorizer: Authorizer | None = None
 
     def stream(self, kind: StreamKind) -> Serve:
-        """What serves streams of this kind. Raises: Refused(INVALID): nobody here."""
-        # Asked for every kind of stream: none is served to a caller whom the transport has not identified.
+        """Return the handler for streams of this kind. Raises: Refused(INVALID): there is none."""
+        # This is read for every kind of stream, so that it fails if the transport set no caller.
         is_member = self.authorizer is None or PRINCIPAL.get().who.is_member
         if self.handler is not None and kind is StreamKind.PRODUCE:
             return self.handler.produce
@@ -74,9 +74,10 @@ class Services:
         raise not_served(kind)
 
     async def answer(self, request: Request[Reply]) -> Reply:
-        """The reply to a unary request, as far as ``PRINCIPAL`` may have it.
+        """Return the reply to a unary request, within the permissions of ``PRINCIPAL``.
 
-        Raises: Refused: by its service; INVALID: it is not served here; UNKNOWN: its service failed.
+        Raises: Refused: the service refused it, INVALID if it is not served here, or UNKNOWN if the
+            service failed.
         """
         if self.authorizer is None:
             return await self._answer(request)
@@ -104,7 +105,7 @@ class Services:
 
 
 def not_served(what: str) -> Refused:
-    """The caller asked the wrong address."""
+    """Return the refusal of a request that was sent to the wrong address."""
     return Refused(
         Refusal(
             kind=ErrorCode.INVALID, message=f"{what} is not served at this address: ask another one"
@@ -113,13 +114,13 @@ def not_served(what: str) -> Refused:
 
 
 def failed(what: str, error: Exception) -> Refused:
-    """A service raised what it should not: the caller learns that nothing is known; the log says why."""
+    """Log a service's unexpected error, and return a refusal that leaves the outcome unknown."""
     _log.error("%s failed", what, exc_info=error)
     text = f"{what} failed at the server: {error}; it is not known whether it took effect"
     return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))
 
 
 def ended(what: str) -> Refused:
-    """A stream is cut."""
+    """Return the error of a stream that was aborted."""
     text = f"{what} has ended; the outcome of unanswered requests is unknown"
     return Refused(Refusal(kind=ErrorCode.UNKNOWN, message=text))
