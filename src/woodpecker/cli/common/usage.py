@@ -41,7 +41,7 @@ def _what(error: Any) -> str:  # noqa: ANN401
         text = f"missing {_name(parameter)}"
     else:
         text = f"{_name(parameter)}: {error.message}"
-    # Typer puts this before the message about an invalid choice.
+    # Newer versions of typer validate with pydantic, which puts this before its messages.
     text = text.replace("Value error, ", "", 1)
     text = " ".join(text.partition(" Did you mean ")[0].split()).rstrip(".")
     return text if text[1:2].isupper() else text[:1].lower() + text[1:]
