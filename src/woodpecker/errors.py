@@ -79,8 +79,9 @@ class Aborted(NotWritten):
 
     Attributes:
         reason: ``"expired"`` if no heartbeat arrived within ``keep_alive_s``, ``"too old"`` if it
-            was open for too long, ``"fenced"`` if a newer producer took the name, ``"deleted"`` if
-            the channel was deleted, or ``"aborted"`` if its producer aborted it.
+            was open for too long, ``"fenced"`` if a newer producer took the name or the store was
+            restored, ``"deleted"`` if the channel was deleted, or ``"aborted"`` if its producer
+            aborted it.
     """
 
     code = "aborted"

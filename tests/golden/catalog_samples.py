@@ -1,7 +1,8 @@
-"""The snapshot of channel records and the defaults of topics, which feature level 5 adds."""
+"""The snapshot of channel records, the defaults of topics, and the cut of a backup."""
 
 from __future__ import annotations
 
+from woodpecker.streaming.core.backup.cut import CutRecord, CutState
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
@@ -19,3 +20,10 @@ CATALOG_PAGE = CatalogPage(
     large=("wide",),
 )
 TOPIC_DEFAULTS = TopicDefaults(retention_ms=604_800_000)
+CUT = CutRecord(
+    state=CutState.DONE,
+    token="7" * 32,
+    epoch=3,
+    ends={"p0": 12, "p1": 5},
+    earlier={"stream/vc/new": None, "stream/counters": b"{}"},
+)

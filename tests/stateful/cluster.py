@@ -135,8 +135,11 @@ class Cluster:
             await self.ask(Move(pchannel=pchannel, node=others[0]))
             await self._until_led()
 
-    async def back_up(self, directory):
-        async with self._new_machine("backup").client(background=False) as store:
+    async def back_up(self, directory, slow_ms=0):
+        """``slow_ms`` is the average time of the backup's requests for metadata."""
+        weather = Weather(latency_ms=max(slow_ms / 2, 1))
+        machine = self.town.machine(f"backup.{next(self._numbers)}", Weather(), weather)
+        async with machine.client(background=False) as store:
             await backup.back_up(store, directory, lambda *_: None)
 
     async def restore(self, directory):

@@ -33,7 +33,8 @@ def _only_added_partition(response):
 class KafkaClient:
     """A client of one topic, which retries while leaders change."""
 
-    def __init__(self, cluster, topic):
+    def __init__(self, cluster, topic, transactional_id=TRANSACTIONAL_ID):
+        self.transactional_id = transactional_id
         self._client = SimClient(cluster.town, Ledger(()), cluster.application)
         self._runtime = cluster.application.runtime
         self._topic = topic
@@ -41,6 +42,12 @@ class KafkaClient:
         # The producer id and epoch by transactional id. None is the idempotent producer.
         self._producers = {}
         self._sequences = Counter()
+
+    def moved_to(self, cluster):
+        """Return a client of another cluster that has the same producer ids."""
+        moved = KafkaClient(cluster, self._topic, self.transactional_id)
+        moved._producers = dict(self._producers)
+        return moved
 
     async def _ask_leader(self, partition, request, pick=_only_partition):
         return await self._client.to_leader(self._route(partition), request, pick)
@@ -50,7 +57,7 @@ class KafkaClient:
         request = records_api.InitProducerIdRequest(
             transactional_id=transactional_id, transaction_timeout_ms=3_600_000
         )
-        found = await self._client.to_coordinator(TRANSACTION, TRANSACTIONAL_ID, request)
+        found = await self._client.to_coordinator(TRANSACTION, self.transactional_id, request)
         self._producers[transactional_id] = found.producer_id, found.producer_epoch
 
     async def produce(self, partition, messages, transactional_id=None):
@@ -79,27 +86,27 @@ class KafkaClient:
         return response.base_offset
 
     async def _add_to_transaction(self, partition):
-        producer, epoch = self._producers[TRANSACTIONAL_ID]
+        producer, epoch = self._producers[self.transactional_id]
         topic = transactions_api.AddedTopic(name=self._topic, partitions=[partition])
         request = transactions_api.AddPartitionsToTxnRequest(
-            v3_and_below_transactional_id=TRANSACTIONAL_ID,
+            v3_and_below_transactional_id=self.transactional_id,
             v3_and_below_producer_id=producer,
             v3_and_below_producer_epoch=epoch,
             v3_and_below_topics=[topic],
         )
         await self._client.to_coordinator(
-            TRANSACTION, TRANSACTIONAL_ID, request, _only_added_partition
+            TRANSACTION, self.transactional_id, request, _only_added_partition
         )
 
     async def end_transaction(self, *, commit):
-        producer, epoch = self._producers[TRANSACTIONAL_ID]
+        producer, epoch = self._producers[self.transactional_id]
         request = transactions_api.EndTxnRequest(
-            transactional_id=TRANSACTIONAL_ID,
+            transactional_id=self.transactional_id,
             producer_id=producer,
             producer_epoch=epoch,
             committed=commit,
         )
-        await self._client.to_coordinator(TRANSACTION, TRANSACTIONAL_ID, request)
+        await self._client.to_coordinator(TRANSACTION, self.transactional_id, request)
 
     async def list_offset(self, partition, time_ms, *, committed=True):
         asked = records_api.ListOffsetsPartition(partition_index=partition, timestamp=time_ms)

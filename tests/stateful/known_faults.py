@@ -1,4 +1,4 @@
-"""Searches from seed 0 on until it has found five faults of release 27bd2caa.
+"""Searches from seed 0 on until it has found the known faults of the release that it is given.
 
 The search is the ordinary one. The table only recognizes a fault, by the rule that was broken and
 by the steps that are left after shrinking. ``test_channels.py`` runs this on that release's source.
@@ -18,7 +18,7 @@ from tests.stateful.search import draw, run, shrink
 
 MAX_SEEDS = 10_000
 
-FAULTS = {
+FAULTS_OF_27BD2CAA = {
     "A subscription that starts at latest skips the messages of an added partition": (
         r"(filtered-)?subscription misses messages",
         r"Take.*AddPartition.*Take\((?![^)]*(queue|old_handle))[^)]*start='latest'",
@@ -40,6 +40,17 @@ FAULTS = {
         r"(retention_age_s|SetAge).*Wait.*DeleteRecords.*SetAge",
     ),
 }
+FAULTS_OF_6B252928 = {
+    "A producer that outlives a restore commits half of its transaction, or an aborted one": (
+        r"a restored transaction is committed",
+        r"BusyBackUp\([^)]*survivor=",
+    ),
+    "A job is restored as finished, and its result is missing": (
+        r"a backup has an effect without its cause",
+        r"BusyBackUp\((?![^)]*changes=)",
+    ),
+}
+FAULTS = {"27bd2caa": FAULTS_OF_27BD2CAA, "6b252928": FAULTS_OF_6B252928}
 
 
 def _has(steps, pattern):
@@ -50,12 +61,12 @@ def _is_fault(failure, rule, pattern):
     return re.fullmatch(rule, failure.rule) and _has(failure.steps, pattern)
 
 
-def main():
+def main(release):
     logging.disable()
     gc.freeze()
-    missing = dict(FAULTS)
+    missing = dict(FAULTS[release])
     for seed in range(MAX_SEEDS):
-        steps = draw(seed, new_features=False)
+        steps = draw(seed, new_features=release != "27bd2caa")
         # This only saves time, because a seed without a fault's steps cannot shrink to them.
         if not any(_has(steps, pattern) for _, pattern in missing.values()):
             continue
@@ -70,4 +81,4 @@ def main():
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(main(sys.argv[1]))

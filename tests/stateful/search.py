@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.stateful.administration import Wait
+from tests.stateful.backups import with_busy_backup
 from tests.stateful.cluster import without_threads_and_sockets
 from tests.stateful.mirroring import with_mirror
 from tests.stateful.reading import READERS, Read
@@ -47,8 +48,8 @@ def draw(seed, *, new_features=True):
 
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
-    In every fourth seed the channel begins as a mirror, and every third one splits logs, unless
-    ``new_features`` is false.
+    In every fourth seed the channel begins as a mirror, every third one splits logs, and every
+    fifth one makes a backup under load, unless ``new_features`` is false.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -72,6 +73,8 @@ def draw(seed, *, new_features=True):
     splits = new_features and seed % 3 == 1
     if splits:
         middle = with_splits(middle, rng)
+    if new_features and seed % 5 == 2:
+        middle = with_busy_backup(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)

@@ -25,6 +25,31 @@ def _leader_of(trial, vcid):
     return found
 
 
+async def split_order(trial, vcid, moves):
+    """Return the machine that leads a partition's log, and the order to split that log."""
+    # A new channel goes to the log with the fewest, so this one soon has something to divide.
+    while len(_leader_of(trial, vcid)[1].sequencer.fold.vchannels) < 2:
+        count = (await trial.client.open_channel(NEIGHBOUR)).partitions
+        await trial.client.alter_channel(NEIGHBOUR, partitions=count + 1)
+    machine, leader = _leader_of(trial, vcid)
+    others = [one for one in leader.sequencer.fold.vchannels if one != vcid]
+    moving = {
+        "the partition": [vcid],
+        "all but one": [vcid, *others[1:]],
+        "the others": others,
+    }[moves]
+    slots = sorted(set(map(slot_of, moving)))
+    portion = split_requests.Portion(node=trial.cluster.town.addresses[-1], slots=slots)
+    order = split_requests.SplitLog(pchannel=leader.name, term=leader.term, portions=[portion])
+    note_leader_change(trial)
+    trial.was_interrupted = True
+    return machine, order
+
+
+async def send_order(trial, machine, order):
+    await SlotDialer(trial.cluster.town, "operator").endpoint(machine.name).call(order)
+
+
 class Split(Step):
     """Splits the log of a partition, which either moves to the child or stays alone in the parent."""
 
@@ -38,36 +63,26 @@ class Split(Step):
     async def run(self, trial):
         cluster = trial.cluster
         handle = await trial.handle_of(trial.reference.partition(self.partition))
-        # A new channel goes to the log with the fewest, so this one soon has something to divide.
-        while len(_leader_of(trial, handle.vcid)[1].sequencer.fold.vchannels) < 2:
-            count = (await trial.client.open_channel(NEIGHBOUR)).partitions
-            await trial.client.alter_channel(NEIGHBOUR, partitions=count + 1)
-        machine, leader = _leader_of(trial, handle.vcid)
-        others = [one for one in leader.sequencer.fold.vchannels if one != handle.vcid]
-        moving = {
-            "the partition": [handle.vcid],
-            "all but one": [handle.vcid, *others[1:]],
-            "the others": others,
-        }[self.moves]
-        slots = sorted(set(map(slot_of, moving)))
-        portion = split_requests.Portion(node=cluster.town.addresses[-1], slots=slots)
-        order = split_requests.SplitLog(pchannel=leader.name, term=leader.term, portions=[portion])
-        note_leader_change(trial)
-        trial.was_interrupted = True
+        machine, order = await split_order(trial, handle.vcid, self.moves)
+        moving = [
+            one
+            for one in _leader_of(trial, handle.vcid)[1].sequencer.fold.vchannels
+            if slot_of(one) in order.portions[0].slots
+        ]
         calls = [asyncio.create_task(RETRIED[self.during].run(trial))] if self.during else []
-        calls.append(asyncio.create_task(self._order(cluster.town, machine, order)))
+        calls.append(asyncio.create_task(self._order(trial, machine, order)))
         if self.crash_after_ms:
             await asyncio.sleep(self.crash_after_ms / 1000)
             await Restart().run(trial)
         await asyncio.gather(*calls)
         await cluster.start()
-        has_moved = _leader_of(trial, moving[0])[1].name != leader.name
+        has_moved = _leader_of(trial, moving[0])[1].name != order.pchannel
         require(has_moved or self.crash_after_ms, "a split fails without a crash", order)
         trial.coverage["splits decided" if has_moved else "splits undone"] += 1
 
-    async def _order(self, town, machine, order):
+    async def _order(self, trial, machine, order):
         try:
-            await SlotDialer(town, "operator").endpoint(machine.name).call(order)
+            await send_order(trial, machine, order)
         except Refused:
             if not self.crash_after_ms:
                 raise

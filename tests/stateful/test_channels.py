@@ -61,6 +61,16 @@ def test_a_partition_keeps_its_state_through_two_splits_and_a_restore(old_client
     assert coverage["splits decided"] == 2
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize("split", ["before", "during"])
+def test_a_backup_under_load_is_one_moment(split):
+    changes = "send see broadcast finish commit alter"
+    steps = f"Setup(members=2, logs=2); BusyBackUp({changes=}, slow_ms=40, {split=}); Read()"
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["backups in the middle of a relay"] == 1
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps
@@ -80,6 +90,7 @@ def test_a_planted_bug_is_shrunk_to_the_steps_that_show_it(monkeypatch):
 
 @pytest.mark.slow
 @pytest.mark.timeout(3_600)
-def test_the_search_finds_the_known_faults_of_a_release(tmp_path):
-    command = [sys.executable, "-m", "tests.stateful.known_faults"]
-    subprocess.run(command, cwd=ROOT, env=released_env(tmp_path, "27bd2caa"), check=True)
+@pytest.mark.parametrize("release", ["27bd2caa", "6b252928"])
+def test_the_search_finds_the_known_faults_of_a_release(tmp_path, release):
+    command = [sys.executable, "-m", "tests.stateful.known_faults", release]
+    subprocess.run(command, cwd=ROOT, env=released_env(tmp_path, release), check=True)

@@ -4,6 +4,7 @@ from unittest.mock import patch
 import pytest
 
 from woodpecker.app import backup
+from woodpecker.app.backup.cutting import NoCut
 from woodpecker.app.backup.ends import plan_alone
 
 
@@ -18,7 +19,17 @@ def no_threads(monkeypatch):
 
 
 @pytest.fixture
-def logs_in_turn(monkeypatch):
+def without_a_cut(monkeypatch):
+    """Have a backup use the method that remains for read-only access and for older members."""
+
+    async def refuse(*_):
+        raise NoCut("a test says so", is_final=True)
+
+    monkeypatch.setattr("woodpecker.app.backup.planning.find_cut", refuse)
+
+
+@pytest.fixture
+def logs_in_turn(monkeypatch, without_a_cut):
     """Have a backup end each log where it is when its turn comes, as earlier versions did.
 
     The logs then disagree as much as they can, and a restore must still cope with that.

@@ -53,6 +53,11 @@ async def acknowledged_tail(env: Environment, name: str, log_id: str) -> int:
 
     Raises: as ``tail``.
     """
+    return (await find_acknowledged_tail(env, name, log_id))[0]
+
+
+async def find_acknowledged_tail(env: Environment, name: str, log_id: str) -> tuple[int, bool]:
+    """Do the same as ``acknowledged_tail``, and also return whether the tail is certain."""
     finder = _Finder(env, name, log_id)
     backoff = Backoff(env.runtime, timeout_ms=CONFIRMATION_MS)
     manifest = await finder.manifest()
@@ -63,7 +68,7 @@ async def acknowledged_tail(env: Environment, name: str, log_id: str) -> int:
         goal = stored if goal is None else goal
         end = await finder.tail()
         if goal is not None and end >= goal:
-            return end
+            return end, True
         if backoff.is_overdue():
             _log.warning(
                 "log %s has lost its writer or too many replicas, so its copy may lack acknowledged "
@@ -72,10 +77,10 @@ async def acknowledged_tail(env: Environment, name: str, log_id: str) -> int:
                 name,
                 end,
             )
-            return end
+            return end, False
         await backoff.pause()
         manifest = await finder.manifest()
-    return await finder.tail()
+    return await finder.tail(), True
 
 
 async def seq_at(env: Environment, name: str, log_id: str, timestamp_us: int) -> int:

@@ -11,6 +11,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
@@ -146,6 +147,7 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ListEnds,
     mirror_requests.PromotePartitions,
     split_requests.SplitLog,
+    backup_requests.PauseLog,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,

@@ -64,6 +64,7 @@ async def test_a_change_during_the_backup_is_restored_in_every_log(tmp_path, cre
             assert (channel.retention_age_s, is_compacted, channel.retention_bytes) == after
 
 
+@pytest.mark.usefixtures("without_a_cut")
 @on_virtual_time
 async def test_nothing_expires_before_the_coordinator_has_settled_the_channel(
     tmp_path, monkeypatch

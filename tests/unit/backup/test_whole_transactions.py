@@ -1,4 +1,4 @@
-"""A Kafka transaction is restored whole or not at all, whenever it ends [C220] [C221]."""
+"""Even without a cut, a Kafka transaction is restored whole or not at all [C220] [C221]."""
 
 import asyncio
 import itertools
@@ -21,7 +21,7 @@ from woodpecker.streaming.core.backup.ends import Stage, Step, extended
 from woodpecker.streaming.node.txn import participant
 from woodpecker.testing.virtual import on_virtual_time
 
-pytestmark = pytest.mark.usefixtures("no_threads")
+pytestmark = pytest.mark.usefixtures("no_threads", "without_a_cut")
 
 
 async def commit(producer, number):

@@ -322,9 +322,7 @@ async def test_a_transaction_that_a_restored_coordinator_does_not_know_is_aborte
 
 @pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
-async def test_after_a_restore_a_producer_finishes_its_transaction_but_opens_no_other(
-    tmp_path, monkeypatch
-):
+async def test_a_restore_aborts_the_open_transaction_and_fences_its_producer(tmp_path, monkeypatch):
     async with a_cluster() as cluster:
         producer = await a_producer(cluster)
         await producer.write(b"1", 0)
@@ -332,7 +330,23 @@ async def test_after_a_restore_a_producer_finishes_its_transaction_but_opens_no_
         new = await restored(cluster, tmp_path, monkeypatch, "p2", lambda: producer.send_offset(50))
     async with new:
         producer.cluster = new
+        assert await producer.end() is Error.PRODUCER_FENCED
+        assert await producer.add("a") is Error.PRODUCER_FENCED
+        await nothing_is_left(new)
+        assert await state_of(new) == NOTHING
+        assert (await a_producer(new)).id != producer.id
+
+
+@on_virtual_time
+async def test_a_commit_that_a_restore_has_lost_is_not_taken_for_a_repeat(tmp_path, monkeypatch):
+    async with a_cluster() as cluster:
+        producer = await a_producer(cluster)
+        await producer.write(b"1", 1)
         assert not await producer.end()
+        new = await restored(cluster, tmp_path, monkeypatch, "p0", lambda: producer.write(b"2", 2))
+    async with new:
+        producer.cluster = new
+        assert await producer.end() is Error.INVALID_TXN_STATE
         assert await state_of(new) == ([b"1"], [b"1"], 1)
         assert await producer.add("a") is Error.INVALID_PRODUCER_ID_MAPPING
         assert not await producer.init(named=True)

@@ -265,7 +265,8 @@ def test_a_backup_fails_if_the_parent_lacks_what_its_child_needs(lost, settings,
     run(scenario, **settings)
 
 
-def test_a_backup_fails_unless_every_split_was_complete_when_it_began(tmp_path):
+@pytest.mark.usefixtures("without_a_cut")
+def test_a_backup_without_a_cut_fails_unless_every_split_was_complete_when_it_began(tmp_path):
     async def scenario(cluster):
         await send(cluster, 0)
         async with cluster.store() as store:
@@ -277,10 +278,24 @@ def test_a_backup_fails_unless_every_split_was_complete_when_it_began(tmp_path):
             with pytest.raises(wp.Unavailable, match="was not finished"):
                 await back_up(store, tmp_path / "stopped")
 
-    async def split_anyway(cluster):
-        # A read-only backup cannot hold the log, and a hold may come just after the leader's check.
-        with patch.object(wp.Log, "is_held", AsyncMock(return_value=False)):
-            await split(cluster, "p0", "child")
+    run(scenario)
+
+
+async def split_anyway(cluster):
+    # A read-only backup cannot hold the log, and a hold may come just after the leader's check.
+    with patch.object(wp.Log, "is_held", AsyncMock(return_value=False)):
+        await split(cluster, "p0", "child")
+
+
+def test_a_split_after_the_cut_is_not_in_the_backup(tmp_path):
+    async def scenario(cluster):
+        await send(cluster, 0)
+        async with cluster.store() as store:
+            await back_up(store, tmp_path, partial(split_anyway, cluster))
+        copy = await restored(tmp_path, cluster.town.plan.settings)
+        assert not (await copy.layout()).splits
+        async with copy.store() as store:
+            assert await store.list_logs() == ["stream.p0"]
 
     run(scenario)
 

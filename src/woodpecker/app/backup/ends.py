@@ -1,4 +1,4 @@
-"""Chooses where a backup ends the log of each pchannel, before it copies any.
+"""Chooses where a backup without a cut ends the log of each pchannel, before it copies any.
 
 ``streaming/core/backup/ends.py`` has the rules. This only reads, so no server takes part or waits.
 """
@@ -55,12 +55,13 @@ async def plan_alone(env: Environment, log: Log) -> CopyPlan:
     return CopyPlan(checkpoints=checkpoints, snapshot=snapshot, end=snapshot.tail)
 
 
-async def plan_together(env: Environment, logs: Sequence[Log]) -> dict[str, CopyPlan]:
-    """Plan copies, by log name, that have each transaction whole or not at all [C220] [C221].
+async def plan_together(
+    env: Environment, logs: Sequence[Log], first: Sequence[CopyPlan]
+) -> dict[str, CopyPlan]:
+    """Extend copies, by log name, so that they have each transaction whole or not at all [C220].
 
     Raises: Unavailable, and the errors of reading a log.
     """
-    first = await in_pool(lambda log: plan_alone(env, log), logs, TAILS_AT_ONCE)
     scans = [_Scan(log, plan, env.runtime) for log, plan in zip(logs, first, strict=True)]
     ends = await _choose_ends(env, scans)
     return {

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 
-from woodpecker.app.backup.ends import CopyPlan, fold_at, plan_alone, plan_together
+from woodpecker.app.backup.cutting import Cut, NoCut, find_cut
+from woodpecker.app.backup.ends import TAILS_AT_ONCE, CopyPlan, fold_at, plan_alone, plan_together
 from woodpecker.app.backup.records import (
     Values,
     all_of,
@@ -17,12 +19,22 @@ from woodpecker.client.client import Client
 from woodpecker.client.continuation import is_unused_continuation
 from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
+from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.errors import NotFound, Unavailable
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.ends import may_have_committed
 from woodpecker.streaming.core.splits.layout import FIRST_CHILD, log_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
+
+CUT_TRIES = 4
+RETRY_MS = 1_000
+CAVEAT = (
+    "this backup is not one moment of the service, because {}. It has each Kafka transaction whole, "
+    "but may have an effect without its cause, such as a finished job without its result, or a "
+    "broadcast in only some channels"
+)
 
 
 class Plan:
@@ -36,55 +48,104 @@ class Plan:
         caveat: why the backup is not one moment of the service. It is empty if the backup is.
     """
 
-    def __init__(self, client: Client, before: Values) -> None:
+    def __init__(self, client: Client) -> None:
         self.logs: list[str] = []
-        self.pchannels = {record.log: record.name for record in all_of(before, codec.PCHANNELS)}
+        self.pchannels: dict[str, str] = {}
         self.copies: dict[str, CopyPlan] = {}
         self.caveat = ""
+        self._client = client
         self._env = client.environment
-        self._before = before
-        self.holds: dict[str, AsyncExitStack] = {}
+        self._stored = StreamRecords(self._env.catalog.store, self._env.runtime)
+        self._values: Values = {}
+        self._held: dict[str, tuple[Log, AsyncExitStack]] = {}
+
+    async def choose(self, stack: AsyncExitStack) -> None:
+        """Hold the logs until ``stack`` ends, and choose their ends at a cut if there can be one."""
+        for tries_left in reversed(range(CUT_TRIES)):
+            await self._look(stack)
+            try:
+                await self._end_at(await find_cut(self._env, self._values, self.copies))
+                return
+            except NoCut as error:
+                if error.is_final or not tries_left:
+                    self.caveat = CAVEAT.format(error)
+                    break
+            await self._env.runtime.sleep_ms(RETRY_MS)
+        logs = [self._held[name][0] for name in self.copies]
+        self.copies = await plan_together(self._env, logs, list(self.copies.values()))
+
+    async def _look(self, stack: AsyncExitStack) -> None:
+        """Read the records, hold the logs that they name, and only then read the tails [L33]."""
+        self._values = await read_values(self._stored, {})
+        _check_splits(self._values, self._values)
+        self.pchannels = {one.log: one.name for one in all_of(self._values, codec.PCHANNELS)}
+        for name in sorted(self.pchannels.keys() - self._held.keys()):
+            # A missing log is reported when the others have been copied.
+            with suppress(NotFound):
+                log = await self._client.open_log(name)
+                hold = await stack.enter_async_context(AsyncExitStack())
+                await hold.enter_async_context(holding(self._env, name, log.log_id))
+                self._held[name] = log, hold
+        # A log that the service creates after the cut must not be copied as if it were a plain one.
+        self.logs = await _logs_to_copy(self._client, self._stored)
+        logs = [log for log, _ in self._held.values()]
+        first = await in_pool(lambda log: plan_alone(self._env, log), logs, TAILS_AT_ONCE)
+        self.copies = dict(zip(self._held, first, strict=True))
+
+    async def _end_at(self, cut: Cut) -> None:
+        async def wait_until_readable(name: str) -> None:
+            # In mode quorum, readers learn a moment later what the leader has confirmed.
+            end, log = cut.ends[name], self._held[name][0]
+            if (
+                end > self.copies[name].end
+                and await acknowledged_tail(self._env, name, log.log_id) < end
+            ):
+                raise NoCut(f"log {name!r} has lost its leader or too many replicas")
+
+        await in_pool(wait_until_readable, list(self.copies), TAILS_AT_ONCE)
+        self._values = cut.values
+        # A restore looks for trouble only beyond a snapshot's tail [C133], and a cut has none.
+        self.copies = {
+            name: replace(
+                plan, end=cut.ends[name], snapshot=replace(plan.snapshot, tail=cut.ends[name])
+            )
+            for name, plan in self.copies.items()
+        }
 
     async def release(self, name: str) -> None:
         """Let a log free its space again, because it has been copied."""
-        await self.holds[name].aclose()
+        await self._held[name][1].aclose()
 
     async def later(self, log: Log) -> CopyPlan | None:
         """Plan a log's copy again after retention has overtaken it, or return None if that is unsafe."""
         plan, later = self.copies[log.name], await plan_alone(self._env, log)
-        if len(self.copies) > 1 and later.end != plan.end:
+        if later.end == plan.end:
+            return later
+        if len(self.copies) > 1:
             # The manifest has the tick at the end of its closed segments, which is before the planned end.
             since_tick = plan.snapshot.manifest.timestamp_us
             fold = await fold_at(log, later.end, later.checkpoints, self._env.runtime)
             if fold is None or may_have_committed(fold, since_tick=since_tick):
                 return None  # A later end could include only a part of a transaction [C220].
+        self.caveat = self.caveat or CAVEAT.format(
+            f"retention overtook the copy of log {log.name!r}"
+        )
         return later
 
     async def records(self) -> Values:
         """Return the service's records. Call this when all logs are copied. Raises: Unavailable."""
-        stored = StreamRecords(self._env.catalog.store, self._env.runtime)
-        records = merged_values(self._before, await read_values(stored, self._before))
-        _check_splits(self._before, records)
+        after = await read_values(self._stored, self._values) if self.caveat else self._values
+        records = merged_values(self._values, after)
+        _check_splits(self._values, records)
         return records
 
 
 @asynccontextmanager
 async def planning(client: Client) -> AsyncIterator[Plan]:
     """Plan a backup, and hold the logs of the service until they are released [L33]."""
-    stored = StreamRecords(client.environment.catalog.store, client.environment.runtime)
-    before = await read_values(stored, {})
-    _check_splits(before, before)
-    plan, held = Plan(client, before), []
     async with AsyncExitStack() as stack:
-        for name in sorted(plan.pchannels):
-            hold = plan.holds[name] = await stack.enter_async_context(AsyncExitStack())
-            # A missing log is reported when the others have been copied.
-            with suppress(NotFound):
-                log = await client.open_log(name)
-                await hold.enter_async_context(holding(client.environment, name, log.log_id))
-                held.append(log)
-        plan.copies = await plan_together(client.environment, held)
-        plan.logs = await _logs_to_copy(client, stored)
+        plan = Plan(client)
+        await plan.choose(stack)
         yield plan
 
 

@@ -51,6 +51,12 @@ async def _listed(store: MetadataStore, prefix: str, *, skipped: str = "") -> di
     return found
 
 
+def contents_of(values: Values) -> dict[str, bytes]:
+    """Return what the records say about the stored data, regardless of who serves it."""
+    found = {key: value for key, value in values.items() if codec.is_content(key)}
+    return found | {key: b"" for key in found if key.startswith(codec.PCHANNELS.prefix)}
+
+
 def without_addresses(key: str, value: bytes) -> bytes:
     if key == codec.COORDINATOR.path:
         leader = codec.decode(value, codec.COORDINATOR.type, where=key)

@@ -16,6 +16,7 @@ from woodpecker.codec import envelope
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.records import (
     BroadcastKey,
     BroadcastRecord,
@@ -59,6 +60,7 @@ _KINDS: dict[type[object], str] = {
     KafkaBrokers: "skafka",
     Rules: "saccess",
     LayoutRecord: "slayout",
+    CutRecord: "scut",
 }
 _NEWEST_FORMATS: dict[type[object], int] = {CheckpointsRecord: ARCHIVE_FORMAT, Rules: ACLS_FORMAT}
 
@@ -95,6 +97,8 @@ TOPIC_DEFAULTS = Key(path=f"{ROOT}defaults", type=TopicDefaults)
 CATALOG_HEAD = Key(path=f"{CATALOG}head", type=CatalogHead)
 ACCESS = Key(path=f"{ROOT}access", type=Rules)
 LAYOUT = Key(path=f"{ROOT}layout", type=LayoutRecord)
+# This is outside ROOT too, because it concerns only the backup that is running.
+CUT = Key(path="meta/backup/cut", type=CutRecord)
 
 NODES = Table(prefix=f"{ROOT}node/", type=NodeRecord, what="node")
 PCHANNELS = Table(prefix=f"{ROOT}p/", type=PchannelRecord, what="pchannel")
@@ -102,6 +106,12 @@ VCHANNELS = Table(prefix=f"{ROOT}vc/", type=VchannelRecord, what="channel")
 CHECKPOINTS = Table(prefix=f"{ROOT}ckpt/", type=CheckpointsRecord, what="log id")
 BROADCASTS = Table(prefix=f"{ROOT}b/", type=BroadcastRecord, what="broadcast")
 BROADCAST_KEYS = Table(prefix=f"{ROOT}bkey/", type=BroadcastKey, what="broadcast key")
+
+
+def is_content(path: str) -> bool:
+    """Return whether a record belongs to what the service stores, rather than to its processes."""
+    of_processes = (NODES.prefix, ALIVE, CHECKPOINTS.prefix, COORDINATOR.path, KAFKA_BROKERS.path)
+    return path.startswith(ROOT) and not path.startswith(of_processes)
 
 
 def alive(path: str) -> str:

@@ -199,6 +199,10 @@ class Membership:
         """What a node last said of its pchannels; not to be changed."""
         return self._statuses.get(node, {})
 
+    def is_writing(self) -> bool:
+        """Return whether any node's newest status reports writes."""
+        return any(one.bytes_s for found in self._statuses.values() for one in found.values())
+
     def holders(self) -> dict[str, tuple[Owner, ...]]:
         """By pchannel: which nodes that are heard say that they hold it, and at which terms."""
         now_ms = self._runtime.monotonic_ms()

@@ -18,6 +18,7 @@ from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
 from woodpecker.streaming.coordinator.channels import ChannelManager
 from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.cutting import Cuts
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.operating import Operations
@@ -75,6 +76,7 @@ class CoordinatorTerm:
             zone_of=self.balancer.zone_of,
         )
         self.broadcasts = BroadcastManager(context, owners)
+        self._cuts = Cuts(context, owners, self.assigner.records, self.membership.is_writing)
         self._rebalancer = Rebalancer(
             context,
             self.membership,
@@ -121,6 +123,7 @@ class CoordinatorTerm:
             "assignment": self.assigner.run(),
             "channels": self.channels.run(),
             "broadcasts": self.broadcasts.run(),
+            "cuts": self._cuts.run(),
             "gauges": self._show_gauges(),
         }
         self._tasks = [

@@ -10,6 +10,7 @@
        producers' names are scoped to their channel; the snapshot of the channels' records; mirrors;
        splitting a log; ACLs and passwords; the default retention; indexed segments; a bound on
        the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
+6      protected channels
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -28,7 +29,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 5  # what this version knows
+FIRST, LEVEL = 1, 6  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
@@ -41,6 +42,8 @@ BOUNDED_DELETIONS = 5
 INDEXED_SEGMENTS = 5
 MIRRORS = 5
 SPLITS = 5
+# Members that know this level make cuts for backups. The store itself needs only level 5 for that.
+CUTS = 6
 
 
 def first_level(features: Features | None, counters: Counters | None) -> Features:

@@ -15,6 +15,7 @@
 ``stream/kafka``          KafkaBrokers
 ``stream/access``         access.Rules
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
+``meta/backup/cut``       backup.cut.CutRecord
 ``meta/channels/head``    CatalogHead
 ``meta/channels/<n>.<s>`` CatalogPage
 ========================  =====================================================================

@@ -45,12 +45,18 @@ class Stored(Generic[R]):
 
 
 class StreamRecords:
-    """Records of the streaming service in one metadata store. Any number of tasks."""
+    """Records of the streaming service in one metadata store. Any number of tasks.
+
+    Attributes:
+        earlier: unless it is None, it collects by key what each record held before it was first
+            written through this object, for the cut of a backup [C226].
+    """
 
     def __init__(self, store: MetadataStore, runtime: Runtime) -> None:
         self.store = store
         self._runtime = runtime
         self.unreadable: set[str] = set()  # the paths of the records that were left out
+        self.earlier: dict[str, bytes | None] | None = None
 
     async def load(self, key: Key[R]) -> Seen[R]:
         """Linearizable read.
@@ -69,6 +75,7 @@ class StreamRecords:
         Raises: Conflict, OutcomeUnknown, Unavailable: as ``MetadataStore.put``.
         """
         data = records.encode(record, nonce=self._runtime.token())
+        await self._keep_earlier(key.path)
         return await self.store.put(key.path, data, expect=expect)
 
     async def announced(self, path: str) -> str:
@@ -127,6 +134,11 @@ class StreamRecords:
                 return None
             return Write(wanted, records.encode(wanted, nonce=self._runtime.token()))
 
+        async def prepare(version: str | None) -> None:
+            if before_write is not None:
+                await before_write(version)
+            await self._keep_earlier(key.path)
+
         record, version = await Swap(
             store=self.store,
             runtime=self._runtime,
@@ -136,7 +148,7 @@ class StreamRecords:
             what=key.path,
             seen=None if seen is None else (seen.record, seen.version),
             timeout_ms=timeout_ms,
-            before_write=before_write,
+            before_write=prepare,
         ).run()
         assert record is not None
         assert version is not None
@@ -179,6 +191,12 @@ class StreamRecords:
                 found[name] = Stored(record=record, version=item.version)
             start_after = page[-1].key
         return found
+
+    async def _keep_earlier(self, path: str) -> None:
+        earlier = self.earlier
+        if earlier is not None and path not in earlier and records.is_content(path):
+            found = await self.store.get(path)
+            earlier.setdefault(path, None if found is None else found.value)
 
     def _where(self, path: str) -> str:
         return f"{self.store.url}#{path}"

@@ -19,6 +19,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.backup.history import History
+from woodpecker.streaming.core.backup.restoring import cut_off_producers
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     BatchMeta,
@@ -26,6 +27,7 @@ from woodpecker.streaming.core.batch_meta import (
     Close,
     Data,
     Delete,
+    Grant,
     Limit,
     Records,
     TableLimits,
@@ -199,6 +201,8 @@ class PchannelLeader:
         last = self.sequencer.write_entry(body, term=self.term)
         for cession in cessions:
             last = self.sequencer.write_entry(Cede(cession=cession))
+        for producer in cut_off_producers(self.sequencer.fold, self.history):
+            last = self.sequencer.write_entry(Grant(producer=producer))
         await self.written(last)
 
     async def follow_level(self, *, at_once: bool = False) -> None:
@@ -293,6 +297,7 @@ class PchannelLeader:
 
     async def close(self) -> None:
         """Release everything except the log writer, which the owner closes."""
+        self.sequencer.resume()
         self._is_closed = True
         if self._looking is not None:
             self._looking.cancel()

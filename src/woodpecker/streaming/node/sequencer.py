@@ -103,6 +103,7 @@ class Sequencer:
         self._waiting: deque[_Waiting] = deque()
         self._batches: deque[_Waiting] = deque()  # the entries of _waiting that are batches
         self._next_write: asyncio.Event | None = None
+        self._pause: asyncio.TimerHandle | None = None
 
     # --- time ---
 
@@ -253,6 +254,18 @@ class Sequencer:
             self.ticks = self.ticks.took(tick)
         return tick
 
+    def pause(self, most_ms: int) -> None:
+        """Acknowledge nothing until ``resume``, as if the log were slow [C224]."""
+        if self._pause is None:
+            self._pause = asyncio.get_running_loop().call_later(most_ms / 1000, self.resume)
+
+    def resume(self) -> None:
+        """End a pause, and give the responses that it has held back."""
+        if self._pause is not None:
+            self._pause.cancel()
+            self._pause = None
+            self._answered()
+
     def end(self, cause: WoodpeckerError) -> None:
         """Stop sequencing. Each batch in flight is still answered with its own outcome."""
         if self.ended is None:
@@ -328,7 +341,7 @@ class Sequencer:
         self.ticks = self.ticks.sequenced(ticks[-1], meta.column.limit, is_close=is_close)
         return meta
 
-    def _answered(self, _: asyncio.Future[Any]) -> None:
+    def _answered(self, _: object = None) -> None:
         try:
             self._settle()
         except Exception as error:
@@ -340,7 +353,7 @@ class Sequencer:
         """Give all responses that are due, in order."""
         self.settled_us = self.monotonic_us
         future, error = None, None
-        while self._waiting:
+        while self._waiting and self._pause is None:
             waiting = self._waiting[0]
             if waiting.future is not None and waiting.future is not future:
                 if not waiting.future.done():

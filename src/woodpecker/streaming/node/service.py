@@ -38,6 +38,7 @@ from woodpecker.streaming.node.mirror.partitions import PartitionRequests
 from woodpecker.streaming.node.new_subscriptions import NewSubscriptions
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.partition_ends import list_ends
+from woodpecker.streaming.node.pausing import pause_log
 from woodpecker.streaming.node.queues.dead_letters import DeadLetters, Outlet
 from woodpecker.streaming.node.queues.opening import open_shared
 from woodpecker.streaming.node.queues.requests import QueueRequests
@@ -73,6 +74,7 @@ from woodpecker.streaming.requests import (
     Request,
     TxnRequest,
 )
+from woodpecker.streaming.requests.backup import PauseLog
 from woodpecker.streaming.requests.mirror import CommitMirrored, PartitionRequest
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
@@ -92,6 +94,7 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     requests.Roll: roll,
     ConfigureShareGroup: configure_share_group,
     ListEnds: list_ends,
+    PauseLog: pause_log,
 }
 
 

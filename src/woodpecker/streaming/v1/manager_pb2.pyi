@@ -337,3 +337,17 @@ class ControlWritten(_message.Message):
     POSITION_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
+
+class PauseLogRequest(_message.Message):
+    __slots__ = ("pchannel", "pause_ms")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    PAUSE_MS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    pause_ms: int
+    def __init__(self, pchannel: _Optional[str] = ..., pause_ms: _Optional[int] = ...) -> None: ...
+
+class ConfirmedEnd(_message.Message):
+    __slots__ = ("seq",)
+    SEQ_FIELD_NUMBER: _ClassVar[int]
+    seq: int
+    def __init__(self, seq: _Optional[int] = ...) -> None: ...

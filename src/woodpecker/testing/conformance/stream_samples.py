@@ -19,6 +19,7 @@ from woodpecker.streaming.core.values import (
     Where,
 )
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.backup import ConfirmedEnd, PauseLog
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
@@ -405,6 +406,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         requests.ListEnds(pchannel="p0", after=4),
         requests.PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
+    (PauseLog(pchannel="p0", pause_ms=400), ConfirmedEnd(seq=9)),
     (requests.ScopeSubscription(name="orders", vcid=5, subscription="s", is_single=True), _CHANNEL),
     (
         requests.Locate(names=["orders", "x"], cached=True),

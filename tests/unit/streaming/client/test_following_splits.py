@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 from tests.unit.streaming.client.kit import NODES, PCHANNEL, serving
@@ -10,6 +11,7 @@ from tests.unit.streaming.client.kit import NODES, PCHANNEL, serving
 from woodpecker.errors import NotWritten, Unavailable
 from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP
+from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.frames import Attach, KeepAlive
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -86,6 +88,24 @@ async def test_a_handle_returns_to_the_parent_when_a_backup_from_before_the_spli
             await producer.send(b"c")
         assert [one.payload async for one in channel.consume(end="tail")] == [b"a", b"b", b"c"]
         assert channel.pchannel == PCHANNEL
+
+
+@on_virtual_time
+async def test_a_handle_finds_its_partition_when_a_restored_store_is_split_differently():
+    async with serving() as (service, client):
+        service.split("n2")
+        channel = await client.open_channel("orders")
+        async with channel.producer() as producer:
+            await producer.send(b"a")
+            # The child's name exists again, but it now holds other partitions.
+            (undone,) = service.map.holders.cessions
+            service.epoch, service.pchannel = 2, PCHANNEL
+            service.map = replace(service.map, holders=Holders([replace(undone, slots=(99,))]))
+            service.move("n1")
+            await asyncio.sleep(1)
+            assert channel.pchannel == PCHANNEL
+            await producer.send(b"b")
+        assert [one.payload async for one in channel.consume(end="tail")] == [b"a", b"b"]
 
 
 @on_virtual_time

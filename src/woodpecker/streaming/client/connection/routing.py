@@ -17,6 +17,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.cluster.assignment_map import EMPTY_MAP, AssignmentMap, applied
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.frames import (
     Close,
     DiscoverHello,
@@ -65,7 +66,7 @@ class Routing:
         self.given = tuple(addresses)
         self._client = client
         self._leader = ""
-        self._parents: dict[str, str] = {}  # of every child that a map has ever shown
+        self._cessions: dict[Cession, None] = {}  # all that a map has ever shown, oldest first
         self._watchers: dict[int, OnMap] = {}
         self._numbers = count()
         self._reported: dict[tuple[str, int], None] = {}
@@ -98,9 +99,11 @@ class Routing:
 
     def holder(self, pchannel: str, vcid: int) -> str:
         """Return the log that has a partition now, given any log that had it before [C200]."""
-        # A handle can name a child that is gone, because an earlier backup was restored.
-        while pchannel in self._parents and pchannel not in self.map.entries:
-            pchannel = self._parents[pchannel]
+        # A restore can undo a split, and a later split can give the child's name to other partitions.
+        if len(self._cessions) > len(self.map.holders.cessions):
+            for one in reversed(self._cessions):
+                if one.child == pchannel and (one.covers(vcid) or pchannel not in self.map.entries):
+                    pchannel = one.parent
         return self.map.holders.of(pchannel, vcid)
 
     def candidates(self) -> Iterator[str]:
@@ -185,7 +188,7 @@ class Routing:
             await stream.send(Report(resend_map=True))
         elif after is not self.map:
             self.map = after
-            self._parents.update((one.child, one.parent) for one in change.cessions)
+            self._cessions.update(dict.fromkeys(change.cessions))
             if change.since is None or change.grown:
                 self.on_growth(None if change.since is None else change.grown)
             for on_map in list(self._watchers.values()):

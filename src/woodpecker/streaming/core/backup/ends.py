@@ -1,4 +1,4 @@
-"""Where a backup ends its copies of the logs, so that no Kafka transaction is restored in part.
+"""Where a backup without a cut ends the logs, so that no Kafka transaction is restored in part.
 
 - [C220] A committed transaction passes through four stages, and each begins only when the one before
   it is durable in all logs. If the copies contain a record of one stage, they contain all records of

@@ -1,8 +1,8 @@
 """What a restore may use of a copied pchannel, and what it must correct.
 
 - [C45] A backup succeeds only if each trimmed log comes with a checkpoint that lies within the copy.
-- [C46] After a restore, no consumer group and no subscription stands beyond the end of what it reads. Logs are
-  copied one after another, so a copy may hold a commit of messages that it does not hold. New messages would
+- [C46] After a restore, no consumer group and no subscription stands beyond the end of what it reads. A backup
+  without a cut may hold a commit of messages that it does not hold. New messages would
   take their offsets, and the consumer would skip them.
 - [C85] After a restore or a loss, each queue begins a new generation. A worker may still hold a lost
   message, and its acknowledgement would finish the new message that takes the same offset.
@@ -10,8 +10,10 @@
   sent again. The dead-letter channel may have been copied before the letter arrived.
 - [C61] A backup succeeds only if it contains every object of the archive that the restored fold names.
   Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
-- [C217] A backup fails if a log is split while it runs. It must contain what each child needs of its
-  ancestors. A restore drops unfinished splits, and all reports of needs.
+- [C217] A backup without a cut fails if a log is split while it runs. Every backup must contain what each
+  child needs of its ancestors. A restore drops unfinished splits, and all reports of needs.
+- [C227] After a restore or a loss, every open transaction is aborted and its producer is fenced. The
+  producer may have aborted it since, or have sent messages that the log lacks, and would commit it.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ from dataclasses import dataclass, replace
 from msgspec import structs
 
 from woodpecker.streaming.core.archive.rules import name_of, needed_from
+from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.members import ConsumerGroup
 from woodpecker.streaming.core.groups.records import Committed, Group
@@ -29,6 +32,7 @@ from woodpecker.streaming.core.queues.records import QueueProgress, QueueRow, Re
 from woodpecker.streaming.core.queues.spans import Spans, count_of, include, missing
 from woodpecker.streaming.core.splits.layout import LayoutRecord, ancestry
 from woodpecker.streaming.core.subscriptions.cursors import CursorRecord
+from woodpecker.streaming.core.txn.coordinator import abort_and_fence
 from woodpecker.streaming.core.txn.records import PendingOffset
 from woodpecker.streaming.core.values import Position
 
@@ -148,6 +152,22 @@ def remove_group_members(fold: Fold, now_us: int) -> None:
         if row.members:
             fold.consumer_groups[name] = ConsumerGroup(epoch=row.epoch)
             fold.groups[name] = replace(fold.groups[name], tick=now_us)
+
+
+def abort_kafka_transactions(fold: Fold) -> None:
+    """Decide each open transaction as aborted. The next leader then sends the markers [C227]."""
+    for name, row in list(fold.transactional_ids.items()):
+        for record in abort_and_fence(name, row):
+            fold.transactional_ids.apply(record, row.seq, row.tick)
+
+
+def cut_off_producers(fold: Fold, history: History) -> list[str]:
+    """Return the native producers that a leader must fence before it serves [C227].
+
+    Unlike a Kafka transaction, theirs can only be aborted by a record that readers find in the log.
+    """
+    fork_seq = history.forks[-1].seq if history.forks else 0
+    return sorted({txn.producer for first, txn in fold.open.items() if first < fork_seq})
 
 
 def with_letters_unsent(row: QueueRow, during: Iterable[QueueProgress]) -> QueueRow:

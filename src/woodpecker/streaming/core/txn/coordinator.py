@@ -126,7 +126,9 @@ def add_participants(
     return _additions(who, new)
 
 
-def end_transaction(row: TransactionalId | None, who: Holder, *, is_commit: bool) -> Decision:
+def end_transaction(
+    row: TransactionalId | None, who: Holder, *, is_commit: bool, log_id: str
+) -> Decision:
     """Decide EndTxn. A repeat succeeds, and one that contradicts the outcome is refused."""
     if row is None:
         # Flink logs this error and continues, whereas the other one would restart its job forever.
@@ -139,10 +141,18 @@ def end_transaction(row: TransactionalId | None, who: Holder, *, is_commit: bool
         return refusal
     if row.phase is Phase.OPEN:
         return (TxnDecision(transactional_id=who.transactional_id, is_commit=is_commit),)
+    return _ended_before(row, who, is_commit=is_commit, log_id=log_id)
+
+
+def _ended_before(row: TransactionalId, who: Holder, *, is_commit: bool, log_id: str) -> Decision:
+    """Decide an EndTxn that finds no open transaction."""
     if row.phase is Phase.EMPTY and not is_commit and row.replaces == (who.producer, who.epoch + 1):
         return ()  # the abort after a timeout is repeated
     if row.phase is Phase.EMPTY or row.opened_by != (who.producer, who.epoch):
         return _bad_state(who, "has no open transaction")
+    if is_commit and row.log_id != log_id:
+        # This may not be a repeat, but the commit of a later transaction, which the log has lost.
+        return _bad_state(who, "has no open transaction, because the store was restored")
     if row.is_commit != is_commit:
         return _bad_state(who, f"has already {'committed' if row.is_commit else 'aborted'}")
     return ()
@@ -285,7 +295,7 @@ def _fenced(row: TransactionalId, who: Holder) -> Refusal:
         return Refusal(kind=ErrorCode.STALE_PRODUCER, message=_timeout_text(row, who))
     text = (
         f"transactional id {who.transactional_id!r} is at epoch {row.epoch}, not {who.epoch}: "
-        "another producer uses this id, or an operator has aborted the transaction"
+        "another producer uses this id, or an operator or a restore has aborted the transaction"
     )
     return Refusal(kind=ErrorCode.STALE_PRODUCER, message=text)
 

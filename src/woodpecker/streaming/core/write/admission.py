@@ -182,10 +182,15 @@ def _fenced_by_namesake(fold: Fold, asked: Asked) -> Refusal | None:
 
 
 def _replaced(asked: Asked, newer: Session) -> Refusal:
-    return Refusal(
-        kind=ErrorCode.STALE_PRODUCER,
-        message=f"producer {name_of(asked.producer)!r}: epoch {asked.epoch} was replaced by "
-        f"{newer.epoch}; open a new producer",
+    text = replaced_text(asked.producer, asked.epoch, newer.epoch)
+    return Refusal(kind=ErrorCode.STALE_PRODUCER, message=text)
+
+
+def replaced_text(producer: str, epoch: int, newer: int) -> str:
+    """Return what a fenced producer is told."""
+    return (
+        f"producer {name_of(producer)!r}: epoch {epoch} was replaced by {newer}, because another "
+        "producer took its name or the store was restored; open a new producer"
     )
 
 

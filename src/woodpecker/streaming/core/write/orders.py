@@ -34,6 +34,7 @@ from woodpecker.streaming.core.write.admission import (
     ceded,
     gone,
     open_txn,
+    replaced_text,
     trim_refusal,
     write_refusal,
 )
@@ -69,7 +70,7 @@ def attach(fold: Fold, producer: str, epoch: int) -> AttachedAs | Refuse:
         return _refuse(
             fold,
             ErrorCode.STALE_PRODUCER,
-            f"producer {name_of(producer)!r}: epoch {epoch} was replaced by {session.epoch}; open a new producer",
+            replaced_text(producer, epoch, session.epoch),
         )
     if epoch > session.epoch:
         return _refuse(

@@ -91,7 +91,8 @@ class TxnCoordinator:
     async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
         """Decide the outcome, and wait a limited time for the markers."""
         guard()
-        decide = partial(rules.end_transaction, who=who, is_commit=is_commit)
+        log_id = self.leader.log.log_id
+        decide = partial(rules.end_transaction, who=who, is_commit=is_commit, log_id=log_id)
         await self._decide(who.transactional_id, decide)
         await self._wait_for_markers(who.transactional_id)
 

@@ -21,6 +21,7 @@ from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.backup.restoring import (
     Contents,
+    abort_kafka_transactions,
     borrowed_by,
     can_open,
     group_within,
@@ -186,6 +187,7 @@ class Restoring:
         _add_queues(fold, prepared.queues)
         self._renew_queues(fold)
         _rewind_groups(fold, prepared.ends)
+        abort_kafka_transactions(fold)
         remove_group_members(fold, self._runtime.now_us())
         if fold != before:
             await self._save_as_only_checkpoint(log, fold, index)
@@ -208,6 +210,7 @@ class Restoring:
         await drop_parts_beyond(log, tail)
         fold, index = await self._fold(log)
         await _rewind_subscriptions(log, fold)
+        abort_kafka_transactions(fold)
         # Other logs may know epochs that this one has lost. Without the log's id in its row, each
         # transactional id gets a new producer id, as it does after a restore [C73].
         rows = fold.transactional_ids

@@ -250,7 +250,7 @@ class TransactionsModel(Model[State]):
             yield "all markers are durable", self._flush(after)
         for epoch, is_commit, connection in sorted(state.ends):
             who = Holder(ID, PRODUCER, epoch)
-            decision = self.rules.end(row, who, is_commit=is_commit)
+            decision = self.rules.end(row, who, is_commit=is_commit, log_id=LOG_ID)
             is_abandoned = self.rules.is_abandoned(state.newest, who, connection)
             if not is_abandoned and not isinstance(decision, Refusal):
                 yield "a delayed EndTxn arrives", self._sequence(state, decision)
@@ -356,7 +356,7 @@ class TransactionsModel(Model[State]):
             ends = state.ends | {(me.epoch, is_commit, me.connection)}
             after = state._replace(ends=ends, reconnects=state.reconnects - 1)
             yield "reconnects", after, me._replace(connection=me.connection + 1)
-        decision = self.rules.end(self._row(state.log), who, is_commit=is_commit)
+        decision = self.rules.end(self._row(state.log), who, is_commit=is_commit, log_id=LOG_ID)
         if is_commit and decision == ():
             state = state._replace(told=state.told | {(me.epoch, me.txn)})
         # A write that was given up could join the next transaction of its epoch, as in Kafka.
@@ -419,11 +419,11 @@ def mistakes_takeover(
 
 
 def confirms_late_commit(
-    row: TransactionalId, who: Holder, *, is_commit: bool
+    row: TransactionalId, who: Holder, *, is_commit: bool, log_id: str
 ) -> coordinator.Decision:
     """Answer a commit after a timeout as if it were an abort."""
     is_late = row.replaces == (who.producer, who.epoch + 1)
-    return coordinator.end_transaction(row, who, is_commit=is_commit and not is_late)
+    return coordinator.end_transaction(row, who, is_commit=is_commit and not is_late, log_id=log_id)
 
 
 def _world(setup: Setup, *, is_large: bool = False) -> cases.World:

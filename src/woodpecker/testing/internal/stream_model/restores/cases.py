@@ -11,9 +11,11 @@ from woodpecker.streaming.core.backup.ends import Stage
 from woodpecker.streaming.core.backup.history import is_cut_off, term_after_restore
 from woodpecker.testing.internal.model.cases import Mutant, Part, World
 from woodpecker.testing.internal.model.checker import Model
+from woodpecker.testing.internal.stream_model.restores.cuts import CutModel, moving
 from woodpecker.testing.internal.stream_model.restores.letters import LettersModel
 from woodpecker.testing.internal.stream_model.restores.positions import PositionsModel
 from woodpecker.testing.internal.stream_model.restores.settling import SettlingModel, is_settled
+from woodpecker.testing.internal.stream_model.restores.survivors import SurvivorModel
 from woodpecker.testing.internal.stream_model.restores.transactions import (
     TransactionsModel,
     ignoring,
@@ -31,6 +33,8 @@ RESTORES = Part(
         World(name="two changes, crashes and a restore", make=SettlingModel, goal=is_settled),
         World(name="dead letters and a restore", make=LettersModel),
         World(name="two transactions and a backup", make=TransactionsModel),
+        World(name="four changes and a cut", make=CutModel),
+        World(name="a Kafka producer that outlives a restore", make=SurvivorModel),
     ),
     mutants=(
         _mutant(
@@ -83,5 +87,17 @@ RESTORES = Part(
         _mutant("a backup examines nothing before its ends", TransactionsModel, first_examined=1),
         _mutant("a backup examines nothing after its ends", TransactionsModel, last_examined=1),
         _mutant("a backup trusts a tail that lags", TransactionsModel, lag=1),
+        _mutant("a cut compares no rounds", CutModel, moved=lambda *_: []),
+        _mutant("the rounds of a cut overlap", CutModel, steps=moving("second a", "first b")),
+        _mutant("no leader pauses for a cut", CutModel, pauses=False),
+        _mutant("a paused leader serves readers", CutModel, hides_from_readers=False),
+        _mutant("a cut trusts a replaced leader", CutModel, proves=False),
+        _mutant("a cut takes the later records", CutModel, as_at_cut=lambda values, _: values),
+        _mutant("records are kept before the cut", CutModel, steps=moving("keep", "first a")),
+        _mutant("records are kept after the cut", CutModel, steps=moving("keep", "read channel")),
+        _mutant("a cut trusts a replaced coordinator", CutModel, checks_epoch=False),
+        _mutant("a cut overlooks a change of users", CutModel, checks_users=False),
+        _mutant("a restore leaves transactions open", SurvivorModel, restore=lambda _: None),
+        _mutant("a lost commit passes for a repeat", SurvivorModel, checks_repeats=False),
     ),
 )

@@ -1,0 +1,21 @@
+"""A leader's part in the cut of a backup. ``core/backup/cut.py`` has the rules."""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.backup.cut import LONG_PAUSE_MS
+from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.requests.backup import ConfirmedEnd, PauseLog
+
+
+async def pause_log(leader: PchannelLeader, request: PauseLog) -> ConfirmedEnd:
+    """Pause or resume the confirmations, and return where they stand. Raises: Refused."""
+    end = ConfirmedEnd(seq=leader.sequencer.acked)
+    if request.pause_ms > 0:
+        leader.sequencer.pause(min(request.pause_ms, LONG_PAUSE_MS))
+        return end
+    leader.sequencer.resume()
+    # Below this level, subscriptions are stored beside the log, where no pause reaches them.
+    await leader.require_level(SUBSCRIPTIONS_IN_LOG, "a backup of one moment")
+    await leader.prove()
+    return end
