@@ -23,6 +23,7 @@ import typer
 from woodpecker.host.programs import ProgramMissing
 
 if TYPE_CHECKING:
+    from woodpecker.testing.servers.minio import MinioServer
     from woodpecker.testing.servers.seaweed import SeaweedServer
 
 pytest_plugins = ["tests.garbage", "tests.tiers", "woodpecker.testing.pytest_plugin"]
@@ -62,6 +63,17 @@ def seaweed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SeaweedServer]
     asyncio.run(server.start())
     yield server
     asyncio.run(server.stop())
+
+
+@pytest.fixture(scope="module")
+def minio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MinioServer]:
+    """A second kind of S3 server, for the tests of one file."""
+    from woodpecker.testing.servers.minio import MinioServer
+
+    server = MinioServer(tmp_path_factory.mktemp("minio"))
+    asyncio.run(server.start())
+    yield server
+    asyncio.run(server.kill())
 
 
 def _fail_if_skipped(report: pytest.TestReport | pytest.CollectReport) -> None:

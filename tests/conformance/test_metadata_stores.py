@@ -9,6 +9,7 @@ from typing import ClassVar
 import pytest
 from tests.conformance.patience import patient_settings
 
+from woodpecker.errors import Conflict
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
 from woodpecker.metadata.etcd import EtcdMetadata
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
@@ -71,6 +72,31 @@ class TestObjectsOnS3(MetadataStoreSuite):
         return lambda: ObjectMetadata(
             CloudObjectStore(patient_settings(url, **keys), RUNTIME), RUNTIME
         )
+
+
+@pytest.mark.slow
+class TestObjectsOnMinio(MetadataStoreSuite):
+    removes: ClassVar[bool] = False
+    lease_ttl_ms: ClassVar[int] = 1500
+    has_folders: ClassVar[bool] = True  # MinIO keeps objects as folders
+    prefixes = itertools.count()
+
+    @pytest.fixture
+    def open_store(self, minio):
+        url = minio.url(prefix=f"metadata/{next(self.prefixes)}")
+        keys = {"access_key_id": minio.ACCESS_KEY, "secret_access_key": minio.SECRET_KEY}
+        return lambda: ObjectMetadata(
+            CloudObjectStore(patient_settings(url, **keys), RUNTIME), RUNTIME
+        )
+
+    async def test_put_refuses_any_other_version(self, store):
+        """MinIO ignores If-Match for an absent object, but no record in a bucket is ever removed."""
+        first = await store.put("meta/a", b"one", expect=None)
+        second = await store.put("meta/a", b"two", expect=first)
+        for wrong in (first, None, "no version of this store", "0", ""):
+            with pytest.raises(Conflict):
+                await store.put("meta/a", b"three", expect=wrong)
+        assert (await store.get("meta/a")).version == second
 
 
 @pytest.mark.integration

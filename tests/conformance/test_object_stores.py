@@ -15,12 +15,19 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.testing.conformance.object_store import CreatingStoreSuite, ObjectStoreSuite
+from woodpecker.testing.conformance.object_store import (
+    KEY,
+    CreatingStoreSuite,
+    ObjectStoreSuite,
+    listing,
+)
 from woodpecker.testing.servers.azurite import AzuriteServer, install_azurite
 from woodpecker.testing.servers.forbidding import ForbiddingProxy
 from woodpecker.testing.servers.gcs import GcsServer
 
 RUNTIME = SystemRuntime()
+# Woodpecker never deletes a record from a bucket, so it does not meet this fault of MinIO.
+IGNORES_IF_MATCH = pytest.mark.xfail(strict=True, reason="it ignores If-Match for an absent object")
 
 
 @pytest.fixture(scope="module")
@@ -58,6 +65,36 @@ class TestS3(ObjectStoreSuite):
         url = seaweed.url(prefix=f"conformance/{next(self.prefixes)}")
         keys = {"access_key_id": seaweed.ACCESS_KEY, "secret_access_key": seaweed.SECRET_KEY}
         return lambda: CloudObjectStore(patient_settings(url, **keys), RUNTIME)
+
+
+@pytest.mark.slow
+class TestMinio(ObjectStoreSuite):
+    prefixes = itertools.count()
+
+    @pytest.fixture
+    def open_store(self, minio):
+        url = minio.url(prefix=f"conformance/{next(self.prefixes)}")
+        keys = {"access_key_id": minio.ACCESS_KEY, "secret_access_key": minio.SECRET_KEY}
+        return lambda: CloudObjectStore(patient_settings(url, **keys), RUNTIME)
+
+    async def test_facts_agree_between_head_and_list(self, store):
+        """Its listings have milliseconds, which the header Last-Modified cannot carry."""
+        await store.create(KEY, b"12345")
+        head, (listed,) = await store.head(KEY), await listing(store, "logs/")
+        assert (head.key, head.size, listed.size) == (KEY, 5, 5)
+        assert head.modified_ms == listed.modified_ms // 1000 * 1000
+
+    @pytest.mark.xfail(strict=True, reason="it sends 'bytes 0--1/0' for the end of an empty object")
+    async def test_objects_of_zero_bytes(self, store):
+        await super().test_objects_of_zero_bytes(store)
+
+    @IGNORES_IF_MATCH
+    async def test_replace_refuses_an_absent_object(self, store):
+        await super().test_replace_refuses_an_absent_object(store)
+
+    @IGNORES_IF_MATCH
+    async def test_replace_refuses_a_deleted_object_and_an_etag_from_before(self, store):
+        await super().test_replace_refuses_a_deleted_object_and_an_etag_from_before(store)
 
 
 @pytest.mark.integration

@@ -59,6 +59,11 @@ def test_the_readmes_example_and_a_whole_life_through_a_custom_domain(seaweed, c
     asyncio.run(live(partial(wp.connect, url.replace("/domain?", "/domain-life?")), "object"))
 
 
+async def test_minio(minio):
+    keys = {"access_key_id": minio.ACCESS_KEY, "secret_access_key": minio.SECRET_KEY}
+    await live(partial(wp.connect, minio.url(prefix="life"), **keys), "object")
+
+
 async def test_bucket_with_a_buffer_directory(seaweed, tmp_path, monkeypatch):
     """Open segments in a local directory, history in the bucket."""
     monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
