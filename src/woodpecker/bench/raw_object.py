@@ -28,14 +28,14 @@ class RawStore:
         self._small = os.urandom(1024)
         self._number = 0
 
-    async def puts(self, seconds: float) -> Slice:
-        """PUTs of 4 MiB, 8 at once."""
+    async def puts(self, seconds: float, *, at_once: int = AT_ONCE) -> Slice:
+        """PUTs of 4 MiB, several at once."""
 
         async def one(lane: int) -> int:
-            await self._put(self._bodies[lane])
+            await self._put(self._bodies[lane % AT_ONCE])
             return PUT_BYTES
 
-        return await repeated(one, AT_ONCE, seconds)
+        return await repeated(one, at_once, seconds)
 
     async def small_puts(self, seconds: float) -> Slice:
         """PUTs of 1 KiB, one at a time."""

@@ -66,14 +66,19 @@ def from_json(text: str, *, where: str) -> Report:
         raise InvalidRequest(f"{where} is not a report of `woodpecker bench`: {error}") from error
 
 
-def lines(report: Report) -> list[str]:
-    """For people: a row a line, its limit below it."""
+def heading(report: Report) -> list[str]:
+    """Return the lines that say what was measured, and on which machine."""
     load = " ".join(f"{value:.2f}" for value in report.load_average)
-    found = [
+    return [
         f"bench {report.command} on {report.store}",
         f"{report.machine}, {_interpreter(report)}, load average {load}",
         *_doubts(report),
     ]
+
+
+def lines(report: Report) -> list[str]:
+    """For people: a row a line, its limit below it."""
+    found = heading(report)
     for row in report.rows:
         ratio = "" if row.ratio is None else f"  ratio {row.ratio:.2f}"
         found.append(f"{row.name:<40} {_figures(row.figures)}{ratio}")

@@ -16,7 +16,7 @@ from woodpecker.bench.processes import HOST, free_port, serving
 from woodpecker.errors import InvalidRequest
 
 BUCKET = "bench"
-SERVERS = ("seaweed", "localbucket")
+SERVERS = ("seaweed", "minio", "localbucket")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,11 +28,14 @@ class Place:
 
 
 @asynccontextmanager
-async def started(name: str) -> AsyncIterator[Place]:
-    """Start server ``name``; its credentials go into this process's environment."""
-    directory = Path(tempfile.mkdtemp(prefix="woodpecker-bench-"))
+async def started(name: str, base: Path | None = None) -> AsyncIterator[Place]:
+    """Start server ``name``, and put its credentials into this process's environment.
+
+    Its data goes into a scratch directory in ``base``, or else in the temporary directory.
+    """
+    directory = Path(tempfile.mkdtemp(prefix="woodpecker-bench-", dir=base))
     try:
-        serve = {"seaweed": _seaweed, "localbucket": _localbucket}.get(name)
+        serve = {"seaweed": _seaweed, "minio": _minio, "localbucket": _localbucket}.get(name)
         if serve is None:
             raise InvalidRequest(f"server {name!r}: one of {', '.join(SERVERS)}")
         async with serve(directory) as place:
@@ -57,6 +60,24 @@ async def _seaweed(directory: Path) -> AsyncIterator[Place]:
         yield Place(server.url(BUCKET))
     finally:
         await server.stop()
+
+
+@asynccontextmanager
+async def _minio(directory: Path) -> AsyncIterator[Place]:
+    """A real S3 server that syncs each object to its one drive."""
+    try:
+        from woodpecker.testing.servers.minio import MinioServer  # noqa: PLC0415  an extra
+    except ImportError as error:
+        raise InvalidRequest(
+            f"minio needs an extra: pip install 'woodpecker-wal[testing]' ({error})"
+        ) from error
+    server = MinioServer(directory, buckets=(BUCKET,))
+    await server.start()
+    os.environ.update(server.credentials)
+    try:
+        yield Place(server.url(BUCKET))
+    finally:
+        await server.kill()
 
 
 @asynccontextmanager

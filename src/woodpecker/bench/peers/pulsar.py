@@ -1,33 +1,41 @@
-"""Apache Pulsar, at an address that is given: what its acknowledgement is worth is the broker's matter."""
+"""Apache Pulsar, with a broker that is given or with one of our own."""
 
 from __future__ import annotations
 
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from typing import Any
 
 from woodpecker.bench.peers.base import NotHere, Peer, PeerPlace, client_library
+from woodpecker.bench.peers.pulsar_server import VERSION, pulsar_server
 
 TIMEOUT_S = 10
+# Batches are as large as those of Kafka's client, and wait as long.
+BULK_MS, BULK_BYTES = 5, 1_000_000
 
 
 class _Topic:
     """Callbacks come in the client's own threads."""
 
-    def __init__(self, producer: Any, ok: object) -> None:  # noqa: ANN401  of a library without types
-        self._producer = producer
+    def __init__(self, single: Any, bulk: Any, ok: object) -> None:  # noqa: ANN401  of a library without types
+        self._single = single
+        self._bulk = bulk
         self._ok = ok
 
     async def append(self, payload: bytes) -> object:
-        return await self.append_many([payload])
+        return await self._send(self._single, [payload])
 
     async def append_many(self, payloads: Sequence[bytes]) -> object:
+        return await self._send(self._bulk, payloads)
+
+    async def _send(self, producer: Any, payloads: Sequence[bytes]) -> object:  # noqa: ANN401  same
         loop = asyncio.get_running_loop()
         answers = [loop.create_future() for _ in payloads]
         for payload, answer in zip(payloads, answers, strict=True):
-            self._producer.send_async(payload, self._answered(loop, answer))
+            producer.send_async(payload, self._answered(loop, answer))
         return await asyncio.gather(*answers)
 
     def _answered(
@@ -45,28 +53,32 @@ class _Topic:
 @asynccontextmanager
 async def started(place: PeerPlace) -> AsyncIterator[Sequence[Peer]]:
     """See ``Starter``."""
-    if place.pulsar is None:
-        raise NotHere("no broker: give --pulsar HOST:PORT")
     pulsar = client_library("pulsar", "pulsar-client")
-    client = pulsar.Client(
-        f"pulsar://{place.pulsar}",
-        operation_timeout_seconds=TIMEOUT_S,
-        logger=pulsar.FileLogger(pulsar.LoggerLevel.Error, str(place.directory / "pulsar.log")),
-    )
-    try:
+    async with AsyncExitStack() as stack:
+        if place.pulsar is not None:
+            address, pids = place.pulsar, list[int]()
+            what = f"broker at {address}: durable as it is set up"
+        else:
+            server = pulsar_server(place.directory, place.cache)
+            address, pid = await stack.enter_async_context(server)
+            pids, what = [pid], f"Pulsar {VERSION}, 1 bookie: synced before each acknowledgement"
+        client = pulsar.Client(
+            f"pulsar://{address}",
+            operation_timeout_seconds=TIMEOUT_S,
+            logger=pulsar.FileLogger(pulsar.LoggerLevel.Error, str(place.directory / "pulsar.log")),
+        )
+        stack.push_async_callback(asyncio.to_thread, client.close)
+        create = partial(
+            client.create_producer, f"bench-{secrets.token_hex(4)}", block_if_queue_full=True
+        )
         try:
-            producer = await asyncio.to_thread(
-                client.create_producer, f"bench-{secrets.token_hex(4)}",
-                batching_enabled=True, batching_max_publish_delay_ms=1, block_if_queue_full=True,
+            single = await asyncio.to_thread(create)
+            bulk = await asyncio.to_thread(
+                create, batching_enabled=True, batching_max_publish_delay_ms=BULK_MS,
+                batching_max_allowed_size_in_bytes=BULK_BYTES,
             )  # fmt: skip
         except pulsar.PulsarException as error:
-            raise NotHere(f"the broker at {place.pulsar} does not answer: {error}") from error
-        yield [
-            Peer(
-                name="Pulsar",
-                settings=f"broker at {place.pulsar}: durable as it is set up; client batches for 1 ms",
-                log=_Topic(producer, pulsar.Result.Ok),
-            )
-        ]
-    finally:
-        await asyncio.to_thread(client.close)
+            raise NotHere(f"the broker at {address} does not answer: {error}") from error
+        settings = f"{what}; no batching in the client (batches: {BULK_MS} ms)"
+        log = _Topic(single, bulk, pulsar.Result.Ok)
+        yield [Peer(name="Pulsar", settings=settings, log=log, pids=pids)]

@@ -295,6 +295,22 @@ def many_logs(
     measure(run, lambda target, say: bench.run(target, wanted, say))
 
 
+@app.command("overview")
+@measuring
+def overview(run: Run, pairs: Rounds = None, seconds: Seconds = None, quick: Quick = False) -> None:
+    """Measure one log on a disk, on MinIO and on a distant bucket, beside Kafka and Pulsar.
+
+    It starts all servers itself, and prints a Markdown table that includes each store's own limit.
+    This needs java, mvn and minio, and up to 30 GB of free space.
+    """
+    from woodpecker.bench import overview as bench
+    from woodpecker.bench.pairs import Plan
+
+    plan = Plan(pairs=pairs or (1 if quick else 5), seconds=seconds or (0.3 if quick else 1.5))
+    work = partial(bench.run, plan=plan, java_warm_up_s=0.5 if quick else 12.0)
+    measure(run, work, bench.lines)
+
+
 @app.command("peers")
 @measuring
 def peers(
@@ -305,7 +321,8 @@ def peers(
         typer.Option(metavar="HOST:PORT", help="Use this Kafka broker. [default: start one]"),
     ] = None,
     pulsar: Annotated[
-        str | None, typer.Option(metavar="HOST:PORT", help="Use this Pulsar broker.")
+        str | None,
+        typer.Option(metavar="HOST:PORT", help="Use this Pulsar broker. [default: start one]"),
     ] = None,
     size: Annotated[int, typer.Option(metavar="BYTES", help="The size of an entry.")] = 1024,
     in_flight: Annotated[

@@ -46,7 +46,7 @@ class Run:
     server: Annotated[
         str | None,
         typer.Option(
-            metavar="seaweed|localbucket",
+            metavar="seaweed|minio|localbucket",
             help="Start this object store for the run, and measure it instead.",
         ),
     ] = None
@@ -115,8 +115,8 @@ def measuring(command: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
-def measure(run: Run, work: Work) -> Report:
-    """Run, print, write, draw, compare. Returns what was found."""
+def measure(run: Run, work: Work, show: Callable[[Report], list[str]] | None = None) -> Report:
+    """Run, print, write, draw, compare. Returns what was found. ``show`` replaces the usual text."""
     from woodpecker.bench.plot import latency_svg
     from woodpecker.bench.report import compare, from_json, lines, to_json
 
@@ -125,7 +125,7 @@ def measure(run: Run, work: Work) -> Report:
         report = runner.run(_report(run, work))
     if run.json is not None and run.json != STDOUT:
         write_file(run.json, to_json(report) + "\n")
-    print(to_json(report) if run.json == STDOUT else "\n".join(lines(report)))
+    print(to_json(report) if run.json == STDOUT else "\n".join((show or lines)(report)))
     if run.plot is not None:
         write_file(run.plot, latency_svg(report))
     if old is not None:

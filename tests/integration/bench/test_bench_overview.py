@@ -1,0 +1,66 @@
+"""``bench overview`` prints one Markdown table, and names what it could not measure."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+from tests.processes import COMMAND, output_of
+from typer.testing import CliRunner
+
+from woodpecker.bench import overview
+from woodpecker.bench.peers import sqlite
+from woodpecker.bench.peers.base import NotHere
+from woodpecker.cli.main import app
+from woodpecker.host.programs import require_program
+
+ROW = re.compile(r"^\| (.*) \| (.*) \| [\d,]+ MB/s \| [\d.]+ / [\d.]+ ms \|$", re.MULTILINE)
+TINY = ("--quick", "--seconds", "0.05")
+
+
+@asynccontextmanager
+async def absent(_place):
+    raise NotHere("it is elsewhere")
+    yield
+
+
+def test_what_is_missing_is_named_below_the_table(tmp_path, monkeypatch):
+    monkeypatch.setattr(overview, "PEERS", {"Absent": absent, "SQLite": sqlite.started})
+    monkeypatch.setattr(overview, "STORES", {"Disk": overview.STORES[overview.DISK], "Far": absent})
+    monkeypatch.setattr(overview, "BATCH_ENTRIES", 4)
+    # Other tests may have gigabytes in the page cache.
+    monkeypatch.setattr("os.sync", lambda: None)
+    done = CliRunner().invoke(app, ["bench", "overview", "--store", str(tmp_path), *TINY])
+    assert done.exit_code == 0, done.output
+    systems = ("Woodpecker, mode `file`", "SQLite", "Plain writes and syncs")
+    assert ROW.findall(done.stdout) == [("Disk", system) for system in systems]
+    assert "|\n|---|---|---|---|\n| Disk |" in done.stdout
+    assert done.stdout.endswith(
+        "|\n\nAbsent was not measured: it is elsewhere\n\nFar was not measured: it is elsewhere\n"
+    )
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_server_of_the_users_choice_is_refused():
+    done = CliRunner().invoke(app, ["bench", "overview", "--server", "localbucket"])
+    assert done.exit_code == 3
+    assert "give only --store DIR" in done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1500)
+async def test_it_starts_kafka_pulsar_and_minio_and_measures_all(tmp_path):
+    pytest.importorskip("pulsar", reason="needs Pulsar's client: pip install '.[peers]'")
+    require_program("minio")
+    if shutil.which("mvn") is None:
+        pytest.skip("needs mvn and java: apt install maven")
+    output = await output_of([*COMMAND, "bench", "overview", "--store", str(tmp_path), *TINY])
+    on_disk = ("Kafka, synced", "Kafka, not synced", "Pulsar, synced", "Plain writes and syncs")
+    on_buckets = ("Woodpecker, mode `object`", "Plain PUTs")
+    assert ROW.findall(output) == [
+        *((overview.DISK, system) for system in ("Woodpecker, mode `file`", *on_disk)),
+        *((store, system) for store in (overview.MINIO, overview.DISTANT) for system in on_buckets),
+    ], output
+    assert list(tmp_path.iterdir()) == []
