@@ -92,6 +92,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Archiving of log {{ $labels.pchannel }} is more than 15 minutes late"
+      # 26 hours suit a daily backup. A store that was never backed up has no such series.
+      - alert: WoodpeckerBackupIsOld
+        expr: min by (job) (woodpecker_backup_age_seconds) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last successful backup began {{ $value | humanizeDuration }} ago"
 
       # --- consumers ---
 

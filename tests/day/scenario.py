@@ -127,8 +127,7 @@ def restart(day):
 
 def back_up_and_restore(day):
     """The original keeps running, and the day continues on the restored copy."""
-    backup = str(day.directory / "backup")
-    day.shell.run("backup", backup)
+    backup = day.backups.back_up(day)
     day.original = day.fork()
     day.original.produce(TOPIC, count=len(KEYS))
 
@@ -192,6 +191,7 @@ class Day:
         features = {choice: make() for choice, make in chosen.items()}
         self.features: list[Feature] = list(features.values())
         self.topic, self.store = features["topic"], features["store"]
+        self.backups = features["backup"]
         self.user = self.operator = Login()
         self.service = None
         self.is_restored = False

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from tests.day.access import Quota, Secret, UsersWithTls
+from tests.day.backups import InDirectory, InPlace
 from tests.day.clients.cli import CliClient
 from tests.day.clients.http import HttpClient
 from tests.day.clients.kafka import KafkaClient
@@ -41,6 +42,7 @@ CHOICES = {
         "one_dead": ThreeWithOneDead,
     },
     "store": {"directory": Directory, "bucket": Bucket, "etcd": BucketWithEtcd, "quorum": Quorum},
+    "backup": {"single": InDirectory, "place": InPlace},
     "logs": {"unsplit": Feature, "split": Rebalanced},
 }
 

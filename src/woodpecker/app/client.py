@@ -47,7 +47,7 @@ from woodpecker.storage.base import ObjectStore
 from woodpecker.storage.cloud_config import place_of
 from woodpecker.storage.instrumented import InstrumentedStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url
+from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url, without_secrets
 
 # How long to try a bucket that the nodes named before reading through the nodes instead.
 REACH_TIMEOUT_S = 10.0
@@ -498,7 +498,9 @@ class _Parts:
 def _local_directory(url: str, option: str, content: str) -> Path:
     settings = parse_store_url(as_url(url))
     if settings.scheme != "file":
-        raise InvalidRequest(f"{option}={url!r}: {content} need a local directory, file:///dir")
+        raise InvalidRequest(
+            f"{option}={without_secrets(url)!r}: {content} need a local directory, file:///dir"
+        )
     path = Path(settings.path)
     if not is_local(path):
         require_linux(f"{option}={url!r}", f"leave it out, and the {content} are kept in the store")

@@ -14,12 +14,14 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.app.client import connect
+from woodpecker.app.store.urls import as_url
 from woodpecker.bench.nodes import Nodes, started_nodes
 from woodpecker.bench.raw_object import RawStore
 from woodpecker.bench.requests import Requests
 from woodpecker.client.client import Client
 from woodpecker.client.log import Log
 from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.host.local_paths import scheme_of
 from woodpecker.observability.base import SILENT
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
@@ -122,7 +124,7 @@ async def open_target(
 
 def make_target(url: str, storage: str | None = None) -> Target:
     """Name a scratch store below ``url``, its segments below ``storage`` if that is given."""
-    name = _scratch_name()
+    name, url = _scratch_name(), as_url(url) if scheme_of(url) else url
     if "://" not in url or url.startswith("file://"):
         base = (
             Path(parse_store_url(url).path) if "://" in url else Path(url).expanduser().absolute()

@@ -103,8 +103,9 @@ SECTIONS = {
         Listed("segment", "log.segments", "Inspect, close and seal the segments of a log."),
     ),
     "Backup": (
-        Listed("backup", "log.portable", "Copy the whole store to a directory."),
-        Listed("restore", "log.portable", "Restore a backup into a new store."),
+        Listed("backup", "log.backups", "Copy the whole store to a bucket or a directory."),
+        Listed("restore", "log.backups", "Restore a backup into a new store."),
+        Listed("backups", "log.backups", "List, verify and remove the backups in a place."),
         Listed("export", "log.portable", "Write one log to a file."),
         Listed("import", "log.portable", "Create a log from an exported file."),
     ),

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from woodpecker.codec.block import Block, BlockHeader
 from woodpecker.codec.sealed import IndexBuilder, encode_tail
-from woodpecker.core.manifest import Segment
+from woodpecker.core.manifest import End, Segment
 from woodpecker.core.register import BlockFacts, Register, fold
 from woodpecker.errors import Corrupt
 
@@ -24,11 +24,20 @@ class ChainScan:
         self.where = where
         self.headers: list[BlockHeader] = []
         self.facts: list[BlockFacts] = []
-        self.last_timestamp_us = 0
+        self.blocks = 0
+        self.first_timestamp_us = self.last_timestamp_us = 0
         self.next_seq = segment.base_seq
         self.bytes = 0
         self._log_id = log_id
         self._digest = bytes.fromhex(segment.prev_digest)
+
+    def skip(self, known: Segment) -> None:
+        """Start after the first blocks, which ``known`` describes, without their headers and facts."""
+        assert known.end is not None and not self.blocks
+        self.blocks, self.next_seq, self.bytes = known.end.block + 1, known.end.seq, known.bytes
+        self.first_timestamp_us = known.first_timestamp_us
+        self.last_timestamp_us = known.last_timestamp_us
+        self._digest = bytes.fromhex(known.end.digest)
 
     def add(self, block: Block) -> None:
         """Take the next block. Raises: Corrupt: it does not follow the one before."""
@@ -44,30 +53,38 @@ class ChainScan:
             header.prev_digest,
         )  # fmt: skip
         wanted = (
-            self._log_id, self.segment.id, self.segment.epoch, len(self.headers), self.next_seq,
+            self._log_id, self.segment.id, self.segment.epoch, self.blocks, self.next_seq,
             self._digest,
         )  # fmt: skip
         if found != wanted:
             raise Corrupt(
-                f"{where}: {self.where}: the chain breaks at block {len(self.headers)} "
+                f"{where}: {self.where}: the chain breaks at block {self.blocks} "
                 f"(seq {self.next_seq}): found {_shown(found)}, expected {_shown(wanted)}",
                 where=where,
             )
+        if not self.blocks:
+            self.first_timestamp_us = header.base_timestamp_us
+        self.blocks += 1
         self.headers.append(header)
         self.next_seq = header.end_seq
         self.bytes += header.size_bytes
         self._digest = header.digest
 
     @property
+    def end(self) -> End:
+        """The end of the blocks so far."""
+        return End(block=self.blocks - 1, seq=self.next_seq, digest=self._digest.hex())
+
+    @property
     def is_complete(self) -> bool:
         """Whether the segment's last block, E, has been added."""
         end = self.segment.end
-        return end is not None and len(self.headers) == end.block + 1
+        return end is not None and self.blocks == end.block + 1
 
     def finish(self) -> None:
         """Check that the last block taken is E. Raises: Corrupt."""
         end = self.segment.end
-        found = (len(self.headers) - 1, self.next_seq, self._digest.hex())
+        found = (self.blocks - 1, self.next_seq, self._digest.hex())
         if end is None or found != (end.block, end.seq, end.digest):
             raise Corrupt(
                 f"{self.where}: block {found[0]} ends at seq {found[1]} with digest {found[2]}; "

@@ -2,42 +2,35 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import os
-from collections.abc import Callable, Container
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Self, TypeVar
 
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import register_before
 from woodpecker.client.cursor import ordinary_cursors
 from woodpecker.client.environment import Environment
+from woodpecker.client.export_output import Earlier, FileOutput, Output
 from woodpecker.client.holds import holding
 from woodpecker.client.kept import on_kept
 from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer
-from woodpecker.codec.checksum import Checksum
 from woodpecker.core.ids import ZERO_DIGEST, State
-from woodpecker.core.manifest import Anchor, End, Manifest, Segment
+from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
-from woodpecker.host.directories import sync_directory
-from woodpecker.host.syncs import sync_file
+from woodpecker.host.local_paths import local_path
 from woodpecker.metadata.cursors import StoredCursor
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
-from woodpecker.storage.base import ObjectStore
+from woodpecker.storage.base import ObjectInfo, ObjectStore
 
-WRITE_BYTES = 4 << 20
 MOVED_TRIES = 8
-NAMED_BYTES = 2 + (1 << 16)  # an object's name is within this many bytes of its frame's start
 OBJECTS_AT_ONCE, OBJECTS_AHEAD_BYTES = 32, 32 << 20
-
-T = TypeVar("T")
 
 Progress = Callable[[int, int], None]
 """A callback that periodically receives the number of entries done and the total."""
@@ -82,11 +75,13 @@ async def take_snapshot(env: Environment, name: str, log_id: str) -> Snapshot:
     return await _Export(env, name, log_id, None).take_snapshot()
 
 
-async def export_until(env: Environment, snapshot: Snapshot, end: int, path: Path) -> ExportReport:
+async def export_until(
+    env: Environment, snapshot: Snapshot, end: int, output: Output
+) -> ExportReport:
     """Export a log as it was earlier. The caller should have held it since before the snapshot.
 
     Args:
-        end: where the file ends. It is the end of a block, at or after the snapshot's tail.
+        end: where the export ends. It is the end of a block, at or after the snapshot's tail.
 
     Raises: as ``export_log``.
     """
@@ -96,7 +91,7 @@ async def export_until(env: Environment, snapshot: Snapshot, end: int, path: Pat
     if manifest.trim_point != snapshot.manifest.trim_point:
         manifest = snapshot.manifest
     export = _Export(env, name, log_id, None, is_end_exact=True)
-    async with _Output(path) as output:
+    async with output:
         report = await export.write(output, replace(snapshot, manifest=manifest, tail=end))
         await output.finish()
     return report
@@ -120,9 +115,16 @@ async def export_log(
         Unavailable: a store does not answer, or the log was trimmed faster than it could be read.
     Cancellation: nothing is left behind. Only a killed process leaves ``<path>.part``.
     """
-    target = Path(path)
+    output = FileOutput(local_path(path, "an export"))
+    return await export_to(env, name, log_id, output, progress=progress)
+
+
+async def export_to(
+    env: Environment, name: str, log_id: str, output: Output, *, progress: Progress | None = None
+) -> ExportReport:
+    """Like ``export_log``, but to any output."""
     export = _Export(env, name, log_id, progress)
-    async with _Output(target) as output, holding(env, name, log_id):
+    async with output, holding(env, name, log_id):
         report = await export.write(output, await export.take_snapshot())
         await output.finish()
     return report
@@ -140,101 +142,6 @@ def exported_log(path: Path) -> str | None:
             return records.decode_manifest(file.read(size), where=str(path)).name
         except (Corrupt, InvalidRequest):  # damaged, or of a newer version
             return None
-
-
-def exported_objects(path: Path, wanted: Container[str]) -> tuple[int, dict[str, str]]:
-    """Return the first readable seq of an export, and the digest of each object in it by name.
-
-    Only the ``wanted`` objects are read. The digest of any other is empty. Raises: OSError,
-    Corrupt.
-    """
-    earliest, where = 0, str(path)
-    digests: dict[str, str] = {}
-    with path.open("rb") as file:
-        file.seek(len(form.MAGIC))
-        while True:
-            kind, size = form.parse_frame(file.read(form.FRAME_BYTES), where=where)
-            if kind == form.TAIL:
-                return earliest, digests
-            if kind == form.HEAD:
-                head = records.decode_manifest(file.read(size), where=where)
-                earliest = max(head.trim_point, head.anchor.seq)
-            elif kind == form.OBJECT:
-                end = file.tell() + size
-                name, data = form.unpack_named(file.read(min(size, NAMED_BYTES)), where=where)
-                digests[name] = ""
-                if name in wanted:
-                    digests[name] = records.digest_of(bytes(data) + file.read(end - file.tell()))
-                file.seek(end)
-            else:
-                file.seek(size, os.SEEK_CUR)
-
-
-class _Output:
-    """Buffers and checksums the output, writes it in a thread, and renames the file at the end."""
-
-    def __init__(self, target: Path) -> None:
-        self._target = target
-        self._part = target.with_name(target.name + ".part")
-        self._file: BinaryIO | None = None
-        self._pending: list[Buffer] = []
-        self._pending_bytes = 0
-        self.checksum = Checksum()
-
-    async def __aenter__(self) -> Self:
-        self._file = await _in_thread(self._target, self._create)
-        return self
-
-    async def __aexit__(self, *exc: object) -> None:
-        if self._file is not None:  # not finished
-            self._file.close()
-            with contextlib.suppress(OSError):
-                self._part.unlink()
-
-    def _create(self) -> BinaryIO:
-        if self._target.exists() and not self._target.is_file():
-            raise InvalidRequest(f"{self._target} cannot be written: it is not a regular file")
-        return self._part.open("wb")
-
-    async def write(self, data: Buffer) -> None:
-        """Append; ``data`` must not change any more."""
-        self.checksum.update(data)
-        self._pending.append(data)
-        self._pending_bytes += len(data)
-        if self._pending_bytes >= WRITE_BYTES:
-            await self._flush()
-
-    async def frame(self, kind: bytes, payload: Buffer) -> None:
-        """Append one frame."""
-        await self.write(form.frame(kind, len(payload)))
-        await self.write(payload)
-
-    async def finish(self) -> None:
-        """Make the file durable and give it its name."""
-        await self._flush()
-        await _in_thread(self._target, self._publish)
-        self._file = None
-
-    async def _flush(self) -> None:
-        file, pending = self._file, self._pending
-        assert file is not None
-        self._pending, self._pending_bytes = [], 0
-        await _in_thread(self._target, lambda: file.writelines(pending))
-
-    def _publish(self) -> None:
-        assert self._file is not None
-        self._file.flush()
-        sync_file(self._file.fileno())
-        self._file.close()
-        self._part.replace(self._target)
-        sync_directory(self._target.parent)
-
-
-async def _in_thread(path: Path, work: Callable[[], T]) -> T:
-    try:
-        return await asyncio.to_thread(work)
-    except OSError as error:
-        raise InvalidRequest(f"{path} cannot be written: {error.strerror or error}") from error
 
 
 class _Export:
@@ -268,19 +175,21 @@ class _Export:
         tail = await acknowledged_tail(self._env, self._name, self._log_id)
         return Snapshot(manifest=manifest, cursors=stored, tail=tail)
 
-    async def write(self, output: _Output, snapshot: Snapshot) -> ExportReport:
+    async def write(self, output: Output, snapshot: Snapshot) -> ExportReport:
         self._until = snapshot.tail
         manifest, anchor = await self._write_head(output, snapshot.manifest)
+        if output.earlier is not None:
+            await self._reuse(output, manifest, output.earlier)
         await self._write_segments(output, manifest)
         objects = await self._write_objects(output)
         cursors = await self._write_cursors(output, snapshot.cursors)
         return await self._write_tail(output, manifest, anchor, objects, cursors)
 
-    async def _write_head(self, output: _Output, manifest: Manifest) -> tuple[Manifest, Anchor]:
+    async def _write_head(self, output: Output, manifest: Manifest) -> tuple[Manifest, Anchor]:
         manifest, anchor = await on_kept(self._env, manifest, self._find_beginning)
         self._first_seq = self._next_seq = anchor.seq
         self._next_segment, self._digest = anchor.first_segment, anchor.digest
-        await output.write(form.MAGIC)
+        output.earliest = max(manifest.trim_point, anchor.seq)
         await output.frame(form.HEAD, form.encode_head(manifest, anchor))
         await output.frame(form.REGISTER, records.encode_register(self._register))
         return manifest, anchor
@@ -302,7 +211,52 @@ class _Export:
             seq, digest, number = first.base_seq, first.prev_digest, first.id
         return manifest, Anchor(first_segment=number, seq=seq, digest=digest)
 
-    async def _write_segments(self, output: _Output, manifest: Manifest) -> None:
+    async def _reuse(self, output: Output, manifest: Manifest, earlier: Earlier) -> None:
+        """Take over the blocks of an earlier export, and continue where it ends.
+
+        Each block holds the digest of the one before, so if the log still has the last of them, it
+        has them all.
+        """
+        kept = [one for one in earlier.segments if one.id >= self._next_segment]
+        if not kept or (kept[0].base_seq, kept[0].prev_digest) != (self._next_seq, self._digest):
+            return
+        last = kept[-1]
+        assert last.end is not None
+        if last.end.seq > self._until or (self._is_end_exact and last.base_seq >= self._until):
+            return
+        segment = await on_kept(self._env, manifest, partial(self._continuation, last))
+        if segment is None:
+            return
+        for known in kept:
+            assert known.end is not None
+            output.reuse_blocks(known.id)
+            self._entries += known.end.seq - known.base_seq
+            self._blocks += known.end.block + 1
+            if known is not last:
+                await self._end_segment(output, known)
+        self._scan = self._new_scan(segment)
+        self._scan.skip(last)
+        self._next_seq, self._next_segment, self._register = last.end.seq, last.id, earlier.register
+
+    async def _continuation(self, known: Segment, manifest: Manifest) -> Segment | None:
+        """Return the log's segment that begins with the blocks of ``known``, if there is one."""
+        end = known.end
+        assert end is not None
+        async with closing(self._env.segments(manifest, from_seq=end.seq)) as segments:
+            segment = await anext(segments, None)
+            while segment is not None and segment.id < known.id:
+                segment = await anext(segments, None)
+        if segment is None or segment.id != known.id:
+            return None
+        if segment.end is not None and segment.end.block <= end.block:
+            return segment if segment.end == end else None
+        async with self._blocks_from(manifest, segment, end.seq) as blocks:
+            async for block in blocks:
+                if block.header.number >= end.block:
+                    return segment if block.header.digest.hex() == end.digest else None
+        raise NotFound(f"block {end.block} is no longer in segment {segment.id}")
+
+    async def _write_segments(self, output: Output, manifest: Manifest) -> None:
         tries = 0
         while True:
             before = self._blocks
@@ -318,7 +272,7 @@ class _Export:
                         f"({error}); try again"
                     ) from error
 
-    async def _write_known(self, output: _Output, manifest: Manifest) -> None:
+    async def _write_known(self, output: Output, manifest: Manifest) -> None:
         async with closing(self._env.segments(manifest, from_seq=self._next_seq)) as segments:
             async for segment in segments:
                 if self._is_end_exact and segment.base_seq >= self._until:
@@ -326,44 +280,63 @@ class _Export:
                 is_new = segment.id >= self._next_segment
                 if is_new and segment.base_seq <= self._until:
                     await self._write_segment(output, manifest, segment)
-        if self._next_seq < self._until:
+        if self._next_seq < self._until or (self._scan is not None and self._scan.blocks):
             raise NotFound(f"seq {self._next_seq} is in a segment that was opened meanwhile")
 
-    async def _write_segment(self, output: _Output, manifest: Manifest, segment: Segment) -> None:
+    async def _write_segment(self, output: Output, manifest: Manifest, segment: Segment) -> None:
         """Write a segment's blocks and then its description. A repeated call resumes the work."""
-        if self._scan is None or not self._scan.headers:
-            where = f"log {self._name!r} segment {segment.id}"
-            self._scan = ChainScan(manifest.log_id, segment, where)
+        if self._scan is None or not self._scan.blocks:
+            self._scan = self._new_scan(segment)
+        elif self._scan.segment.id != segment.id:
+            raise NotFound(f"the rest of segment {self._scan.segment.id} is gone")
         scan, scan.segment = self._scan, segment
         is_partial = segment.end is None or (self._is_end_exact and segment.end.seq > self._until)
-        source = self._env.source(manifest, segment)
-        # Starting at the last entry written, and not after it, skips no block without entries.
-        from_seq = max(segment.base_seq, scan.next_seq - 1)
-        try:
-            async with closing(source.blocks(from_seq)) as blocks:
+
+        def is_done() -> bool:
+            return scan.is_complete or (is_partial and scan.next_seq >= self._until)
+
+        if not (scan.blocks and is_done()):
+            async with self._blocks_from(manifest, segment, scan.next_seq) as blocks:
                 async for block in blocks:
-                    if block.header.number >= len(scan.headers):
+                    if block.header.number >= scan.blocks:
                         await self._write_block(output, scan, block)
-                    if scan.is_complete or (is_partial and scan.next_seq >= self._until):
+                    if is_done():
                         break
-        finally:
-            await source.close()
         if not is_partial:
             scan.finish()
         elif scan.next_seq < self._until:
             # The reader of an open segment takes a missing block for the end, but this one was
             # closed, and perhaps sealed and removed, since the manifest was read.
             raise NotFound(f"seq {scan.next_seq} is no longer in the open segment {segment.id}")
-        if scan.headers:
-            await output.frame(form.SEGMENT, records.encode_page((_described(scan),)))
+        if scan.blocks:
+            await self._end_segment(output, _described(scan))
             self._register = scan.register(self._register)
-            self._digest = scan.headers[-1].digest.hex()
-            self._timestamp_us = max(self._timestamp_us, scan.last_timestamp_us)
-            self._segments += 1
         self._next_segment = segment.id + 1
         self._scan = None
 
-    async def _write_block(self, output: _Output, scan: ChainScan, block: Block) -> None:
+    def _new_scan(self, segment: Segment) -> ChainScan:
+        return ChainScan(self._log_id, segment, f"log {self._name!r} segment {segment.id}")
+
+    @asynccontextmanager
+    async def _blocks_from(
+        self, manifest: Manifest, segment: Segment, next_seq: int
+    ) -> AsyncIterator[AsyncIterator[Block]]:
+        source = self._env.source(manifest, segment)
+        try:
+            # Starting at the last entry written, and not after it, skips no block without entries.
+            async with closing(source.blocks(max(segment.base_seq, next_seq - 1))) as blocks:
+                yield blocks
+        finally:
+            await source.close()
+
+    async def _end_segment(self, output: Output, described: Segment) -> None:
+        assert described.end is not None
+        await output.frame(form.SEGMENT, records.encode_page((described,)))
+        self._digest = described.end.digest
+        self._timestamp_us = max(self._timestamp_us, described.last_timestamp_us)
+        self._segments += 1
+
+    async def _write_block(self, output: Output, scan: ChainScan, block: Block) -> None:
         scan.add(block)
         await output.frame(form.BLOCK, block.buffer)
         self._next_seq = scan.next_seq
@@ -373,7 +346,7 @@ class _Export:
             done = self._next_seq - self._first_seq
             self._progress(done, max(done, self._until - self._first_seq))
 
-    async def _write_objects(self, output: _Output) -> int:
+    async def _write_objects(self, output: Output) -> int:
         """Write the objects of layers above, from all storages, and return their number."""
         # Read the manifest again, because a storage may have been added since the export began.
         manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
@@ -382,30 +355,30 @@ class _Export:
             count += await self._write_objects_of(output, self._env.places.objects(storage))
         return count
 
-    async def _write_objects_of(self, output: _Output, objects: ObjectStore) -> int:
+    async def _write_objects_of(self, output: Output, objects: ObjectStore) -> int:
         prefix = keys.objects_prefix(self._log_id)
         count = 0
         async for page in objects.list(prefix):
+            new = [one for one in page if not output.reuse_object(one.key[len(prefix) :], one)]
+            count += len(page) - len(new)
             loads = (
-                PrefetchLoad(
-                    size_bytes=info.size, start=partial(_packed_object, objects, prefix, info.key)
-                )
-                for info in page
+                PrefetchLoad(size_bytes=info.size, start=partial(_load_object, objects, info))
+                for info in new
             )
             loaded = in_order(
                 self._env.runtime, loads, max_loads=OBJECTS_AT_ONCE, max_bytes=OBJECTS_AHEAD_BYTES
             )
             async with closing(loaded):
-                async for named in loaded:
-                    if named is not None:
-                        await output.frame(form.OBJECT, named)
+                async for info, data in loaded:
+                    if data is not None:
+                        await output.add_object(info.key[len(prefix) :], info, data)
                         count += 1
         return count
 
     async def _read_cursors(self) -> list[StoredCursor]:
         return await ordinary_cursors(self._env, self._log_id)
 
-    async def _write_cursors(self, output: _Output, cursors: list[StoredCursor]) -> int:
+    async def _write_cursors(self, output: Output, cursors: list[StoredCursor]) -> int:
         for stored in cursors:
             assert stored.cursor is not None
             data = records.encode_cursor(stored.cursor)
@@ -413,7 +386,7 @@ class _Export:
         return len(cursors)
 
     async def _write_tail(
-        self, output: _Output, manifest: Manifest, anchor: Anchor, objects: int, cursors: int
+        self, output: Output, manifest: Manifest, anchor: Anchor, objects: int, cursors: int
     ) -> ExportReport:
         final = replace(
             manifest,
@@ -435,34 +408,32 @@ class _Export:
             segments=self._segments,
             objects=objects,
             cursors=cursors,
-            bytes=output.checksum.size_bytes,
+            bytes=output.size_bytes,
             checksum=checksum,
         )
 
 
-async def _packed_object(objects: ObjectStore, prefix: str, key: str) -> Buffer | None:
-    """Return an object with its name, or None if it was deleted since it was listed."""
+async def _load_object(objects: ObjectStore, info: ObjectInfo) -> tuple[ObjectInfo, Buffer | None]:
+    """Return a listed object with its data, or with None if it was deleted since."""
     try:
-        data, _ = await objects.get(key)
+        return info, (await objects.get(info.key))[0]
     except NotFound:
-        return None
-    return form.pack_named(key.removeprefix(prefix), data)
+        return info, None
 
 
 def _described(scan: ChainScan) -> Segment:
     """Describe the exported part of a segment, without the fields that are specific to this store."""
-    first, last = scan.headers[0], scan.headers[-1]
     return Segment(
         id=scan.segment.id,
         kind=scan.segment.kind,
         state=State.CLOSED,
         epoch=scan.segment.epoch,
         token="",
-        base_seq=first.base_seq,
-        prev_digest=first.prev_digest.hex(),
-        end=End(block=last.number, seq=last.end_seq, digest=last.digest.hex()),
+        base_seq=scan.segment.base_seq,
+        prev_digest=scan.segment.prev_digest,
+        end=scan.end,
         bytes=scan.bytes,
-        first_timestamp_us=first.base_timestamp_us,
+        first_timestamp_us=scan.first_timestamp_us,
         last_timestamp_us=scan.last_timestamp_us,
         opened_at_ms=scan.segment.opened_at_ms,
         closed_at_ms=scan.segment.closed_at_ms,

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -21,6 +22,7 @@ from woodpecker.client.cursor import cursors_of
 from woodpecker.client.deletion import delete_log
 from woodpecker.client.environment import Environment
 from woodpecker.client.export import OBJECTS_AHEAD_BYTES, OBJECTS_AT_ONCE, ExportReport, Progress
+from woodpecker.client.export_output import Advance
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
@@ -34,10 +36,12 @@ from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.core.retention import fold_due, spill_due
 from woodpecker.core.transitions import apply
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.host.local_paths import local_path
 from woodpecker.metadata.history import History
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
 
+PASSES = 2
 READ_BYTES = 4 << 20
 LISTING_TIMEOUT_MS = 120_000
 
@@ -63,20 +67,28 @@ async def import_log(
     Cancellation: nothing appears; what was written is removed now, or by ``gc`` after a kill.
     """
     check_name(name)
+    with file_frames(local_path(path, "an export")) as frames:
+        return await import_frames(env, name, frames, progress=progress)
+
+
+async def import_frames(
+    env: Environment, name: str, frames: Frames, *, progress: Progress | None = None
+) -> ExportReport:
+    """Like ``import_log``, but from any source of frames."""
+    check_name(name)
     log_id = env.runtime.token()
-    with _opened(Path(path)) as file:
-        plan = await _Plan(Path(path), file, log_id, progress).make()
-        options = _fitting(env, plan.head.options)
-        new = _bare(plan, name, log_id, options, env.runtime.now_us() // 1000)
-        reserved = replace(new, deleting=True, epoch=0, next_seq=0, trim_point=0, anchor=Anchor())
-        await env.catalog.change(name, ImportLog(log_id=log_id, manifest=reserved))
-        try:
-            full = await _Writing(env, new, plan, _Frames(Path(path), file)).run()
-            await env.catalog.change(name, ImportLog(log_id=log_id, manifest=full))
-        except BaseException:
-            with contextlib.suppress(WoodpeckerError):
-                await delete_log(env, name, force=True, log_id=log_id)
-            raise
+    plan = await _Plan(frames, log_id, progress).make()
+    options = _fitting(env, plan.head.options)
+    new = _bare(plan, name, log_id, options, env.runtime.now_us() // 1000)
+    reserved = replace(new, deleting=True, epoch=0, next_seq=0, trim_point=0, anchor=Anchor())
+    await env.catalog.change(name, ImportLog(log_id=log_id, manifest=reserved))
+    try:
+        full = await _Writing(env, new, plan, frames).run()
+        await env.catalog.change(name, ImportLog(log_id=log_id, manifest=full))
+    except BaseException:
+        with contextlib.suppress(WoodpeckerError):
+            await delete_log(env, name, force=True, log_id=log_id)
+        raise
     return plan.report
 
 
@@ -91,41 +103,73 @@ def _fitting(env: Environment, options: Options) -> Options:
     return options
 
 
+class Frames(ABC):
+    """The frames of an export, one after the other. Every method can raise Corrupt.
+
+    Attributes:
+        offset: the size of the frames since ``start``.
+        checksum: what the last frame must record.
+    """
+
+    def __init__(self, advance: Advance | None) -> None:
+        self.offset = 0
+        self.checksum = Checksum()
+        self._advance = advance
+
+    @property
+    @abstractmethod
+    def where(self) -> str:
+        """The location of the next frame, for error messages."""
+
+    @abstractmethod
+    async def start(self) -> None:
+        """Go to the first frame."""
+
+    @abstractmethod
+    async def next(self) -> tuple[bytes, memoryview, str]:
+        """Return the next frame's type, payload and location. TAIL is the last."""
+
+    @abstractmethod
+    async def expect_end(self) -> None:
+        """Check that nothing follows the last frame."""
+
+    def _count(self, size_bytes: int) -> None:
+        self.offset += size_bytes
+        if self._advance is not None:
+            self._advance(size_bytes)
+
+
 @contextlib.contextmanager
-def _opened(path: Path) -> Iterator[BinaryIO]:
+def file_frames(path: Path, advance: Advance | None = None) -> Iterator[Frames]:
+    """Open an export file. Raises: InvalidRequest."""
     try:
         file = path.open("rb")
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be read: {error.strerror or error}") from error
     with file:
-        yield file
+        yield _FileFrames(path, file, advance)
 
 
-class _Frames:
-    """Frames of an export file, one after the other."""
-
-    def __init__(self, path: Path, file: BinaryIO) -> None:
+class _FileFrames(Frames):
+    def __init__(self, path: Path, file: BinaryIO, advance: Advance | None) -> None:
+        super().__init__(advance)
         self._path = path
         self._file = file
-        self.offset = 0
-        self.checksum = Checksum()
 
     @property
     def where(self) -> str:
-        """The location of the next frame, for error messages."""
         return f"{self._path} byte {self.offset}"
 
     async def start(self) -> None:
-        """Go to the first frame. Raises: Corrupt: no export file."""
         await self._run(lambda: self._file.seek(0))
         magic = await self._read(len(form.MAGIC))
         if bytes(magic) != form.MAGIC:
             raise Corrupt(f"{self._path} is not a Woodpecker export file", where=str(self._path))
+        self.offset, self.checksum = 0, Checksum()
         self.checksum.update(magic)
-        self.offset = len(magic)
+        self._count(len(magic))
 
     async def next(self) -> tuple[bytes, memoryview, str]:
-        """Return the next frame's type, payload and location. TAIL is the last. Raises: Corrupt."""
         where = self.where
         front = await self._read(form.FRAME_BYTES)
         kind, size = form.parse_frame(front, where=where)
@@ -135,11 +179,10 @@ class _Frames:
         if kind != form.TAIL:
             self.checksum.update(front)
             self.checksum.update(payload)
-        self.offset += len(front) + size
+        self._count(len(front) + size)
         return kind, memoryview(payload), where
 
     async def expect_end(self) -> None:
-        """Raises: Corrupt: something follows the last frame."""
         if await self._read(1):
             raise Corrupt(
                 f"{self.where}: there is unexpected data after the end of the export",
@@ -177,8 +220,8 @@ class _Planned:
 class _Plan:
     """The first pass, which checks everything and writes nothing."""
 
-    def __init__(self, path: Path, file: BinaryIO, log_id: str, progress: Progress | None) -> None:
-        self._frames = _Frames(path, file)
+    def __init__(self, frames: Frames, log_id: str, progress: Progress | None) -> None:
+        self._frames = frames
         self._log_id = log_id
         self._progress = progress
         self._segments: list[Segment] = []
@@ -328,7 +371,7 @@ class _Writing:
     """The second pass, which writes the objects of the new log."""
 
     def __init__(
-        self, env: Environment, manifest: Manifest, plan: _Planned, frames: _Frames
+        self, env: Environment, manifest: Manifest, plan: _Planned, frames: Frames
     ) -> None:
         self._env = env
         self._manifest = manifest

@@ -9,6 +9,7 @@ Metadata store (keys may lie in the same bucket as the objects):
 ``meta/nodes/<node>``                               a LogStore node
 ``meta/nodes/!<node>``                              ... while its process lives, in etcd only
 ``meta/proofs/<process>``                           tokens by which others see that a process has this store
+``meta/backup``                                     when the last successful backup began
 ==================================================  ===============================================
 
 Object store, relative to its root prefix:
@@ -44,6 +45,7 @@ LEASES = "meta/leases/"
 NODES = "meta/nodes/"
 ALIVE = "!"
 PROOFS = "meta/proofs/"
+LAST_BACKUP = "meta/backup"
 
 _HEX = re.compile(r"[0-9a-f]{32}\Z")
 _OBJECT = re.compile(

@@ -35,7 +35,7 @@ MAX_CURSOR_DATA_BYTES = 64 << 10
 
 _FORMATS = {  # the newest that this version reads
     "manifest": 3, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
-    "disk": 1, "proof": 1,
+    "disk": 1, "proof": 1, "lastbackup": 1,
 }  # fmt: skip
 
 T = TypeVar("T")
@@ -81,6 +81,17 @@ class StoreMarker:
     sealing: str = "rewrite"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LastBackup:
+    """A store's last successful backup. Its age counts from its start, as that of its data does."""
+
+    started_ms: int
+
+    def age_s(self, now_us: int) -> float:
+        """Return its age, which is never negative even if clocks differ."""
+        return max(0.0, now_us / 1e6 - self.started_ms / 1e3)
+
+
 _OBJECT = Decoder(dict[str, Any])
 _ARRAY = Decoder(list[Any])
 _MANIFEST = Decoder(Manifest)
@@ -91,6 +102,7 @@ _NODE = Decoder(NodeRecord)
 _DISK = Decoder(DiskState)
 _STORE = Decoder(StoreMarker)
 _TOKENS = Decoder(Tokens)
+_LAST_BACKUP = Decoder(LastBackup)
 
 
 def digest_of(data: Buffer) -> str:
@@ -232,6 +244,16 @@ def encode_tokens(value: Tokens) -> bytes:
 def decode_tokens(data: Buffer, *, where: str = "proof") -> Tokens:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     return _decode("proof", data, _TOKENS, MAX_RECORD_BYTES, where)
+
+
+def encode_last_backup(value: LastBackup) -> bytes:
+    """Encode the record of the last backup. Raises: nothing."""
+    return encode("lastbackup", msgspec.to_builtins(value), MAX_RECORD_BYTES)
+
+
+def decode_last_backup(data: Buffer, *, where: str = "last backup") -> LastBackup:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("lastbackup", data, _LAST_BACKUP, MAX_RECORD_BYTES, where)
 
 
 def _decode(kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:

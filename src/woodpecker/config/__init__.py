@@ -152,6 +152,7 @@ def load(
         one = chosen[name]
         if isinstance(one.value, str) and one.source != "default":
             paths.check_expanded(name, one.value, one.source)
+            paths.check_local(name, one.value, one.source)
             if file is not None and one.source == str(file):
                 chosen[name] = replace(one, value=paths.beside(file, name, one.value, cwd))
     _check_together(chosen)

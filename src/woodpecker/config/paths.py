@@ -10,12 +10,14 @@ from pathlib import Path
 
 from woodpecker.app.store.urls import is_address
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.local_paths import local_path
 
 PATHS = (
     "store", "metadata", "buffer", "logstore.dir",
     "secret_file", "key_file", "tls_ca", "tls_cert", "tls_key",
     "schema_registry_ca", "schema_registry_cert", "schema_registry_key",
 )  # fmt: skip
+_TAKE_URLS = ("store", "metadata", "buffer")
 _URL = re.compile(r"[A-Za-z][A-Za-z0-9+.-]+:/")
 _VARIABLE = re.compile(r"(?:^|/)(\$\{?[A-Za-z_]\w*\}?)")
 _COMMENT = re.compile(r"\s#.*")
@@ -43,6 +45,12 @@ def check_expanded(name: str, text: str, source: str) -> None:
             f"{source}: {name} contains {found[1]}, but variables are not expanded here: write the "
             "path in full, or begin it with ~/"
         )
+
+
+def check_local(name: str, text: str, source: str) -> None:
+    """Refuse a URL in a setting that takes only a local path. Raises: InvalidRequest."""
+    if name not in _TAKE_URLS:
+        local_path(text, f"{source}: {name}")
 
 
 def beside(file: Path, name: str, text: str, cwd: Path) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.local_paths import local_path
 
 
 def home_of(environ: Mapping[str, str]) -> Path | None:
@@ -20,9 +21,9 @@ def home_of(environ: Mapping[str, str]) -> Path | None:
 
 
 def expanded(path: str | os.PathLike[str]) -> Path:
-    """Expand ``~`` in a path. Raises: InvalidRequest: there is no such home directory."""
+    """Expand ``~`` in a path. Raises: InvalidRequest: it is a URL, or there is no such home."""
     try:
-        return Path(path).expanduser()
+        return local_path(path, "a file or directory").expanduser()
     except RuntimeError:
         raise InvalidRequest(
             f"{os.fspath(path)}: there is no such home directory: write the path in full"

@@ -26,6 +26,8 @@ from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, Woodp
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.server.backup_metrics import BackupCollector
 from woodpecker.server.child import Child
 from woodpecker.server.disk_metrics import DiskCollector
 from woodpecker.server.exposition import joined, of_workers, tidy
@@ -138,6 +140,7 @@ class Process(Generic[Facts]):
         self._is_started = False
         self._ended = asyncio.Event()
         self._store: Client | None = None
+        self._backups = BackupCollector(self.runtime)
         self._log = logging.getLogger(f"woodpecker.{base.area}")
 
     async def start(self) -> Facts:
@@ -191,6 +194,11 @@ class Process(Generic[Facts]):
         if self._store is None:
             self._store = await self.patiently(lambda: self._connect().open())
             self.parts.push_async_callback(self._store.close)
+            if self.base.http is not None:
+                watching = self._backups.watch(self._store.environment.catalog.store)
+                self.parts.push_async_callback(
+                    cancel_and_wait, self.runtime.spawn(watching, "age of the last backup")
+                )
         return self._store
 
     async def patiently(self, step: Callable[[], Awaitable[T]]) -> T:
@@ -316,6 +324,7 @@ class Process(Generic[Facts]):
         base = self.base
         places = {"store": base.store, "metadata": base.metadata, "buffer": base.buffer}
         own.register(DiskCollector(places))
+        own.register(self._backups)
 
         def make() -> Page:
             body = tidy(generate_latest(self.registry) + generate_latest(own))

@@ -81,6 +81,10 @@ SILENT = {
         WRITTEN: [300 * minute**2 for minute in range(121)],
         GROUP: rising(50),
     },
+    "a member that has not seen the last backup": {
+        on("a", "backup_age_seconds"): rising(60),
+        on("b", "backup_age_seconds"): always(200_000),
+    },
     "a backlog that stays": {GROUP: always(100_000)},
     "a backlog that shrinks": {GROUP: rising(5_000)[::-1]},
     "a burst": {GROUP: between(30, 121, 100_000)},
@@ -106,6 +110,7 @@ FIRING = [
     ("JournalOutOfTouch", {on("a", "logstore_beat_age_ms"): between(20, 60, 40_000)}),
     ("UpkeepFails", {ERRORS: [min(minute, 60) for minute in range(121)]}),
     ("ArchiveFallsBehind", {on("a", "stream_archive_lag_ms", pchannel="p0"): rising(60_000, 0, 60)}),
+    ("BackupIsOld", {on(name, "backup_age_seconds"): between(20, 60, 95_000, 600) for name in "ab"}),
     ("GroupLagGrows", {GROUP: rising(600, 20, 60)}),
     ("GroupLagGrows", {GROUP: rising(1, 20, 60), WRITTEN: rising(1)}),
     ("SubscriptionLagGrows", {subscription(name): rising(200, 20, 60) for name in "ab"}),

@@ -75,6 +75,12 @@ async def check_metadata(metadata: MetadataStore, store_id: str) -> StoreMarker:
     return marker
 
 
+async def store_id_in(metadata: MetadataStore) -> str:
+    """Return the id of the store with this metadata. Raises: Unavailable."""
+    marker = await _in_metadata(metadata)
+    return "" if marker is None else marker.store_id
+
+
 async def allow_indexing(metadata: MetadataStore) -> None:
     """Make ``sealing=auto`` the default of new logs, for clients that connect from now on [L36].
 

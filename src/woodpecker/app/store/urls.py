@@ -11,6 +11,7 @@ from urllib.parse import unquote, urlsplit, urlunsplit
 from woodpecker.core.text import setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded
+from woodpecker.host.local_paths import scheme_of
 from woodpecker.storage.url import parse_store_url
 
 _ONE_SLASH = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):/(?!/)")
@@ -42,6 +43,9 @@ def as_url(url: str | os.PathLike[str]) -> str:
             text = f"{found[1]}:{slashes}{text[found.end() :]}"
     if "://" in text:
         return text
+    if scheme_of(text) and Path(text).is_dir():
+        # Earlier versions took a URL in a ``Path`` for a directory, and that store must still open.
+        text = str(Path(text).absolute())
     uri = expanded(text).absolute().as_uri()
     # Earlier versions replaced such bytes, and a store that they made there must still open.
     if (

@@ -19,7 +19,7 @@ import typer
 from woodpecker.cli.cluster import nodes, stream_nodes
 from woodpecker.cli.cluster.open_ports import open_ports
 from woodpecker.cli.cluster.upgrade import upgrade
-from woodpecker.cli.common.output import bytes_text, print_json
+from woodpecker.cli.common.output import bytes_text, print_json, time_text
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.costs import is_billed
@@ -115,6 +115,8 @@ async def open_segments(client: Client, cluster: Cluster) -> dict[str, Segment]:
 
 def status(ctx: typer.Context) -> None:
     """Show the members, the durability of messages, and what needs attention."""
+    from woodpecker.metadata.last_backup import load_last_backup
+
     session: Session = ctx.obj
 
     async def work(client: Client) -> dict[str, Any]:
@@ -123,7 +125,9 @@ def status(ctx: typer.Context) -> None:
         state = await _ask_leader(session, client, cluster)
         exposed = await open_ports(session, client, cluster.members)
         kinds = await _modes(client, cluster, segments)
-        return _facts(client, cluster, kinds, state, exposed, _promise(client, cluster, kinds))
+        facts = _facts(client, cluster, kinds, state, exposed, _promise(client, cluster, kinds))
+        backup = await load_last_backup(client.environment.catalog.store)
+        return {**facts, "last_backup_at_ms": backup and backup.started_ms}
 
     found = session.with_client(work, reads=True)
     if session.is_json:
@@ -230,8 +234,10 @@ def _journal(record: JournalRecord | None, answering: frozenset[str]) -> str | N
 
 def _lines(found: dict[str, Any]) -> list[str]:
     members = found["members"]
+    backup_ms = found["last_backup_at_ms"]
+    backup = [f"The last backup began at {time_text(backup_ms)}."] if backup_ms else []
     if not members:
-        return ["No service runs on this store: start one with `woodpecker up`."]
+        return ["No service runs on this store: start one with `woodpecker up`.", *backup]
     names = {member_of(each["name"]) for each in members}
     count = f"{len(names)} member{'s' if len(names) > 1 else ''}"
     up = {member_of(each["name"]) for each in members if each["answers"]}
@@ -245,7 +251,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
             filter(None, (count, modes and f"mode {modes}", f"metadata in {found['metadata']}"))
         )
     ]
-    lines.append(found["promise"])
+    lines += [found["promise"], *backup]
     if found["unsealed_bytes"]:
         lines.append(
             f"Not yet copied from the journals to the store: {bytes_text(found['unsealed_bytes'])}."

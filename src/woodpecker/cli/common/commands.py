@@ -15,6 +15,7 @@ import math
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import takewhile
+from pathlib import Path
 from typing import Any
 
 import typer
@@ -27,6 +28,7 @@ from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.unused_options import warn_of_unused
 from woodpecker.config.paths import PATHS
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.local_paths import local_path
 
 _BELOW_ZERO = re.compile(r"-\d")
 _NOT_UTF8 = re.compile("[\udc80-\udcff]")  # how Python keeps such bytes of a command line
@@ -34,7 +36,7 @@ _NOT_UTF8 = re.compile("[\udc80-\udcff]")  # how Python keeps such bytes of a co
 _NEVER_BOTH = {"--compact"}
 # Paths and the contents of messages may be any bytes. Everything else is text.
 _ANY_BYTES = {
-    "file", "--message", "--entry", "--payload", "--key", "--property", "--template",
+    "file", "directory", "--message", "--entry", "--payload", "--key", "--property", "--template",
     *("--" + name.rpartition(".")[2].replace("_", "-") for name in PATHS),
 }  # fmt: skip
 
@@ -118,6 +120,8 @@ def _check_values(ctx: typer.Context, values: Mapping[str, object]) -> None:
                     f"{shown} {value.encode(errors='surrogateescape')!r} is not UTF-8: check the "
                     "encoding of your terminal or script"
                 )
+            if isinstance(value, Path) or (isinstance(value, str) and name == "file"):
+                local_path(value, name if name.startswith("-") else name.upper())
 
 
 class Command(TyperCommand):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import sys
 import traceback
 from collections.abc import Iterator, Sequence
@@ -47,6 +48,11 @@ WORDS = {
     "infer_rows": "--infer-rows",
     "read_only=True": "WOODPECKER_READ_ONLY=true",
 }
+# A usage error repeats what was typed, which may be a URL with a key or a password.
+_SECRETS = re.compile(
+    r"(?:(?<=secret_access_key=)|(?<=session_token=)|(?<=account_key=)|(?<=sas_token=))[^&\s')]+"
+    r"|(?<=://)[^/\s]+(?=@)"
+)
 
 
 class Terminated(BaseException):
@@ -75,7 +81,7 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         if usage.is_help(error):
             print(error)
         else:
-            _say(usage.told(error, typed))
+            _say(_SECRETS.sub("...", usage.told(error, typed)))
         raise typer.Exit(USAGE) from None
     except (KeyboardInterrupt, Terminated) as error:
         if Debug.on:

@@ -277,6 +277,23 @@ def open_(
     measure(run, lambda target, say: bench.run(target, wanted, say))
 
 
+@app.command("backup")
+@measuring
+def backup(
+    run: Run,
+    volume: Annotated[
+        int | None,
+        typer.Option(min=1 << 20, metavar="BYTES", help="The size of the store. [default: 2 GB]"),
+    ] = None,
+    quick: Quick = False,
+) -> None:
+    """Measure a full and an incremental backup and a restore, beside a plain copy."""
+    from woodpecker.bench import backup as bench
+
+    volume_bytes = volume or (100_000_000 if quick else 2_000_000_000)
+    measure(run, lambda target, say: bench.run(target, volume_bytes, say))
+
+
 @app.command("many-logs")
 @measuring
 def many_logs(

@@ -1,8 +1,7 @@
-"""``woodpecker export|import`` for one log as a file, and ``backup|restore`` for a whole store."""
+"""``woodpecker export`` and ``import``, for one log as a file."""
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -10,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 
 import typer
 
-from woodpecker.cli.common.exposure import warn_if_readable, warn_of_readable_secret
 from woodpecker.cli.common.output import bytes_text, counted, print_json
 from woodpecker.cli.common.session import Session, run
 from woodpecker.cli.log.logs import Name
@@ -22,15 +20,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 File = Annotated[Path, typer.Argument(metavar="FILE", help="The path of the export.")]
-Directory = Annotated[Path, typer.Argument(metavar="DIR", help="The directory of the backup.")]
 
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
     app.command("export")(export)
     app.command("import")(import_)
-    app.command("backup")(backup)
-    app.command("restore")(restore)
 
 
 def export(
@@ -57,7 +52,7 @@ def export(
 
         return await (await open_log(client, name, "channel describe")).export(str(file))
 
-    _print(session, _copying(session, work), f"exported log {name} to {file}")
+    _print(session, copying(session, work), f"exported log {name} to {file}")
 
 
 def import_(ctx: typer.Context, name: Name, file: File) -> None:
@@ -71,50 +66,7 @@ def import_(ctx: typer.Context, name: Name, file: File) -> None:
     _print(session, session.with_client(work, creates=True), f"imported {file} as log {name}")
 
 
-def backup(ctx: typer.Context, directory: Directory) -> None:
-    """Copy all logs and channels of a store to a new directory.
-
-    The store can stay in use during the backup.
-    """
-    session: Session = ctx.obj
-
-    async def work(client: Client) -> None:
-        from woodpecker.app.backup import back_up
-        from woodpecker.app.backup.index import INDEX
-
-        await back_up(client, directory, reports.take)
-        if await _needs_login(client):
-            warn_if_readable(directory / INDEX, shlex.quote(str(directory)))
-
-    reports = _Reports(session)
-    _copying(session, work)
-    reports.end(f"backed up the store to {directory}")
-
-
-def restore(ctx: typer.Context, directory: Directory) -> None:
-    """Restore all logs and channels of a backup into a new store."""
-    session: Session = ctx.obj
-
-    async def work(client: Client) -> None:
-        from woodpecker.app.backup import restore as restore_all
-
-        await restore_all(client, directory, reports.take)
-        if await _needs_login(client):
-            warn_of_readable_secret(client.environment.catalog.store.url)
-
-    reports = _Reports(session)
-    session.with_client(work, creates=True)
-    reports.end(f"restored {directory}")
-
-
-async def _needs_login(client: Client) -> bool:
-    """Return whether the service admits only users and those who know the cluster's secret."""
-    from woodpecker.app.streaming import access_of
-
-    return not (await access_of(client).load()).is_open
-
-
-def _copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
+def copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
     """Run a copy with a client that can place holds, or with a read-only one if writing is not allowed."""
     from woodpecker.errors import WoodpeckerError
 
@@ -127,25 +79,6 @@ def _copying(session: Session, work: Callable[[Client], Awaitable[T]]) -> T:
             return await work(client)
 
     return run(main())
-
-
-class _Reports:
-    """Reports each log as it finishes. With JSON output, it reports all of them at the end."""
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self._all: dict[str, ExportReport] = {}
-
-    def take(self, name: str, report: ExportReport) -> None:
-        self._all[name] = report
-        if not self._session.is_json:
-            print(f"log {name}: {counted(report.entries, 'entry')}, {bytes_text(report.bytes)}")
-
-    def end(self, done: str) -> None:
-        if self._session.is_json:
-            print_json(self._all)
-        else:
-            print(f"{done}: {counted(len(self._all), 'log')}")
 
 
 def _check(file: Path) -> None:

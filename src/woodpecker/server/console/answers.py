@@ -72,6 +72,7 @@ class Overview(Answer):
 
     ``channels`` counts each channel once, and ``partitions`` counts all their partitions.
     ``cost_per_month`` is in dollars, for the present rate of requests at S3's prices. It is null if requests are free.
+    ``last_backup_at_ms`` is when the last successful backup began, or null if none is recorded.
     """
 
     version: str
@@ -93,6 +94,7 @@ class Overview(Answer):
     cost_per_month: float | None = None
     max_cost_per_month: int | None = None
     partitions: int = 0
+    last_backup_at_ms: int | None = None
 
 
 class Member(Answer):

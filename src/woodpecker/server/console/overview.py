@@ -13,6 +13,7 @@ from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.errors import NotFound, WoodpeckerError
+from woodpecker.metadata.last_backup import load_last_backup
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
@@ -31,6 +32,7 @@ from woodpecker.streaming.requests import (
 
 RECORDS_MS = 10_000.0
 COUNT_MS = 10_000.0
+BACKUP_MS = 60_000.0
 MOST_LOGS = 16  # A sample is enough to find the mode, because all pchannels are created alike.
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 
@@ -38,8 +40,11 @@ _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 async def overview(backend: Backend, _: Asked) -> answers.Overview:
     """Summarize the service: throughput, durability, cost and what needs attention"""
     store = await backend.store()
+    metadata = store.environment.catalog.store
+    backup = await backend.shared("backup", BACKUP_MS, lambda: load_last_backup(metadata))
+    backup_ms = None if backup is None else backup.started_ms
     if not backend.view.has_service:
-        return _of_store(store)
+        return _of_store(store, backup_ms)
     state, journals = await _look(backend, store)
     serving = [each.status for each in state.pchannels if each.status is not None]
     return answers.Overview(
@@ -67,6 +72,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         delivered_s=sum(status.delivered_s for status in serving),
         cost_per_month=None if state.bill is None else round(state.bill.total, 2),
         max_cost_per_month=None if state.bill is None else state.bill.limit or None,
+        last_backup_at_ms=backup_ms,
     )
 
 
@@ -104,7 +110,7 @@ def _by_number(row: answers.Member | answers.Journal | answers.Pchannel) -> str:
     return re.sub(r"\d+", lambda digits: digits[0].zfill(20), row.name)
 
 
-def _of_store(store: Client) -> answers.Overview:
+def _of_store(store: Client, backup_ms: int | None) -> answers.Overview:
     return answers.Overview(
         version=__version__,
         store=store.environment.url,
@@ -120,6 +126,7 @@ def _of_store(store: Client) -> answers.Overview:
         survives=None,
         needs=[],
         counters=None,
+        last_backup_at_ms=backup_ms,
     )
 
 

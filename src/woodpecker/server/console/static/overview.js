@@ -4,7 +4,7 @@ import { html } from "./vendor/htm-preact.js";
 import { usePoll } from "./api.js";
 import { Chart } from "./chart.js";
 import { Command, Facts, State, Text, Trouble } from "./parts.js";
-import { bytes, count, milliseconds, short } from "./text.js";
+import { bytes, count, milliseconds, moment, short } from "./text.js";
 
 const SURVIVES = [
   ["process_dies", "a process crash"],
@@ -128,6 +128,7 @@ const About = ({ found }) => html`<section aria-labelledby="about">
       ["Partitions", found.has_service && count(found.partitions)],
       ["Memory for channels", found.has_service && bytes(found.memory_bytes)],
       ["Cost of requests", found.cost_per_month !== null && cost(found)],
+      ["Last backup", found.last_backup_at_ms !== null && moment(found.last_backup_at_ms)],
       ["Coordinator", found.coordinator],
       ["Mode", found.survives?.modes.join(", ")],
       ["Version", found.version],

@@ -12,6 +12,7 @@ import sys
 
 from woodpecker.testing.internal.model.assignment.cases import ASSIGNMENT
 from woodpecker.testing.internal.model.backup import BACKUP
+from woodpecker.testing.internal.model.backup_place import PLACE
 from woodpecker.testing.internal.model.broadcast.cases import BROADCAST
 from woodpecker.testing.internal.model.cases import Mutant, Part, World, mutant_row, world_row
 from woodpecker.testing.internal.model.checker import Result
@@ -28,7 +29,7 @@ from woodpecker.testing.internal.stream_model.cases import PARTS as STREAM_PARTS
 WORLDS = "| world | states | moves | depth | s | result |\n|---|---|---|---|---|---|"
 MUTANTS = "| rule left out | depth | review | states | harm |\n|---|---|---|---|---|"
 OF_LOGS = (QUORUM, OBJECT, FILE, SPARES, SEGMENTS, MANIFEST)
-OF_CLUSTERS = (JOINING, HEARING, ASSIGNMENT, BROADCAST, BACKUP)
+OF_CLUSTERS = (JOINING, HEARING, ASSIGNMENT, BROADCAST, BACKUP, PLACE)
 PARTS = {part.name: part for part in (*OF_LOGS, *OF_CLUSTERS, *STREAM_PARTS)}
 
 

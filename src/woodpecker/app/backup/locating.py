@@ -1,0 +1,139 @@
+"""Opens the place at a URL, and keeps places and stores apart."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path, PurePosixPath
+
+from woodpecker.app.backup.index import INDEX
+from woodpecker.app.backup.place import Place
+from woodpecker.app.store.directory import OBJECTS_DIR
+from woodpecker.app.store.urls import as_url
+from woodpecker.codec.keys import STORE_MARKER
+from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.host.system import refuse_on_windows
+from woodpecker.runtime.runtime import Runtime, SystemRuntime
+from woodpecker.segments.prefetch import closing
+from woodpecker.storage.base import ObjectStore
+from woodpecker.storage.cloud import CloudObjectStore
+from woodpecker.storage.cloud_config import place_of
+from woodpecker.storage.local import LocalObjectStore
+from woodpecker.storage.url import StoreSettings, parse_store_url
+
+STORAGE_MARKERS = "stores/"
+
+
+@asynccontextmanager
+async def open_place(
+    url: str, *, writes: bool = False, creates: bool = False, runtime: Runtime | None = None
+) -> AsyncIterator[Place]:
+    """Open a place. Its URL takes the same options as that of a store.
+
+    Args:
+        writes: backups will be removed.
+        creates: a backup will be added, so the place need not exist.
+
+    Raises:
+        NotFound: there is no place at this URL.
+        InvalidRequest: the URL is invalid, or a new place would lie inside a store.
+    """
+    settings, runtime = _settings(url), runtime or SystemRuntime()
+    objects = _objects(settings, runtime, read_only=not (writes or creates))
+    try:
+        place = Place(objects, runtime, settings.url)
+        if creates:
+            await _refuse_stores_around(settings, runtime)
+        elif not await place.exists():
+            raise await _no_place(place, settings)
+        yield place
+    finally:
+        await objects.close()
+
+
+def refuse_store_inside(store: str, place: str) -> None:
+    """Raise InvalidRequest if a store at the first URL would lie in the place at the second."""
+    if as_url(store).startswith(("wp:", "memory:")):
+        return
+    inner, outer = (_resolved(parse_store_url(as_url(url))) for url in (store, place))
+    around = [place_of(one, os.environ) for one in _with_parents(inner)]
+    if place_of(outer, os.environ) in around:
+        raise InvalidRequest(
+            f"the store {inner.url} would lie among the backups in {outer.url}: choose another --store"
+        )
+
+
+def _settings(url: str) -> StoreSettings:
+    if as_url(url).lower().startswith(("memory:", "wp:")):
+        raise InvalidRequest(
+            f"{as_url(url).partition(':')[0]}:// cannot hold backups: use a bucket's URL or file:///dir"
+        )
+    return parse_store_url(as_url(url))
+
+
+def _objects(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> ObjectStore:
+    if settings.scheme != "file":
+        return CloudObjectStore(settings, runtime)
+    if not read_only:
+        refuse_on_windows("a place for backups in a directory", "use a bucket, or a plain path")
+    # Unlike in a store, there is no folder in between, so a copy of a bucket's place is a place.
+    return LocalObjectStore(settings.path, runtime, read_only=read_only)
+
+
+async def _no_place(place: Place, settings: StoreSettings) -> NotFound:
+    if settings.scheme == "file" and await place.objects.head(INDEX):
+        return NotFound(
+            f"{place.url} is a single backup: name it by its plain path, {settings.path}"
+        )
+    return NotFound(f"there are no backups at {place.url}: check the URL")
+
+
+async def _refuse_stores_around(settings: StoreSettings, runtime: Runtime) -> None:
+    """Backups that lie in a store would be lost or deleted together with it."""
+    for around in _with_parents(_resolved(settings)):
+        is_store = False
+        # The credentials may be valid only for the place itself.
+        with suppress(OSError, InvalidRequest, NotFound):
+            is_file = around.scheme == "file"
+            is_store = _is_local_store(around) if is_file else await _is_store(around, runtime)
+        if is_store:
+            relation = "is" if around.url == settings.url else f"lies inside {around.url}, which is"
+            raise InvalidRequest(
+                f"{settings.url} {relation} a Woodpecker store: keep backups apart from it, "
+                "preferably in another bucket"
+            )
+
+
+def _is_local_store(settings: StoreSettings) -> bool:
+    objects = Path(settings.path, OBJECTS_DIR)
+    is_storage = any(_is_id(path.name) for path in objects.glob(f"{STORAGE_MARKERS}*"))
+    return is_storage or (objects / STORE_MARKER).is_file()
+
+
+async def _is_store(settings: StoreSettings, runtime: Runtime) -> bool:
+    objects = CloudObjectStore(settings, runtime)
+    try:
+        if await objects.head(STORE_MARKER):
+            return True
+        # A log can keep its segments at another URL than its store's, which is then marked so.
+        async with closing(objects.list(STORAGE_MARKERS)) as pages:
+            page = await anext(pages, None) or ()
+        return any(_is_id(info.key.removeprefix(STORAGE_MARKERS)) for info in page)
+    finally:
+        await objects.close()
+
+
+def _is_id(name: str) -> bool:
+    return len(name) == 32 and not name.strip("0123456789abcdef")
+
+
+def _resolved(settings: StoreSettings) -> StoreSettings:
+    is_file = settings.scheme == "file"
+    return replace(settings, path=os.path.realpath(settings.path)) if is_file else settings
+
+
+def _with_parents(settings: StoreSettings) -> list[StoreSettings]:
+    path = PurePosixPath(settings.path)
+    return [replace(settings, path=str(one) if one.parts else "") for one in (path, *path.parents)]

@@ -1,0 +1,161 @@
+"""Where an export goes: the interface, and the output that writes one file."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO, Self, TypeVar
+
+from woodpecker.codec import export_file as form
+from woodpecker.codec import records
+from woodpecker.codec.block import Buffer
+from woodpecker.codec.checksum import Checksum
+from woodpecker.core.manifest import Segment
+from woodpecker.core.register import Register
+from woodpecker.errors import InvalidRequest
+from woodpecker.host.directories import sync_directory
+from woodpecker.host.syncs import sync_file
+from woodpecker.storage.base import ObjectInfo
+
+WRITE_BYTES = 4 << 20
+
+T = TypeVar("T")
+
+Advance = Callable[[int], None]
+"""A callback that receives the number of bytes that were done since its last call."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Earlier:
+    """An earlier export of the same log: its segments, and the register at its end."""
+
+    segments: tuple[Segment, ...]
+    register: Register
+
+
+class Output(ABC):
+    """Receives the frames of one export. Leaving the context without ``finish`` discards them.
+
+    Attributes:
+        checksum: what the last frame records.
+        size_bytes: the size of the frames so far, including reused ones.
+        earliest: the first seq that can be read from the export.
+        digests: by name, the digest of each object so far.
+        earlier: an export whose blocks this output can reuse.
+    """
+
+    def __init__(self, advance: Advance | None) -> None:
+        self.checksum = Checksum()
+        self.size_bytes = 0
+        self.earliest = 0
+        self.digests: dict[str, str] = {}
+        self.earlier: Earlier | None = None
+        self._advance = advance
+
+    @abstractmethod
+    async def __aenter__(self) -> Self: ...
+
+    @abstractmethod
+    async def __aexit__(self, *exc: object) -> None: ...
+
+    @abstractmethod
+    async def frame(self, kind: bytes, payload: Buffer) -> None:
+        """Append one frame. ``payload`` must not change any more."""
+
+    @abstractmethod
+    async def add_object(self, name: str, info: ObjectInfo, data: Buffer) -> None:
+        """Append an object of a layer above. ``info`` is from the listing of its store."""
+
+    @abstractmethod
+    async def finish(self) -> None:
+        """Complete the export."""
+
+    def reuse_blocks(self, segment_id: int) -> None:
+        """Append the blocks that ``earlier`` has of this segment."""
+        raise AssertionError(f"there is no earlier copy of segment {segment_id}")
+
+    def reuse_object(self, name: str, info: ObjectInfo) -> bool:
+        """Append an object without its being read, and return whether that was possible."""
+        del name, info
+        return False
+
+    def _count(self, size_bytes: int) -> None:
+        self.size_bytes += size_bytes
+        if self._advance is not None:
+            self._advance(size_bytes)
+
+
+class FileOutput(Output):
+    """Buffers and checksums the output, writes it in a thread, and renames the file at the end."""
+
+    def __init__(self, target: Path, advance: Advance | None = None) -> None:
+        super().__init__(advance)
+        self._target = target
+        self._part = target.with_name(target.name + ".part")
+        self._file: BinaryIO | None = None
+        self._pending: list[Buffer] = []
+        self._pending_bytes = 0
+
+    async def __aenter__(self) -> Self:
+        self._file = await _in_thread(self._target, self._create)
+        await self._write(form.MAGIC)
+        return self
+
+    async def __aexit__(self, *exc: object) -> None:
+        if self._file is not None:  # not finished
+            self._file.close()
+            with contextlib.suppress(OSError):
+                self._part.unlink()
+
+    async def frame(self, kind: bytes, payload: Buffer) -> None:
+        await self._write(form.frame(kind, len(payload)))
+        await self._write(payload)
+
+    async def add_object(self, name: str, info: ObjectInfo, data: Buffer) -> None:
+        del info
+        self.digests[name] = records.digest_of(data)
+        await self.frame(form.OBJECT, form.pack_named(name, data))
+
+    async def finish(self) -> None:
+        """Make the file durable and give it its name."""
+        await self._flush()
+        await _in_thread(self._target, self._publish)
+        self._file = None
+
+    def _create(self) -> BinaryIO:
+        if self._target.exists() and not self._target.is_file():
+            raise InvalidRequest(f"{self._target} cannot be written: it is not a regular file")
+        return self._part.open("wb")
+
+    async def _write(self, data: Buffer) -> None:
+        self.checksum.update(data)
+        self._count(len(data))
+        self._pending.append(data)
+        self._pending_bytes += len(data)
+        if self._pending_bytes >= WRITE_BYTES:
+            await self._flush()
+
+    async def _flush(self) -> None:
+        file, pending = self._file, self._pending
+        assert file is not None
+        self._pending, self._pending_bytes = [], 0
+        await _in_thread(self._target, lambda: file.writelines(pending))
+
+    def _publish(self) -> None:
+        assert self._file is not None
+        self._file.flush()
+        sync_file(self._file.fileno())
+        self._file.close()
+        self._part.replace(self._target)
+        sync_directory(self._target.parent)
+
+
+async def _in_thread(path: Path, work: Callable[[], T]) -> T:
+    try:
+        return await asyncio.to_thread(work)
+    except OSError as error:
+        raise InvalidRequest(f"{path} cannot be written: {error.strerror or error}") from error

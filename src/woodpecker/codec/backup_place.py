@@ -1,0 +1,112 @@
+"""The keys and records of a place for backups.
+
+    woodpecker-backups.json    marker record, kind ``backupplace``
+    catalog/<version>          record ``backupcatalog``; the highest version is the current one
+    data/<backup>/<number>     chunk: a recipe, an index, or up to 8 MiB of a log's data
+
+A backup's name is ``<date>-<time>-<number>``, in UTC. Versions have 12 digits, and the numbers of
+chunks 8. No object is ever changed. A reference to a chunk is ``[backup, number, size, digest]``.
+
+The catalog refers to each backup's index. That is the document of ``backup.json`` with the further
+field ``recipes``, which refers to a recipe for each log. A recipe (record ``backuprecipe``) lists
+the frames of the log's export (``codec/export_file.py``), with these differences:
+
+- The BLCK frames of a segment are left out. Its SEGM frame refers to chunks that hold them, cut at
+  any byte.
+- The payload of an OBJC frame is the object's name. The frame refers to chunks with its data.
+- The checksum in TAIL covers only the payloads in the recipe.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+import msgspec
+from msgspec.json import Decoder
+
+from woodpecker.codec import envelope
+from woodpecker.codec.compression import Buffer
+from woodpecker.core.backup_catalog import Catalog, Chunk
+
+MARKER, CATALOG, DATA = "woodpecker-backups.json", "catalog/", "data/"
+CHUNK_BYTES = 8 << 20
+MAX_BYTES = 1 << 30
+
+_VERSION = re.compile(r"catalog/([0-9]{12})")
+_CHUNK = re.compile(r"data/([0-9]{8}-[0-9]{6}-[0-9]+)/([0-9]{8,})")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Version:
+    """One version of the catalog. ``is_copy`` says that the version before holds the same."""
+
+    catalog: Catalog
+    is_copy: bool
+
+
+class Frame(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A frame in a recipe. An object also has its etag in the store, and the digest of its data."""
+
+    kind: str
+    payload: bytes
+    chunks: tuple[Chunk, ...] = ()
+    etag: str = ""
+    digest: str = ""
+
+
+_MARKER_DECODER = Decoder(dict[str, object])
+_VERSION_DECODER = Decoder(Version)
+_RECIPE_DECODER = Decoder(list[Frame])
+
+
+def version_key(number: int) -> str:
+    """The key of one version of the catalog."""
+    return f"{CATALOG}{number:012d}"
+
+
+def parse_version_key(key: str) -> int | None:
+    """Return the number of the version at ``key``, or None for any other key."""
+    found = _VERSION.fullmatch(key)
+    return None if found is None else int(found[1])
+
+
+def chunk_key(chunk: Chunk) -> str:
+    """The key of a chunk."""
+    return f"{DATA}{chunk.backup}/{chunk.number:08d}"
+
+
+def parse_chunk_key(key: str) -> tuple[str, int] | None:
+    """Return the backup and number of the chunk at ``key``, or None for any other key."""
+    found = _CHUNK.fullmatch(key)
+    return None if found is None else (found[1], int(found[2]))
+
+
+def encode_marker() -> bytes:
+    """Encode the marker, which is the same in all places."""
+    return envelope.encode("backupplace", {}, MAX_BYTES)
+
+
+def check_marker(data: Buffer, *, where: str) -> None:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    envelope.decode("backupplace", data, _MARKER_DECODER, MAX_BYTES, where)
+
+
+def encode_version(version: Version) -> bytes:
+    """Encode a version of the catalog."""
+    return envelope.encode("backupcatalog", version, MAX_BYTES)
+
+
+def decode_version(data: Buffer, *, where: str) -> Version:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return envelope.decode("backupcatalog", data, _VERSION_DECODER, MAX_BYTES, where)
+
+
+def encode_recipe(frames: list[Frame]) -> bytes:
+    """Encode the recipe of one log."""
+    return envelope.encode("backuprecipe", frames, MAX_BYTES)
+
+
+def decode_recipe(data: Buffer, *, where: str) -> list[Frame]:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return envelope.decode("backuprecipe", data, _RECIPE_DECODER, MAX_BYTES, where)

@@ -1,0 +1,155 @@
+"""The rules for a place that holds several backups, which share unchanged data.
+
+The catalog says which backups are running and which are finished. It changes in single steps that
+everybody sees in the same order [C240]. Each function that returns a catalog is such a step, and
+repeating it changes nothing.
+
+[C241] A backup enters the catalog before it writes anything. It uses only its own objects and those
+of its base, which was finished at that moment. It finishes when all of them are stored, and only if
+the catalog still lists it as running.
+[C242] A pruning first removes backups from the catalog. It then deletes an object only if, in a
+catalog that it has read, the backup that wrote the object has ended, and neither a finished backup
+nor the base of a running one uses it. No later backup can come to use such an object.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+RENEW_MS = 10 * 60_000
+# A wrong clock can make a pruning give up a live backup. That backup then fails, and harms nothing.
+LASTS_MS = 60 * 60_000
+
+
+class Chunk(NamedTuple):
+    """One object of a place: the backup that wrote it, its number there, its size and XXH3-128."""
+
+    backup: str
+    number: int
+    size: int
+    digest: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finished:
+    """A backup that can be restored.
+
+    Attributes:
+        store_id, source: the id and URL of the store that was copied.
+        bytes: its size, including what it shares with other backups.
+        sent_bytes: what it has added to the place.
+        caveat: why it is not one moment of the service. It is empty if the backup is.
+    """
+
+    name: str
+    store_id: str
+    source: str
+    started_ms: int
+    finished_ms: int
+    logs: int
+    bytes: int
+    sent_bytes: int
+    caveat: str
+    index: Chunk
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Running:
+    """A backup that has begun. ``token`` lets its process recognize it."""
+
+    name: str
+    token: str
+    renewed_ms: int
+    base: Finished | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Catalog:
+    """The backups of a place. ``finished`` is in the order in which they began."""
+
+    next_number: int = 1
+    running: tuple[Running, ...] = ()
+    finished: tuple[Finished, ...] = ()
+
+
+def number_of(name: str) -> int:
+    """Return the number with which a backup's name ends. No two backups of a place share it."""
+    return int(name.rpartition("-")[2])
+
+
+def begin(
+    catalog: Catalog, *, token: str, label: str, store_id: str, now_ms: int, is_full: bool
+) -> Catalog:
+    """Add a running backup, whose base is the newest finished one of the same store [C241]."""
+    if any(one.token == token for one in catalog.running):
+        return catalog
+    bases = [one for one in catalog.finished if one.store_id == store_id and not is_full]
+    new = Running(
+        name=f"{label}-{catalog.next_number}",
+        token=token,
+        renewed_ms=now_ms,
+        base=bases[-1] if bases else None,
+    )
+    return replace(catalog, next_number=catalog.next_number + 1, running=(*catalog.running, new))
+
+
+def renew(catalog: Catalog, name: str, now_ms: int) -> Catalog:
+    """Note that a backup is still running. One that was given up stays so."""
+    running = (
+        replace(one, renewed_ms=now_ms) if one.name == name else one for one in catalog.running
+    )
+    return replace(catalog, running=tuple(running))
+
+
+def finish(catalog: Catalog, backup: Finished) -> Catalog:
+    """List a backup as finished, unless it was given up [C241]."""
+    if not is_running(catalog, backup.name):
+        return catalog
+    finished = sorted((*catalog.finished, backup), key=lambda one: number_of(one.name))
+    return replace(give_up(catalog, backup.name), finished=tuple(finished))
+
+
+def give_up(catalog: Catalog, name: str) -> Catalog:
+    """End a running backup without a result."""
+    return replace(catalog, running=tuple(one for one in catalog.running if one.name != name))
+
+
+def remove(catalog: Catalog, names: Container[str], now_ms: int) -> Catalog:
+    """Remove these finished backups, and give up the running ones that have stopped responding."""
+    return replace(
+        catalog,
+        running=tuple(one for one in catalog.running if now_ms - one.renewed_ms < LASTS_MS),
+        finished=tuple(one for one in catalog.finished if one.name not in names),
+    )
+
+
+def beyond(catalog: Catalog, keep: int) -> list[str]:
+    """Name the backups that are not among the newest ``keep`` of their store.
+
+    Stores count separately, so that backups of a new, empty store never displace a lost store's.
+    """
+    seen, names = Counter[str](), []
+    for one in reversed(catalog.finished):
+        seen[one.store_id] += 1
+        if seen[one.store_id] > keep:
+            names.append(one.name)
+    return names[::-1]
+
+
+def is_running(catalog: Catalog, name: str) -> bool:
+    """Whether the backup has begun, and has neither finished nor been given up."""
+    return any(one.name == name for one in catalog.running)
+
+
+def in_use(catalog: Catalog) -> list[Finished]:
+    """Return the backups whose objects must stay: the finished ones and the bases [C242]."""
+    bases = [one.base for one in catalog.running if one.base is not None]
+    return list(dict.fromkeys([*catalog.finished, *bases]))
+
+
+def has_ended(catalog: Catalog, name: str) -> bool:
+    """Whether the objects that this backup wrote may be deleted unless they are in use [C242]."""
+    return number_of(name) < catalog.next_number and not is_running(catalog, name)

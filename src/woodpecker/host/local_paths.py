@@ -1,0 +1,33 @@
+"""Tells the names of local files from URLs, which the system would take for odd relative paths."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+
+from woodpecker.errors import InvalidRequest
+
+# ``Path`` turns two slashes into one, and on Windows into a backslash. One letter is a drive.
+_SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]+):(//|[/\\])")
+_KNOWN = {"file", "memory", "s3", "s3a", "gs", "gcs", "az", "abfs", "abfss", "oss", "cos", "wp",
+          "etcd", "http", "https", "ftp", "sftp", "hdfs"}  # fmt: skip
+
+
+def scheme_of(path: str | os.PathLike[str]) -> str:
+    """Return the scheme if this is a URL, or was one before it became a ``Path``. Otherwise ""."""
+    found = _SCHEME.match(os.fspath(path))
+    return found[1] if found and (found[2] == "//" or found[1].lower() in _KNOWN) else ""
+
+
+def local_path(path: str | os.PathLike[str], what: str) -> Path:
+    """Return the path of a local file or directory.
+
+    Args:
+        what: names the argument in the error, which does not repeat the URL and its secrets.
+
+    Raises: InvalidRequest: it is a URL.
+    """
+    if scheme := scheme_of(path):
+        raise InvalidRequest(f"{what} needs a local path, not a URL ({scheme}://...)")
+    return Path(path)

@@ -1,0 +1,159 @@
+"""The commands for places, and what all commands do with a URL where a local path belongs."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from pathlib import Path
+
+import pytest
+from tests.unit.cli.kit import Cli
+
+import woodpecker as wp
+from woodpecker.app import backup
+from woodpecker.app.backup import planning
+from woodpecker.cli.common.progress import Progress
+
+URL = "s3://backups/wal?endpoint=http://127.0.0.1:1&access_key_id=id&secret_access_key=hush"
+
+
+@pytest.fixture
+def cli(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    cli = Cli(str(tmp_path / "store"))
+    cli.ok("log", "create", "log")
+    cli.ok("append", "log", "--entry", "one")
+    return cli
+
+
+def test_the_life_of_a_place(cli, tmp_path):
+    place, anybody = (tmp_path / "place").as_uri(), Cli(None)
+    first = cli.json("backup", place)["backup"]["name"]
+    cli.ok("append", "log", "--entry", "two")
+    assert b"sent " in cli.ok("backup", place)
+    listed = anybody.json("backups", "list", place)
+    assert [(one["name"] == first, one["logs"]) for one in listed] == [(True, 1), (False, 1)]
+    assert first.encode() in anybody.ok("backups", "list", place)
+    assert cli.json("status")["last_backup_at_ms"] == listed[1]["started_at_ms"]
+    assert b"last backup" in cli.ok("status")
+    for flags, entries in ((("--name", first), b"one\n"), ((), b"one\ntwo\n")):
+        new = Cli(str(tmp_path / f"new{len(flags)}"))
+        new.ok("restore", place, *flags)
+        assert new.ok("read", "log") == entries
+        assert new.json("status")["last_backup_at_ms"] is None
+    assert cli.json("backup", place, "--keep", "2")["pruned"]["removed"] == [first]
+    assert anybody.json("backups", "delete", place, listed[1]["name"])["objects"] > 0
+    assert anybody.json("backups", "prune", place) == {"removed": [], "objects": 0, "bytes": 0}
+    assert anybody.json("backups", "verify", place)["damage"] == []
+    lost = tmp_path / "place" / "data" / first / "00000000"
+    lost.unlink()
+    assert str(lost) in anybody.fails(14, "backups", "verify", place)
+    assert str(lost) in Cli(str(tmp_path / "last")).fails(14, "restore", place)
+
+
+def test_a_caveat_is_shown_by_every_command(cli, tmp_path, monkeypatch):
+    async def records(plan):
+        plan.caveat = "It may be inexact."
+        return await plain(plan)
+
+    plain, place = planning.Plan.records, (tmp_path / "place").as_uri()
+    monkeypatch.setattr(planning.Plan, "records", records)
+    for number, where in enumerate((place, "single")):
+        for done in (cli("backup", where), Cli(f"new{number}")("restore", where)):
+            assert (done.exit_code, done.stderr) == (0, "woodpecker: warning: It may be inexact.\n")
+    assert b"It may be inexact." in Cli(None).ok("backups", "list", place)
+    assert Cli(None).json("backups", "list", place)[0]["caveat"] == "It may be inexact."
+
+
+def test_places_stores_and_single_backups_are_kept_apart(cli, tmp_path):
+    place, single, store = (tmp_path / name for name in ("place", "single", "store"))
+    cli.ok("backup", place.as_uri())
+    cli.ok("backup", "single")
+    (tmp_path / "link").symlink_to(store)
+    for inside in (
+        store,
+        store / "backups",
+        store / "objects" / "a" / "b",
+        tmp_path / "link" / "a",
+    ):
+        assert "Woodpecker store" in cli.fails(3, "backup", inside.as_uri())
+    assert "not empty" in cli.fails(3, "backup", single.as_uri())
+    assert "not empty" in cli.fails(3, "backup", tmp_path.as_uri())
+    assert "cannot hold backups" in cli.fails(3, "backup", "memory://")
+    assert "not empty" in Cli(str(place)).fails(3, "log", "create", "log")
+    assert "among the backups" in Cli(str(place / "new")).fails(3, "restore", place.as_uri())
+    assert place.as_uri() in cli.fails(3, "backup", "place")
+    assert place.as_uri() in Cli("other").fails(3, "restore", "place")
+    assert "file://" in cli.fails(3, "backup", "other", "--keep", "2")
+    assert "file://" in cli.fails(3, "restore", "single", "--name", "x")
+    new = Cli("new")
+    assert "plain path" in new.fails(4, "restore", single.as_uri())
+    assert "no backups" in new.fails(4, "restore", store.as_uri())
+    assert "no backups" in new.fails(4, "restore", (tmp_path / "typo").as_uri())
+    assert "no backup 'x'" in new.fails(4, "restore", place.as_uri(), "--name", "x")
+    assert not any((tmp_path / name).exists() for name in ("new", "typo", "place/new"))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "export log URL", "import copy URL", "append log URL", "produce channel URL",
+        "up --advertise 127.0.0.1 --dir URL", "logstore serve --dir URL", "dev cluster --dir URL",
+        "up --secret-file URL", "node serve --tls-ca URL", "log list --buffer URL",
+        "mirror run --client-config URL", "bench open --json URL", "bench open --plot URL",
+        "bench open --compare URL", "bench guard --baseline URL",
+    ],
+)  # fmt: skip
+def test_no_command_takes_a_url_for_a_local_path(cli, tmp_path, command):
+    error = cli.fails(3, *(URL if word == "URL" else word for word in command.split()))
+    assert "local" in error
+    assert "hush" not in error
+    assert [path.name for path in tmp_path.iterdir() if ":" in path.name] == []
+
+
+@pytest.mark.parametrize(
+    "words", [("backup", "list", URL), ("backup", URL, "--kep", "2"), ("backups", URL)]
+)
+def test_a_usage_error_does_not_repeat_a_secret(cli, words):
+    assert "hush" not in cli.fails(2, *words)
+
+
+def test_no_function_takes_a_url_for_a_local_path(cli, tmp_path):
+    async def try_all(url):
+        async with wp.connect(cli.store) as store:
+            log = await store.open_log("log")
+            for call in (
+                log.export(url),
+                store.import_log("copy", url),
+                backup.back_up(store, Path(url), print),
+                backup.restore(store, Path(url), print),
+            ):
+                with pytest.raises(wp.InvalidRequest, match="not a URL"):
+                    await call
+        for options in ({"url": Path(url)}, {"url": "memory://", "secret_file": url}):
+            with pytest.raises(wp.InvalidRequest, match="not a URL"):
+                wp.connect(**options)
+
+    for url in (URL, "file:///tmp/x"):
+        asyncio.run(try_all(url))
+    assert [path.name for path in tmp_path.iterdir() if ":" in path.name] == []
+
+
+def test_a_backup_that_an_earlier_version_put_into_a_folder_named_s3_is_restored(cli, tmp_path):
+    cli.ok("backup", str(tmp_path / "s3:" / "backups"))
+    Cli("new").ok("restore", "./s3:/backups")
+    assert Cli("new").ok("read", "log") == b"one\n"
+
+
+def test_the_bar_shows_the_total_and_leaves_stdout_to_the_results(capsys, monkeypatch):
+    class Terminal(io.StringIO):
+        def isatty(self):
+            return True
+
+    monkeypatch.setenv("TERM", "xterm")
+    with Progress(None, terminal := Terminal()) as progress:
+        progress.expect(4_000_000)
+        progress.advance(1_000_000)
+        progress.print("log a")
+    assert "1.0/4.0 MB" in terminal.getvalue()
+    assert capsys.readouterr().out == "log a\n"
