@@ -65,6 +65,7 @@ def create(day):
     with refused(Reason.EXISTS):
         day.client.create(TOPIC, day.topic)
     assert day.client.consume(TOPIC) == []
+    day.shell.run("channel", "alter", TOPIC, "--protected")
 
 
 def produce_and_consume(day):
@@ -155,6 +156,9 @@ def delete(day):
     for position in day.positions:
         position.delete(day.client)
         assert position.lags(day.client) == {}
+    with refused(Reason.DENIED):
+        day.client.delete(TOPIC)
+    day.shell.run("channel", "alter", TOPIC, "--no-protected")
     day.client.delete(TOPIC)
     assert day.client.topics() == [NEIGHBOUR]
     with refused(Reason.NOT_FOUND):

@@ -203,6 +203,11 @@ class Recreate(Step):
 
     async def run(self, trial):
         deleted, has_group_moved = trial.old_handle, trial.reference.has_group_moved
+        if trial.reference.is_protected:
+            with suppress(wp.InvalidRequest):
+                await trial.client.delete_channel(NAME)
+                require(False, "a protected channel is deleted", NAME)
+            await trial.client.alter_channel(NAME, protected=False)
         await trial.client.delete_channel(NAME)
         await trial.stop_application()
         await self.create(trial)
@@ -215,6 +220,16 @@ class Recreate(Step):
 
     async def create(self, trial):
         await trial.create_channel(self.partitions)
+
+
+class Protect(Step):
+    """Protects the channel. The next step that deletes it checks that."""
+
+    weight = 0
+
+    async def run(self, trial):
+        await trial.client.alter_channel(NAME, protected=True)
+        trial.reference.is_protected = True
 
 
 def note_leader_change(trial):

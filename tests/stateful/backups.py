@@ -183,6 +183,9 @@ class BusyBackUp(Step):
             count = held.index(False) if False in held else len(held)
             later = [(at, relay.made[at]) for at in range(count, len(held)) if held[at]]
             missing = f"{relay.made[count : count + 1]} {count} is missing before {later}"
+            lacks_result = relay.made[count : count + 1] == ["send"]
+            is_job_lost = lacks_result and any(kind == "finish" for _, kind in later)
+            require(not is_job_lost, "a backup has a finished job without its result", missing)
             require(not later, "a backup has an effect without its cause", missing)
             require(count >= began, "a backup lacks what was confirmed before it", count)
             trial.coverage["backups in the middle of a relay"] += count < len(held)

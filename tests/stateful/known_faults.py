@@ -46,8 +46,8 @@ FAULTS_OF_6B252928 = {
         r"BusyBackUp\([^)]*survivor=",
     ),
     "A job is restored as finished, and its result is missing": (
-        r"a backup has an effect without its cause",
-        r"BusyBackUp\((?![^)]*changes=)",
+        r"a backup has a finished job without its result",
+        r"BusyBackUp\([^)]*slow_ms=",
     ),
 }
 FAULTS = {"27bd2caa": FAULTS_OF_27BD2CAA, "6b252928": FAULTS_OF_6B252928}

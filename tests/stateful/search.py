@@ -12,7 +12,7 @@ from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.stateful.administration import Wait
+from tests.stateful.administration import Protect, Wait
 from tests.stateful.backups import with_busy_backup
 from tests.stateful.cluster import without_threads_and_sockets
 from tests.stateful.mirroring import with_mirror
@@ -49,7 +49,7 @@ def draw(seed, *, new_features=True):
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
     In every fourth seed the channel begins as a mirror, every third one splits logs, and every
-    fifth one makes a backup under load, unless ``new_features`` is false.
+    fifth one makes a backup under load or protects it, unless ``new_features`` is false.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -75,6 +75,8 @@ def draw(seed, *, new_features=True):
         middle = with_splits(middle, rng)
     if new_features and seed % 5 == 2:
         middle = with_busy_backup(middle, rng)
+    if new_features and seed % 5 == 4:
+        middle.insert(0, Protect)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)

@@ -35,6 +35,7 @@ PARTS = (
     "distant_kafka",
     "restart",
     "rebalance",
+    "backup_pause",
     "transactions",
     "archiving",
     "compaction",

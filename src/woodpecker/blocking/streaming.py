@@ -349,6 +349,7 @@ class StreamingClient(Shown, Handle):
         own_log: bool = False,
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
+        protected: bool = False,
     ) -> list[Channel]:
         """Create many channels. See ``woodpecker.streaming.StreamingClient.create_channels``."""
         work = self._inner.create_channels(
@@ -360,6 +361,7 @@ class StreamingClient(Shown, Handle):
             own_log=own_log,
             compact=compact,
             retention_bytes=retention_bytes,
+            protected=protected,
         )
         return [Channel(made, self._portal) for made in self._portal.call(work)]
 
@@ -419,6 +421,11 @@ class Channel(Shown):
     def compaction(self) -> Compaction | None:
         """The compaction settings, or None if the channel is not compacted."""
         return self._inner.compaction
+
+    @property
+    def protected(self) -> bool:
+        """Whether the service refuses to delete the channel."""
+        return self._inner.protected
 
     @property
     def vcid(self) -> int:

@@ -15,6 +15,7 @@ from enum import IntEnum, StrEnum
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.kafka.ports import BatchRules, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (
     ACTIVE_PREFIX,
     LONG_MAX,
@@ -46,7 +47,7 @@ BEFORE_MS = "message.timestamp.before.max.ms"
 OWN_LOG = "woodpecker.own.log"
 # Release 81fc9c8 stored these and ignored them, so they apply only once they are set again.
 BATCH_SETTINGS = frozenset({MAX_BYTES, TIME_TYPE, AFTER_MS, BEFORE_MS})
-NEED_ACTIVATION = BATCH_SETTINGS.union(POLICY_SETTINGS)
+NEED_ACTIVATION = BATCH_SETTINGS.union(POLICY_SETTINGS, [PROTECTED])
 INACTIVE = (
     "it was stored without being applied; `woodpecker cluster upgrade --apply-stored-settings` "
     "applies it"
@@ -125,6 +126,7 @@ SETTINGS = {
     AFTER_MS: Setting(_APPLIED, Type.LONG, str(AHEAD_MS)),
     BEFORE_MS: Setting(_APPLIED, Type.LONG, str(LONG_MAX)),
     OWN_LOG: Setting(_APPLIED, Type.BOOLEAN),
+    PROTECTED: Setting(_APPLIED, Type.BOOLEAN),
     RETENTION_BYTES: Setting(_APPLIED, Type.LONG, "-1", least=-LONG_MAX - 1),
     DELETE_RETENTION: Setting(_APPLIED, Type.LONG, "86400000"),
     MAX_LAG: Setting(_APPLIED, Type.LONG, str(LONG_MAX), least=1),

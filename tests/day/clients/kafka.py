@@ -31,6 +31,7 @@ from tests.day.clients.base import TIMEOUT_S, Client, Reason, Refused
 REASONS = {
     KafkaError._AUTHENTICATION: Reason.DENIED,
     KafkaError.TOPIC_AUTHORIZATION_FAILED: Reason.DENIED,
+    KafkaError.TOPIC_DELETION_DISABLED: Reason.DENIED,
     KafkaError.GROUP_AUTHORIZATION_FAILED: Reason.DENIED,
     KafkaError.CLUSTER_AUTHORIZATION_FAILED: Reason.DENIED,
     KafkaError.UNKNOWN_TOPIC_OR_PART: Reason.NOT_FOUND,

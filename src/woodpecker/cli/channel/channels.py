@@ -38,8 +38,23 @@ ChannelName = Annotated[
     typer.Argument(metavar="NAME", help="The name of the channel.", autocompletion=channel_names),
 ]
 PAGE = 1000
-ALTERED = ("name", "partitions", "retention_age_s", "retention_bytes", "compaction", "attributes")
-SETTINGS = ("retention_age_s", "retention_bytes", "compaction", "attributes", "own_log")
+ALTERED = (
+    "name",
+    "partitions",
+    "retention_age_s",
+    "retention_bytes",
+    "compaction",
+    "attributes",
+    "protected",
+)
+SETTINGS = (
+    "retention_age_s",
+    "retention_bytes",
+    "compaction",
+    "attributes",
+    "own_log",
+    "protected",
+)
 WITHHELD = "withheld, because you lack the ACL describe-configs on this topic"
 MOST_READ = 20  # bytes of log for each byte of the channel, before a log of its own is advised
 
@@ -70,6 +85,14 @@ OwnLog = Annotated[
     typer.Option(
         "--own-log",
         help="Give each partition its own log instead of a shared one. This suits large channels.",
+    ),
+]
+Protected = Annotated[
+    bool | None,
+    typer.Option(
+        "--protected/--no-protected",
+        help="Refuse to delete the channel, until --no-protected allows it again.",
+        show_default=False,
     ),
 ]
 
@@ -110,6 +133,7 @@ def create(
     max_compaction_lag_ms: policy.MaxLag = None,
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
+    protected: Protected = None,
 ) -> None:
     """Create one or more channels."""
     session: Session = ctx.obj
@@ -131,6 +155,7 @@ def create(
         "own_log": own_log,
         "compact": compaction or False,
         "retention_bytes": retention_bytes,
+        "protected": bool(protected),
     }
 
     async def work(client: StreamingClient) -> None:
@@ -154,6 +179,7 @@ def _differences(channel: ClientChannel, wanted: dict[str, Any]) -> dict[str, bo
         "retention_bytes": wanted["retention_bytes"] not in (None, channel.retention_bytes or 0),
         "attribute": not wanted["attributes"].items() <= channel.attributes.items(),
         "own_log": wanted["own_log"] and not channel.own_log,
+        "protected": wanted["protected"] and not channel.protected,
     }
 
 
@@ -212,6 +238,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
     async def work(admin: AdminClient) -> dict[str, Any]:
         from woodpecker.kafka.topic_settings import caveats_of
         from woodpecker.streaming.client.policy import compaction_of
+        from woodpecker.streaming.core.channels.protection import is_protected
         from woodpecker.streaming.core.mirror.source import source_of
         from woodpecker.streaming.requests import ListCursors
 
@@ -224,6 +251,7 @@ def describe(ctx: typer.Context, name: ChannelName) -> None:
         return {
             **_facts(info),
             "compaction": compaction_of(info),
+            "protected": is_protected(info.attributes),
             "mirror": None if source is None else asdict(source),
             "not_enforced": caveats_of(info),
             "read_point": {"seq": place.seq, "tick": place.tick, "term": place.term},
@@ -318,6 +346,7 @@ def alter(
     max_compaction_lag_ms: policy.MaxLag = None,
     min_cleanable_dirty_ratio: policy.DirtyRatio = None,
     delete_retention_ms: policy.DeleteRetention = None,
+    protected: Protected = None,
 ) -> None:
     """Change the settings of a channel.
 
@@ -332,10 +361,12 @@ def alter(
         min_cleanable_dirty_ratio,
         delete_retention_ms,
     )
-    if {partitions, retention_age_s, retention_bytes, compact} == {None} and not attributes:
+    if {partitions, retention_age_s, retention_bytes, compact, protected} == {
+        None
+    } and not attributes:
         raise InvalidRequest(
-            "nothing to change: give --partitions, --retention-age-s, --retention-bytes, --compact "
-            "or --attribute"
+            "nothing to change: give --partitions, --retention-age-s, --retention-bytes, --compact, "
+            "--protected or --attribute"
         )
 
     async def work(client: StreamingClient) -> None:
@@ -346,6 +377,7 @@ def alter(
             attributes=attributes,
             compact=compaction,
             retention_bytes=retention_bytes,
+            protected=protected,
         )
         facts = {field: getattr(channel, field) for field in ALTERED}
         if channel.settings_withheld:

@@ -41,6 +41,7 @@ from woodpecker.kafka.wire.topics_api import (
 )
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.protection import PROTECTED
 
 NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
@@ -292,7 +293,10 @@ async def _delete(context: RequestContext, name: str) -> None:
     # Kafka reports a missing topic before a missing ACL. The deletion itself checks that ACL.
     if not permissions_of(context).has_only_acls:
         check(context, Action.DELETE, name)
-    await permitted_topic(context, Action.SEE, name)
+    topic = await permitted_topic(context, Action.SEE, name)
+    # The coordinator would refuse too, but with an error code that explains nothing.
+    if PROTECTED in topic.active and topic.settings[PROTECTED].strip().lower() == "true":
+        raise KafkaRefusal(Error.TOPIC_DELETION_DISABLED, f"topic {name!r} is protected")
     await context.topics.delete(name)
 
 

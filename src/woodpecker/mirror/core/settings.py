@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from woodpecker.kafka.topic_settings import AFTER_MS, BEFORE_MS, OWN_LOG, SETTINGS, Effect, caveats
 from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import POLICY, policy_words
 from woodpecker.streaming.core.channels.topic_policy import DELETE_RETENTION
 
@@ -50,5 +51,6 @@ def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
 
 def changes(stored: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str | None]:
     """Return the settings that must change in an existing topic. None removes one."""
-    names = [name for name in {**stored, **wanted} if name != OWN_LOG]
+    # The copy keeps the layout and the protection that it has, whatever the source has now.
+    names = [name for name in {**stored, **wanted} if name not in (OWN_LOG, PROTECTED)]
     return {name: wanted.get(name) for name in names if stored.get(name) != wanted.get(name)}

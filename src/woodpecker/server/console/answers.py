@@ -171,6 +171,7 @@ class Channel(Answer):
     retention_bytes: int | None
     mirror_of: str | None = None
     settings_withheld: bool = False
+    protected: bool = False
 
 
 class Channels(Answer):

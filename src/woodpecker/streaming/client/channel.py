@@ -45,6 +45,7 @@ from woodpecker.streaming.client.write.partitioned import (
     PartitionedProducer,
 )
 from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -135,6 +136,14 @@ class Channel(ChannelAdmin):
         Get this from a handle to the whole channel, not from a handle to one partition.
         """
         return policy_of(self._info.attributes).retention_bytes
+
+    @property
+    def protected(self) -> bool:
+        """Whether the service refuses to delete the channel.
+
+        Get this from a handle to the whole channel, not from a handle to one partition.
+        """
+        return is_protected(self._info.attributes)
 
     def __repr__(self) -> str:
         return f"<Channel {self.name!r}, number {self.vcid} on {self.pchannel}>"

@@ -23,6 +23,7 @@ from woodpecker.streaming.client.policy import (
     as_attributes,
     check_applied,
     checked_amount,
+    protection_in,
     settings_in,
 )
 from woodpecker.streaming.core.values import Position
@@ -148,6 +149,7 @@ class StreamingClient:
         own_log: bool = False,
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
+        protected: bool = False,
     ) -> Channel:
         """Create a channel and return it.
 
@@ -165,6 +167,7 @@ class StreamingClient:
             compact: Keep only the newest message of each key, and refuse messages without a key.
                 Pass a ``Compaction`` to change the default settings.
             retention_bytes: The size of a partition above which its oldest messages are removed.
+            protected: Refuse to delete the channel until ``alter_channel`` turns this off.
         Raises:
             AlreadyExists: The channel exists, and ``exist_ok`` is false.
             InvalidRequest: The name or an option is invalid.
@@ -178,7 +181,11 @@ class StreamingClient:
             request=self._env.runtime.token(),
             exist_ok=exist_ok,
             retention_age_s=_age(retention_age_s),
-            attributes=(*_texts(attributes or {}), *as_attributes(settings)),
+            attributes=(
+                *_texts(attributes or {}),
+                *as_attributes(settings),
+                *protection_in(protected or None),
+            ),
             partitions=partitions,
             own_log=own_log,
             compact=bool(compact),
@@ -196,7 +203,7 @@ class StreamingClient:
                 return await self.open_channel(name)
             raise
         if not exist_ok:
-            check_applied(info, compact, retention_bytes)
+            check_applied(info, compact, retention_bytes, protected=protected)
         return self._handle(name, await partitions_of(self._env, info), announcements)
 
     async def create_channels(
@@ -210,6 +217,7 @@ class StreamingClient:
         own_log: bool = False,
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
+        protected: bool = False,
     ) -> list[Channel]:
         """Create many channels concurrently, and return them in the order of ``names``.
 
@@ -236,6 +244,7 @@ class StreamingClient:
                     own_log=own_log,
                     compact=compact,
                     retention_bytes=retention_bytes,
+                    protected=protected,
                 )
 
         spawn = self._env.runtime.spawn
@@ -270,6 +279,7 @@ class StreamingClient:
         attributes: dict[str, str] | None = None,
         compact: bool | Compaction | None = None,
         retention_bytes: int | None = None,
+        protected: bool | None = None,
     ) -> Channel:
         """Change the given options of a channel, and return a new handle to it.
 
@@ -282,6 +292,7 @@ class StreamingClient:
             attributes: The attributes to add or replace. The others are kept.
             compact: Turn compaction on or off. This does not change retention by age or size.
             retention_bytes: The size limit of each partition. 0 removes the limit.
+            protected: Turn the protection against deleting the channel on or off.
         Raises:
             InvalidRequest: An option is invalid.
             NotFound: There is no such channel.
@@ -294,14 +305,18 @@ class StreamingClient:
             name=check_name(name, "channel"),
             partitions=partitions,
             retention_age_s=0 if retention_age_s == 0 else _age(retention_age_s),
-            attributes=(*_texts(attributes or {}), *as_attributes(settings)),
+            attributes=(
+                *_texts(attributes or {}),
+                *as_attributes(settings),
+                *protection_in(protected),
+            ),
             compact=None if compact is None else bool(compact),
             retention_bytes=checked_amount("retention_bytes", retention_bytes),
             activate=tuple(settings),
         )
         announcements = self._layouts.announcements
         info = await ask_coordinator(self._env, request, f"alter channel {name!r}")
-        check_applied(info, compact, retention_bytes)
+        check_applied(info, compact, retention_bytes, protected=protected)
         found = await partitions_of(self._env, info)
         if partitions is not None:
             self._layouts.extend(found)
@@ -336,6 +351,7 @@ class StreamingClient:
 
         Raises:
             NotFound: There is no such channel, and ``missing_ok`` is false.
+            InvalidRequest: The channel is protected.
             Unavailable: The service is unreachable.
             OutcomeUnknown: The channel may have been deleted. Repeat the call with
                 ``missing_ok=True``.

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.channels import topic_policy
+from woodpecker.streaming.core.channels.protection import PROTECTED, is_protected
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, PREFIX, Attributes
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
@@ -62,6 +63,13 @@ def settings_in(compact: object) -> dict[str, str]:
     return {name: str(value) for name, value in values.items() if value is not None}
 
 
+def protection_in(protected: object) -> Attributes:
+    """Return the attribute for the option ``protected``. Raises: InvalidRequest."""
+    if protected is not None and not isinstance(protected, bool):
+        raise InvalidRequest(f"protected={protected!r}: give True or False")
+    return () if protected is None else as_attributes({PROTECTED: str(protected).lower()})
+
+
 def as_attributes(settings: dict[str, str]) -> Attributes:
     """Return the attributes in which these settings are stored."""
     return tuple((PREFIX + name, value) for name, value in settings.items())
@@ -80,13 +88,19 @@ def compaction_of(info: ChannelInfo) -> Compaction | None:
     )
 
 
-def check_applied(info: ChannelInfo, compact: object, retention_bytes: int | None) -> None:
+def check_applied(
+    info: ChannelInfo, compact: object, retention_bytes: int | None, *, protected: bool | None
+) -> None:
     """Raise InvalidRequest if the coordinator is so old that it ignored an option."""
     if info.settings_withheld:
         return
     policy = topic_policy.policy_of(info.attributes)
-    if (compact and not policy.compact) or (retention_bytes and policy.retention_bytes is None):
-        name = "compact" if compact else "retention_bytes"
+    ignored = {
+        "compact": compact and not policy.compact,
+        "retention_bytes": retention_bytes and policy.retention_bytes is None,
+        "protected": protected and not is_protected(info.attributes),
+    }
+    if name := next(filter(ignored.get, ignored), None):
         raise InvalidRequest(
             f"channel {info.name!r} exists, but the service is too old to apply {name}: upgrade its "
             "members, run `woodpecker cluster upgrade`, and alter the channel"

@@ -33,6 +33,7 @@ from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.channels.catalog import placeholder
 from woodpecker.streaming.core.channels.default_retention import following, without_mark
 from woodpecker.streaming.core.channels.inheritance import needs_cover
+from woodpecker.streaming.core.channels.protection import check_deletable
 from woodpecker.streaming.core.channels.topic_attributes import needs_repair, repaired
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.mirror.source import begins_mirrored
@@ -280,7 +281,8 @@ class ChannelManager:
         """Delete the channel. Deleting it again succeeds.
 
         Raises:
-            Refused: NOT_FOUND. UNKNOWN if the deletion has begun and will be finished.
+            Refused: NOT_FOUND. INVALID if it is protected. UNKNOWN if the deletion has begun and
+                will be finished.
             Unavailable: nothing was done.
         """
         seen = await self.catalog.load(request.name)
@@ -308,6 +310,7 @@ class ChannelManager:
                 return before or VchannelRecord(
                     name=name, vcid=vcid, pchannel="", state=Life.DELETED
                 )
+            check_deletable(name, before.attributes)
             return replace(before, state=Life.DELETING, deletion=deletion)
 
         self._unfinished[name] = None

@@ -11,6 +11,7 @@ from woodpecker.streaming.codec.policy import encode_policy
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE
 from woodpecker.streaming.core.archive.records import Policy
+from woodpecker.streaming.core.channels.protection import PROTECTED, activated
 from woodpecker.streaming.core.channels.topic_attributes import PREFIX, Attributes
 from woodpecker.streaming.core.channels.topic_policy import (
     MAX_LAG,
@@ -40,6 +41,9 @@ async def allowed_by_level(records: StreamRecords, request: Request) -> Request:
     """
     if request.retention_bytes is not None and request.retention_bytes < 0:
         raise _invalid(f"retention_bytes is {request.retention_bytes}: give a size, or 0 for none")
+    if PREFIX + PROTECTED in dict(request.attributes):
+        attributes = activated(request.attributes, await find_level(records))
+        request = replace(request, attributes=attributes)
     native = [name for name in ("compact", "retention_bytes") if getattr(request, name)]
     if not (native or request.activate) or await find_level(records) >= ARCHIVE:
         return request

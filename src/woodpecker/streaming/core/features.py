@@ -42,6 +42,7 @@ BOUNDED_DELETIONS = 5
 INDEXED_SEGMENTS = 5
 MIRRORS = 5
 SPLITS = 5
+PROTECTION = 6
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

@@ -59,6 +59,7 @@ export function ChannelPage({ name, part = "" }) {
         ["Partitions", html`<a href=${channelLink(name, "partitions")}>${count(found.channel.partitions)}</a>`],
         ["Read-only mirror of", found.channel.mirror_of && html`<${Text} value=${found.channel.mirror_of} />`],
         ["Retention", kept(found.channel)],
+        ["Protection", found.channel.protected && "cannot be deleted"],
         ["Leader", isSingle && found.member],
         ["Size", isSingle && bytes(found.stored_bytes)],
         [

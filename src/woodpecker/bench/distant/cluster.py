@@ -1,0 +1,68 @@
+"""Three real members whose messages and metadata are in a distant bucket."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from urllib.request import ProxyHandler, build_opener
+
+from woodpecker.bench.distant.server import distant_store
+from woodpecker.bench.distant.steady import PATIENCE_S, wait_until
+from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, serving
+from woodpecker.errors import Unavailable
+
+MEMBERS = 3
+
+
+class DistantMember:
+    """One member's command line, and its process while it runs."""
+
+    def __init__(self, store: str, directory: Path) -> None:
+        directory.mkdir()
+        self.kafka = f"{HOST}:{free_port()}"
+        self._http_port = free_port()
+        self._log = directory / "member.log"
+        self._running = AsyncExitStack()
+        self._argv = [
+            sys.executable, "-m", "woodpecker", "up", "--store", store,
+            "--dir", str(directory / "journal"), "--advertise", HOST, "--port", str(free_port()),
+            "--journal-port", str(free_port()), "--kafka", self.kafka,
+            "--http", f"{HOST}:{self._http_port}",
+        ]  # fmt: skip
+
+    async def start(self) -> None:
+        """Start the process, and wait for its readiness probe as Kubernetes does."""
+        server = serving(self._argv, self._http_port, self._log)
+        process = await self._running.enter_async_context(server)
+        await wait_until(
+            lambda: process.returncode is not None or self._is_ready(), "no member is ready"
+        )
+        if process.returncode is not None:
+            raise Unavailable(f"a member has exited: {self._log.read_text()[-TAIL_BYTES:]}")
+
+    async def stop(self) -> None:
+        """Send SIGTERM, and wait until the process has exited."""
+        await self._running.aclose()
+
+    def _is_ready(self) -> bool:
+        url = f"http://{HOST}:{self._http_port}/readyz"
+        with suppress(OSError), build_opener(ProxyHandler({})).open(url, timeout=PATIENCE_S):
+            return True
+        return False
+
+
+@asynccontextmanager
+async def distant_cluster(base: str) -> AsyncIterator[tuple[str, Sequence[DistantMember]]]:
+    """Start the members on a new store, and yield its URL with them."""
+    async with AsyncExitStack() as stack:
+        far = await stack.enter_async_context(distant_store())
+        directory = Path(stack.enter_context(TemporaryDirectory(dir=base)))
+        members = [DistantMember(far.url, directory / str(number)) for number in range(MEMBERS)]
+        for member in members:
+            stack.push_async_callback(member.stop)
+        await asyncio.gather(*(member.start() for member in members))
+        yield far.url, members

@@ -1,0 +1,51 @@
+"""Protection against deleting a channel by mistake.
+
+[C228] The coordinator refuses to delete a protected channel, in the write that would begin the
+deletion. Protection is the topic setting ``woodpecker.protected``. It counts only with the mark of
+an active setting, which a coordinator adds from feature level 6 on, when no older one can lead.
+"""
+
+from __future__ import annotations
+
+from woodpecker.streaming.core.channels.topic_attributes import (
+    ACTIVE_PREFIX,
+    PREFIX,
+    Attributes,
+    active_settings,
+)
+from woodpecker.streaming.core.features import PROTECTION, needs_level
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+
+PROTECTED = "woodpecker.protected"
+
+
+def is_protected(attributes: Attributes) -> bool:
+    """Return whether a channel with these attributes must not be deleted."""
+    return active_settings(attributes).get(PROTECTED, "").strip().lower() == "true"
+
+
+def activated(given: Attributes, level: int) -> Attributes:
+    """Return the attributes of a request that names the setting, with its mark.
+
+    Raises: Refused (INVALID).
+    """
+    value = dict(given)[PREFIX + PROTECTED]
+    word = value.strip().lower()
+    if word not in ("true", "false"):
+        raise _invalid(f"{PROTECTED}={value[:100]!r} is invalid: give true or false")
+    if level < PROTECTION and word == "true":
+        raise _invalid(needs_level("protecting a channel", PROTECTION))
+    return tuple((dict(given) | {ACTIVE_PREFIX + PROTECTED: value}).items())
+
+
+def check_deletable(name: str, attributes: Attributes) -> None:
+    """Raise Refused (INVALID) if the channel is protected."""
+    if is_protected(attributes):
+        raise _invalid(
+            f"channel {name!r} is protected: to delete it, first run `woodpecker channel alter "
+            f"{name} --no-protected`, or set the topic's {PROTECTED} to false"
+        )
+
+
+def _invalid(text: str) -> Refused:
+    return Refused(Refusal(kind=ErrorCode.INVALID, message=text))
