@@ -25,7 +25,16 @@ CLASSES = (
     streaming.SharedSubscription,
 )
 # Other parts of the package call these; the manual does not offer them to users.
-INTERNAL = {"environment", "session", "message", "check_batch", "keep_alive", "spawn", "sleep_ms"}
+INTERNAL = {
+    "environment",
+    "session",
+    "message",
+    "check_batch",
+    "check_atomic",
+    "keep_alive",
+    "spawn",
+    "sleep_ms",
+}
 
 
 class Awaited:
@@ -155,7 +164,7 @@ def consume(channel):
 def compact(client, partitions):
     client.create_channels(["users"], partitions=partitions, compact=True, retention_bytes=1 << 20)
     channel = client.alter_channel("users", compact=streaming.Compaction(min_lag_ms=5))
-    yield channel.compaction, channel.retention_bytes, channel.settings_withheld
+    yield channel.compaction, channel.retention_bytes, channel.settings_withheld, channel.protected
     with channel.producer() as producer:
         yield producer.delete("7").index
     # The error names the partition, which is picked at random for a message without a key.

@@ -122,7 +122,16 @@ def test_the_same_names_as_without_threads(name: str) -> None:
     }
     assert mirrored <= set(dir(there))
     ours_alone = {
-        *("vcid", "pchannel", "session", "message", "check_batch", "keep_alive", "spawn"),
+        *(
+            "vcid",
+            "pchannel",
+            "session",
+            "message",
+            "check_batch",
+            "check_atomic",
+            "keep_alive",
+            "spawn",
+        ),
         "environment",
     }
     missing = {n for n in dir(there) if not n.startswith("_")} - set(dir(here)) - ours_alone
