@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-import shutil
 from contextlib import AsyncExitStack, suppress
 
 from tests.stateful.cluster import Cluster
@@ -14,7 +13,6 @@ from tests.stateful.reference import Entry, require
 from tests.stateful.splitting import send_order, split_order
 from tests.stateful.step import Step, one_of
 
-import woodpecker as wp
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.testing.internal.kafka_sim.client import Failed
 
@@ -32,7 +30,7 @@ class Relay:
         self.made = []
         self._trial, self._kinds = trial, kinds
         self._chance = random.Random(trial.setup.seed)
-        self._kafka = KafkaClient(trial.cluster, RELAY)
+        self._kafka = KafkaClient(trial.cluster, JOBS)
 
     async def open(self, stack):
         client = self._trial.client
@@ -82,7 +80,7 @@ class Relay:
         found = [int(one.payload) async for one in relay.consume(end="tail")]
         finished = MOST_CHANGES - (await jobs.lag("queue")).messages
         held, counts = [], {"finish": itertools.count(), "commit": itertools.count()}
-        commits = await KafkaClient(cluster, RELAY).committed(0) + 1
+        commits = await KafkaClient(cluster, JOBS).committed(0) + 1
         for number, kind in enumerate(self.made):
             copies = PARTITIONS if kind == "broadcast" else 1
             require(found.count(number) in (0, copies), "a broadcast is restored in part", number)
@@ -135,7 +133,7 @@ class BusyBackUp(Step):
                 tasks.append(asyncio.create_task(self._split(trial, 1)))
             await asyncio.sleep(1)
             began = len(relay.made) - 1
-            await self._back_up(trial, directory)
+            await trial.cluster.back_up(directory, slow_ms=self.slow_ms)
             await asyncio.gather(*tasks)
         await self._write(trial, survivor)
         if self.survivor:
@@ -163,16 +161,6 @@ class BusyBackUp(Step):
         with suppress(Refused):
             await send_order(trial, *await split_order(trial, vcid, "the partition"))
         await trial.cluster.start()
-
-    async def _back_up(self, trial, directory):
-        for attempt in itertools.count():
-            try:
-                await trial.cluster.back_up(directory, slow_ms=self.slow_ms)
-                return
-            except wp.Unavailable as error:
-                require(attempt < 3 and self.split == "during", "a backup fails", error)
-                shutil.rmtree(directory, ignore_errors=True)
-                await asyncio.sleep(2)
 
     async def _check(self, trial, directory, relay, survivor, began):
         restored = Cluster(trial.setup, f"copy in step {len(trial.moments)}")

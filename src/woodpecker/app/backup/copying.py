@@ -3,10 +3,8 @@
     <directory>/logs/<name>.wal    each log, as ``log.export`` writes it
     <directory>/backup.json        written last: log names and the streaming service's records
 
-The ends of the pchannels' logs are chosen together [C220], and the logs are then copied one after
-another while others write. So the records may be ahead of a log or behind it. The set of channels
-and broadcasts is read before the logs. Counters whose values must never be used twice are read
-after them. Anything created in between is not part of the backup.
+``planning.py`` chooses where the pchannels' logs end, and the logs are then copied one after another
+while others write.
 
 The log of a pchannel is held until it is copied [L33], and the copy is then checked for a
 checkpoint [C45] and for the objects of the archive [C61]. A log that was split from another also

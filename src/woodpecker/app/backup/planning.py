@@ -28,7 +28,7 @@ from woodpecker.streaming.core.splits.layout import FIRST_CHILD, log_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 
-CUT_TRIES = 4
+CUT_TRIES, SPLIT_TRIES = 4, 10
 RETRY_MS = 1_000
 CAVEAT = (
     "this backup is not one moment of the service, because {}. It has each Kafka transaction whole, "
@@ -76,8 +76,7 @@ class Plan:
 
     async def _look(self, stack: AsyncExitStack) -> None:
         """Read the records, hold the logs that they name, and only then read the tails [L33]."""
-        self._values = await read_values(self._stored, {})
-        _check_splits(self._values, self._values)
+        self._values = await self._read_between_splits()
         self.pchannels = {one.log: one.name for one in all_of(self._values, codec.PCHANNELS)}
         for name in sorted(self.pchannels.keys() - self._held.keys()):
             # A missing log is reported when the others have been copied.
@@ -91,6 +90,18 @@ class Plan:
         logs = [log for log, _ in self._held.values()]
         first = await in_pool(lambda log: plan_alone(self._env, log), logs, TAILS_AT_ONCE)
         self.copies = dict(zip(self._held, first, strict=True))
+
+    async def _read_between_splits(self) -> Values:
+        """Read the records, and wait for a split that is just being finished. Raises: Unavailable."""
+        for _ in range(SPLIT_TRIES):
+            values = await read_values(self._stored, {})
+            with suppress(Unavailable):
+                _check_splits(values, values)
+                return values
+            await self._env.runtime.sleep_ms(RETRY_MS)
+        values = await read_values(self._stored, {})
+        _check_splits(values, values)
+        return values
 
     async def _end_at(self, cut: Cut) -> None:
         async def wait_until_readable(name: str) -> None:
