@@ -32,6 +32,7 @@ FOLDERS = {
     "integration": "integration",
     "kafka": "integration",
     "portable": "integration",
+    "power": "integration",
     "stores": "integration",
     "exhaustive": "deep",
     "simulation": "deep",

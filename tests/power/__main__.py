@@ -13,20 +13,12 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.power import controls, failing_disks, scenarios
-from tests.power.machine import Machine
-
-SCENARIOS = {
-    function.__name__: function
-    for module in (controls, scenarios, failing_disks)
-    for function in module.SCENARIOS
-}
 UNSHARE = ["unshare", "--mount", "--net", "--pid", "--mount-proc", "--kill-child"]
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.power", description=__doc__)
-    parser.add_argument("scenario", choices=SCENARIOS)
+    parser.add_argument("scenario", help="a function of scenarios, controls or failing_disks.py")
     parser.add_argument("--file-system", choices=("ext4", "xfs", "btrfs"), default="ext4")
     parser.add_argument("--cuts", type=int, default=3)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
@@ -37,11 +29,19 @@ def main():
         os.set_inheritable(outer, True)
         again = [sys.executable, "-m", "tests.power", *sys.argv[1:], f"--outer-namespace={outer}"]
         os.execvp(UNSHARE[0], [*UNSHARE, *again])
+    # These imports take a second, which the first process can save.
+    from tests.power import controls, failing_disks, scenarios
+    from tests.power.machine import Machine
+
+    modules = (scenarios, controls, failing_disks)
+    known = {function.__name__: function for module in modules for function in module.SCENARIOS}
+    if options.scenario not in known:
+        parser.error(f"choose one of these scenarios: {', '.join(known)}")
     directory = Path(tempfile.mkdtemp(prefix="woodpecker-power-")).resolve()
     print(f"seed {options.seed}; a failure leaves its disks and logs in {directory}", flush=True)
     machine = Machine(directory, options.file_system, options.seed, options.outer_namespace)
     try:
-        SCENARIOS[options.scenario](machine, options.cuts)
+        known[options.scenario](machine, options.cuts)
     finally:
         machine.kill()
     for disk in machine.disks:

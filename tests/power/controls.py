@@ -5,15 +5,25 @@ from __future__ import annotations
 import mmap
 import os
 import subprocess
+import sys
 
 import pytest
-from tests.power import log_load
+from tests.power import channel_load, kafka_load, log_load
 from tests.power.disk import ForeignMount
 from tests.power.history import Lost
+from tests.power.scenarios import Topics
 
 import woodpecker as wp
 
 OLD, NEW = b"o" * (1 << 20), b"n" * (1 << 20)
+# Other files stay synced, or the server would find them damaged before any message is missed.
+WITHOUT_SYNCS = """
+import os
+from woodpecker.__main__ import main
+sync = os.fdatasync
+os.fdatasync = lambda fd: os.readlink(f"/proc/self/fd/{fd}").endswith(".seg") or sync(fd)
+main()
+"""
 
 
 def _overwrite_and_cut(machine, disk):
@@ -66,6 +76,37 @@ def log_without_syncs(machine, _cuts):
     raise AssertionError("a log without syncs has lost no entry")
 
 
+def server_without_syncs(machine, _cuts):
+    """The checks of Kafka's and of native clients each find a loss if a server does not sync."""
+    machine.always_lose("lost")
+    # With the default settings, no checkpoint gets ahead of the log within these seconds.
+    machine.settings.clear()
+    disk = machine.add_disk()
+    for load in (kafka_load, channel_load):
+        is_found = any(_finds_a_loss(machine, disk, load) for _ in range(10))
+        assert is_found, f"{load.__name__} has found no loss"
+
+
+def _finds_a_loss(machine, disk, load):
+    store = disk.path / f"store-{machine.cuts}"
+    machine.history.path.write_text("")
+    careless = (sys.executable, "-c", WITHOUT_SYNCS, "up", "--store", store, "--port", 7300)
+    machine.wait_until_ready(machine.start(*careless))
+    Topics(machine)
+    machine.start_load(load)
+    machine.wait_for_progress(load.PROGRESS)
+    machine.cut(flushes=1)
+    machine.wait_until_ready(machine.start_server(store))
+    try:
+        load.check(machine.history)
+    except Lost as error:
+        print(f"the check says: {error}")
+        return True
+    finally:
+        machine.kill()
+    return False
+
+
 def foreign_mounts(machine, _cuts):
     """A disk refuses to shut down any other file system. Both others here are the test's own."""
     disk, other, memory = machine.add_disk(), machine.add_disk(), machine.directory / "memory"
@@ -80,4 +121,4 @@ def foreign_mounts(machine, _cuts):
     subprocess.run(["umount", memory], check=True)
 
 
-SCENARIOS = (unsynced_writes, log_without_syncs, foreign_mounts)
+SCENARIOS = (unsynced_writes, log_without_syncs, server_without_syncs, foreign_mounts)

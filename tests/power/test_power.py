@@ -13,10 +13,9 @@ from tests.processes import clean_env, running
 
 from woodpecker.host.programs import require_program
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(1800)]
+pytestmark = pytest.mark.timeout(1800)
 
 PACKAGES = {"ext4": "e2fsprogs", "xfs": "xfsprogs", "btrfs": "btrfs-progs"}
-CONTROLS = ["unsynced_writes", "log_without_syncs"]
 
 
 def check(scenario, file_system="ext4", cuts=1):
@@ -36,7 +35,7 @@ def check(scenario, file_system="ext4", cuts=1):
     print(output)
 
 
-@pytest.mark.parametrize("control", CONTROLS)
+@pytest.mark.parametrize("control", ["unsynced_writes", "log_without_syncs"])
 def test_a_cut_loses_what_was_not_synced(control):
     check(control)
 
@@ -69,9 +68,17 @@ def test_a_member_says_what_it_waits_for_after_a_reboot():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("file_system", ["xfs", "btrfs"])
-@pytest.mark.parametrize("control", CONTROLS)
-def test_the_controls_hold_on_other_file_systems(control, file_system):
+@pytest.mark.parametrize(
+    ("control", "file_system"),
+    [
+        ("unsynced_writes", "xfs"),
+        ("log_without_syncs", "xfs"),
+        # btrfs never overwrites a block, so it has no overwrite that could be torn.
+        ("log_without_syncs", "btrfs"),
+        ("server_without_syncs", "ext4"),
+    ],
+)
+def test_further_controls_hold(control, file_system):
     check(control, file_system)
 
 
