@@ -44,9 +44,9 @@ def test_no_other_file_system_can_be_shut_down():
     check("foreign_mounts")
 
 
-@pytest.mark.parametrize(("scenario", "cuts"), [("file_log", 2), ("server", 1)])
-def test_a_few_cuts_lose_nothing(scenario, cuts):
-    check(scenario, cuts=cuts)
+@pytest.mark.parametrize("scenario", ["file_log", "server"])
+def test_a_cut_that_tears_writes_loses_nothing(scenario):
+    check(scenario)
 
 
 @pytest.mark.parametrize(
