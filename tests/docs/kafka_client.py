@@ -22,7 +22,13 @@ def produce_and_consume(settings, topic):
     for index in range(3):
         producer.produce(topic, b"%d" % index, partition=index)
     assert producer.flush(PATIENCE_S) == 0
-    consumer = Consumer(settings | {"group.id": topic, "auto.offset.reset": "earliest"})
+    consume(settings, topic, group=topic)
+
+
+def consume(settings, topic, *, group):
+    """Read the messages of ``produce_and_consume`` in a new consumer group."""
+    until = time.monotonic() + PATIENCE_S
+    consumer = Consumer(settings | {"group.id": group, "auto.offset.reset": "earliest"})
     try:
         consumer.subscribe([topic])
         values = set()

@@ -1,6 +1,6 @@
 """The command lines in deploy/ serve Kafka clients, and validators accept the files.
 
-No container engine runs here. Only paths, hosts and the bucket are replaced.
+Only paths, hosts and the bucket are replaced. ``test_deploy_running.py`` runs the image and the unit.
 """
 
 from __future__ import annotations
@@ -32,6 +32,11 @@ def responds(url):
     with suppress(OSError), build_opener(ProxyHandler({})).open(url, timeout=PATIENCE_S):
         return True
     return False
+
+
+def copy_of_source(directory):
+    skipped = (ROOT / ".dockerignore").read_text().replace("**/", "").split()
+    return shutil.copytree(ROOT, directory, ignore=shutil.ignore_patterns(*skipped))
 
 
 def address_of(number):
@@ -111,10 +116,7 @@ def test_three_members_serve_kafka_inside_and_outside(read, tmp_path, seaweed):
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_containers_pip_line_installs_a_working_server(tmp_path):
-    skipped = shutil.ignore_patterns(
-        *(ROOT / ".dockerignore").read_text().replace("**/", "").split()
-    )
-    source = shutil.copytree(ROOT, tmp_path / "source", ignore=skipped)
+    source = copy_of_source(tmp_path / "source")
     env = {name: value for name, value in clean_env().items() if name != "PYTHONPATH"}
     # The image has Python 3.13.
     python = os.environ.get("PYTHON", sys.executable)
@@ -164,12 +166,6 @@ def test_the_manuals_bucket_rules_keep_deleted_data_for_a_day_at_most():
     assert s3["Rules"][0]["NoncurrentVersionExpiration"] == {"NoncurrentDays": 1}
     assert gcs["rule"][0]["condition"] == {"daysSinceNoncurrentTime": 1}
     assert "--clear-soft-delete" in text
-
-
-def test_the_unit_installs_kafka_and_retries_when_credentials_come_late():
-    text = (DEPLOY / "systemd/woodpecker.service").read_text()
-    assert "[grpc,kafka]" in text
-    assert "\nRestartPreventExitStatus=2 6\n" in text
 
 
 @pytest.mark.slow
