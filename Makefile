@@ -82,10 +82,11 @@ test-slow: $(DEV)
 
 test-all: test test-integration test-deep sim kill-short test-slow
 
-# Recreate the environment each time, so that it gets the newest versions.
+# Recreate the environment each time, so that it gets the newest versions. A dependency that has no
+# wheel fails here, although this machine might be able to compile it.
 test-newest:
 	@rm -rf .cache/newest
-	@$(MAKE) --no-print-directory test VENV=.cache/newest PINS=
+	@$(MAKE) --no-print-directory test VENV=.cache/newest PINS='--only-binary :all:'
 
 servers:
 	@.ci/get-servers

@@ -7,7 +7,7 @@ import zlib
 from itertools import pairwise
 from typing import Any
 
-import lz4.block
+import cramjam
 import pytest
 import xxhash
 import zstandard
@@ -107,7 +107,7 @@ class Slow:
         if self.flags & 3 == 1:
             self.data = zstandard.decompress(data[128:])
         elif self.flags & 3 == 2:
-            self.data = lz4.block.decompress(data[128:], uncompressed_size=raw_bytes)
+            self.data = bytes(cramjam.lz4.decompress_block(data[128:], output_len=raw_bytes))
         else:
             self.data = data[128:]
         assert len(self.data) == raw_bytes

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import lz4.block
 import zstandard
 
+from woodpecker.codec import lz4
 from woodpecker.errors import Corrupt, InvalidRequest
 
 Buffer = bytes | bytearray | memoryview
@@ -27,7 +27,7 @@ def compress(code: int, raw: Buffer) -> bytes:
     """Compress with ZSTD or LZ4."""
     if code == ZSTD:
         return zstandard.ZstdCompressor(level=ZSTD_LEVEL).compress(raw)
-    return bytes(lz4.block.compress(raw, store_size=False))
+    return lz4.LIBRARY.compress_block(raw)
 
 
 def decompress(code: int, stored: Buffer, raw_bytes: int, *, where: str) -> bytes:
@@ -38,7 +38,7 @@ def decompress(code: int, stored: Buffer, raw_bytes: int, *, where: str) -> byte
     """
     try:
         raw = _unzstd(stored, raw_bytes) if code == ZSTD else _unlz4(stored, raw_bytes)
-    except (zstandard.ZstdError, lz4.block.LZ4BlockError, ValueError, MemoryError) as error:
+    except (zstandard.ZstdError, ValueError, MemoryError) as error:
         raise Corrupt(
             f"{where}: the compressed body cannot be read: {error}", where=where
         ) from error
@@ -58,4 +58,4 @@ def _unzstd(stored: Buffer, raw_bytes: int) -> bytes:
 
 
 def _unlz4(stored: Buffer, raw_bytes: int) -> bytes:
-    return bytes(lz4.block.decompress(stored, uncompressed_size=raw_bytes))
+    return lz4.LIBRARY.decompress_block(stored, raw_bytes)

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import accumulate
 
-import lz4.frame
 import zstandard
 
+from woodpecker.codec import lz4
 from woodpecker.errors import Corrupt
 
 HOW_TO_GET = (
@@ -81,7 +81,9 @@ def _gzip(data: bytes, max_bytes: int) -> bytes:
 
 
 def _lz4(data: bytes, max_bytes: int) -> bytes:
-    plain: bytes = lz4.frame.LZ4FrameDecompressor().decompress(data, max_bytes + 1)
+    plain = lz4.LIBRARY.decompress_frame(data, max_bytes)
+    if plain is None:
+        raise _too_large(max_bytes)
     return plain
 
 
@@ -156,11 +158,7 @@ def _to_snappy(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
 
 
 def _to_lz4(pieces: Iterator[bytes], _: int) -> Iterator[bytes]:
-    # Java's consumer reads only independent blocks.
-    compressor = lz4.frame.LZ4FrameCompressor(block_linked=False)
-    yield compressor.begin()
-    yield from map(compressor.compress, pieces)
-    yield compressor.flush()
+    return lz4.LIBRARY.compress_frame(pieces)
 
 
 def _to_zstd(pieces: Iterator[bytes], size_bytes: int) -> Iterator[bytes]:
@@ -221,11 +219,7 @@ def _snappy_bounds(data: memoryview) -> Iterator[int]:
 
 def _lz4_bounds(data: memoryview) -> Iterator[int]:
     """The header of the frame states the largest size of a block."""
-    flags, block_bytes = data[4], 1 << 8 + 2 * (data[5] >> 4 & 7)
-    at = 7 + (8 if flags & 0x08 else 0) + (4 if flags & 0x01 else 0)
-    while size := struct.unpack_from("<I", data, at)[0] & 0x7FFFFFFF:
-        yield block_bytes
-        at += 4 + size + (4 if flags & 0x10 else 0)
+    return (block_bytes for block_bytes, _ in lz4.frame_blocks(data))
 
 
 def _zstd_bounds(data: memoryview) -> Iterator[int]:
@@ -239,4 +233,4 @@ def _zstd_bounds(data: memoryview) -> Iterator[int]:
 
 
 _BOUNDS = (_plain_bounds, _gzip_bounds, _snappy_bounds, _lz4_bounds, _zstd_bounds)
-_RATIOS = (1, 1032, 22, 255, 32_768)  # the most that each format can compress by
+_RATIOS = (1, 1032, 22, lz4.MAX_RATIO, 32_768)  # the most that each format can compress by

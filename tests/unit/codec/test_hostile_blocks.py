@@ -6,7 +6,7 @@ import struct
 import tracemalloc
 from collections.abc import Callable
 
-import lz4.block
+import cramjam
 import pytest
 import zstandard
 from tests.golden.samples import draft_of, full_draft, packed
@@ -154,9 +154,13 @@ FORGED_BODIES: dict[str, Callable[[], bytearray]] = {
     "zstd lies as the header does": lambda: _body(1, _claiming(1 << 20), 1 << 20),
     "lz4 garbage": lambda: _body(2, b"\xff" * 50, 100),
     "lz4 nothing": lambda: _body(2, b"", 100),
-    "lz4 longer": lambda: _body(2, lz4.block.compress(ZERO, store_size=False), 4000),
-    "lz4 shorter": lambda: _body(2, lz4.block.compress(ZERO, store_size=False), 5000),
-    "lz4 cut": lambda: _body(2, lz4.block.compress(ZERO, store_size=False)[:-1], 4096),
+    "lz4 longer": lambda: _body(2, bytes(cramjam.lz4.compress_block(ZERO, store_size=False)), 4000),
+    "lz4 shorter": lambda: _body(
+        2, bytes(cramjam.lz4.compress_block(ZERO, store_size=False)), 5000
+    ),
+    "lz4 cut": lambda: _body(
+        2, bytes(cramjam.lz4.compress_block(ZERO, store_size=False))[:-1], 4096
+    ),
 }
 
 

@@ -7,13 +7,13 @@ import random
 import struct
 
 import cramjam
-import lz4.frame
 import pytest
 import zstandard
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.codec import kafka_compression
 from woodpecker.codec import kafka_records as records
+from woodpecker.codec.kafka_compression import compressing
 from woodpecker.errors import Corrupt, Overloaded, Unavailable
 from woodpecker.kafka import connection
 from woodpecker.kafka.backend.fetcher import BatchFetcher
@@ -42,8 +42,8 @@ COMPRESSORS = {
     "gzip": (1, lambda data: gzip.compress(data, 1)),
     "snappy": (2, lambda data: bytes(cramjam.snappy.compress_raw(data))),
     "snappy-java": (2, xerial),
-    "lz4": (3, lz4.frame.compress),
-    "lz4-checksums": (3, lambda d: lz4.frame.compress(d, block_checksum=True, store_size=False)),
+    "lz4": (3, lambda data: b"".join(compressing(3, data))),
+    "lz4-checksums": (3, lambda data: bytes(cramjam.lz4.compress(data, level=0))),
     "zstd": (4, zstandard.compress),
     "zstd-stream": (4, zstd_stream),
 }

@@ -14,11 +14,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
 
-import lz4.block
-
 from woodpecker.app.client import connect_through
 from woodpecker.bench.distant.distance import Distance, Traffic
 from woodpecker.client.client import Client
+from woodpecker.codec.lz4 import LIBRARY as LZ4
 from woodpecker.errors import AlreadyExists, Conflict, NotFound
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.storage import cloud_stream
@@ -54,14 +53,14 @@ class _Content:
         view = memoryview(data)
         self.size += len(view)
         if (self.size - len(view)) % CHUNK_BYTES:
-            view = memoryview(lz4.block.decompress(self.chunks.pop()) + view)
+            view = memoryview(LZ4.decompress_block(self.chunks.pop(), CHUNK_BYTES) + view)
         for start in range(0, len(view), CHUNK_BYTES):
-            self.chunks.append(lz4.block.compress(view[start : start + CHUNK_BYTES]))
+            self.chunks.append(LZ4.compress_block(view[start : start + CHUNK_BYTES]))
         return self
 
     def read(self, start: int, end: int) -> memoryview:
         first, last = start // CHUNK_BYTES, -(-end // CHUNK_BYTES)
-        joined = b"".join(map(lz4.block.decompress, self.chunks[first:last]))
+        joined = b"".join(LZ4.decompress_block(one, CHUNK_BYTES) for one in self.chunks[first:last])
         return memoryview(joined)[start - first * CHUNK_BYTES : end - first * CHUNK_BYTES]
 
 

@@ -1,0 +1,112 @@
+"""LZ4's raw blocks and frames, from whichever of two libraries is installed.
+
+The library ``lz4`` decompresses faster, but has no wheels for Python 3.15. There ``cramjam`` takes
+its place. Each reads what the other writes.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from contextlib import suppress
+from importlib import import_module
+from importlib.util import find_spec
+
+Buffer = bytes | bytearray | memoryview
+
+MAX_RATIO = 255  # the most that the format can compress by
+_HAS_BLOCK_CHECKSUMS, _HAS_SIZE, _HAS_CHECKSUM, _HAS_DICTIONARY = 0x10, 0x08, 0x04, 0x01
+
+
+def frame_blocks(frame: Buffer) -> Iterator[tuple[int, int]]:
+    """Yield for each block of a frame the most bytes that it can hold, and where it ends.
+
+    The last item stands for the frame's trailer, which holds nothing.
+
+    Raises: IndexError, struct.error: The frame is cut short.
+    """
+    flags, block_bytes = frame[4], 1 << 8 + 2 * (frame[5] >> 4 & 7)
+    at = 7 + (8 if flags & _HAS_SIZE else 0) + (4 if flags & _HAS_DICTIONARY else 0)
+    while size := struct.unpack_from("<I", frame, at)[0] & 0x7FFFFFFF:
+        at += 4 + size + (4 if flags & _HAS_BLOCK_CHECKSUMS else 0)
+        yield block_bytes, at
+    yield 0, at + (8 if flags & _HAS_CHECKSUM else 4)
+
+
+class WithLz4:
+    """Uses the library ``lz4``."""
+
+    def __init__(self) -> None:
+        self._block, self._frame = import_module("lz4.block"), import_module("lz4.frame")
+
+    def compress_block(self, raw: Buffer) -> bytes:
+        """Return one raw block, without a size."""
+        return bytes(self._block.compress(raw, store_size=False))
+
+    def decompress_block(self, block: Buffer, max_bytes: int) -> bytes:
+        """Raises: ValueError: The block is damaged, or holds more than ``max_bytes``."""
+        try:
+            return bytes(self._block.decompress(block, uncompressed_size=max_bytes))
+        except self._block.LZ4BlockError as error:
+            raise ValueError(str(error)) from error
+
+    def compress_frame(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
+        """Yield the parts of one frame. Its blocks are independent, as Java's consumer requires."""
+        compressor = self._frame.LZ4FrameCompressor(block_linked=False)
+        yield compressor.begin()
+        yield from map(compressor.compress, pieces)
+        yield compressor.flush()
+
+    def decompress_frame(self, frame: bytes, max_bytes: int) -> bytes | None:
+        """Return the content of the first frame, or None if it is more than ``max_bytes``."""
+        plain: bytes = self._frame.LZ4FrameDecompressor().decompress(frame, max_bytes + 1)
+        return plain if len(plain) <= max_bytes else None
+
+
+class WithCramjam:
+    """Does the same as ``WithLz4`` with the library ``cramjam``.
+
+    That library has no size limits, so it only ever gets a buffer to fill.
+    """
+
+    def __init__(self) -> None:
+        cramjam = import_module("cramjam")
+        self._lz4, self._error = cramjam.lz4, cramjam.DecompressionError
+
+    def compress_block(self, raw: Buffer) -> bytes:
+        return bytes(self._lz4.compress_block(raw, store_size=False))
+
+    def decompress_block(self, block: Buffer, max_bytes: int) -> bytes:
+        raw = bytearray(min(max_bytes, len(block) * MAX_RATIO))
+        try:
+            size = self._lz4.decompress_block_into(block, raw, output_len=len(raw))
+        except self._error as error:
+            raise ValueError(str(error)) from error
+        return bytes(memoryview(raw)[:size])
+
+    def compress_frame(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
+        compressor = self._lz4.Compressor(level=0, content_checksum=False, block_linked=False)
+        for piece in pieces:
+            compressor.compress(piece)
+            yield bytes(compressor.flush())
+        yield bytes(compressor.finish())
+
+    def decompress_frame(self, frame: bytes, max_bytes: int) -> bytes | None:
+        room = min(max_bytes, len(frame) * MAX_RATIO)
+        with suppress(IndexError, struct.error):
+            held = end = 0
+            for block_bytes, block_end in frame_blocks(frame):
+                held, end = held + block_bytes, block_end
+            frame, room = frame[:end], min(room, held)
+        plain = bytearray(room)
+        try:
+            size = self._lz4.decompress_into(frame, plain)
+        except self._error as error:
+            # Only its text tells a full buffer from damage.
+            if "failed to write whole buffer" in str(error):
+                return None
+            raise
+        return bytes(memoryview(plain)[:size])
+
+
+LIBRARY = WithLz4() if find_spec("lz4") else WithCramjam()
