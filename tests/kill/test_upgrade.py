@@ -28,6 +28,7 @@ async def restart(process: Process, env: dict[str, str]) -> None:
     await process.start(env=env)
 
 
+@pytest.mark.slow
 async def test_each_process_is_updated_and_set_back_under_load(tmp_path, released):
     async with (
         dev_cluster(tmp_path, "--streaming", "2", env=released) as cluster,

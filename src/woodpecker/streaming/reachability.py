@@ -1,19 +1,27 @@
-"""Checks whether members are reachable. The rule that uses this is in ``core/cluster/reachability.py``."""
+"""Checks whether members are reachable. The rule that uses this is in ``core/cluster/reachability.py``.
+
+Each probe names the feature level of its sender. A coordinator on standby probes the active one every
+second, so that one can tell which standbys are alive and too old, without any request to the store.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import Unavailable, WoodpeckerError
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.requests import Reach, Reached
 
 ANSWER_MS = 2_000
+LISTEN_MS = 3_000  # a standby probes about three times in this period
 WITNESSES = 100  # the most members that are asked
 # A process that refuses with any other code has responded, so it is reachable.
 NOT_THERE = (
@@ -43,12 +51,14 @@ class ReachabilityProbe:
         self._dialer = dialer
         self._here = here
         self._leads = leads
+        self._probe = Reach(sender=here, features_max=LEVEL)
+        self._listeners: list[asyncio.Queue[Reach]] = []
 
     async def reach(self, address: str) -> Reached:
         """Return whether a process of our store responds at ``address``, and whether it leads."""
         try:
             async with asyncio.timeout(ANSWER_MS / 1000):
-                return await self._dialer.endpoint(address).call(Reach(), timeout_ms=ANSWER_MS)
+                return await self._dialer.endpoint(address).call(self._probe, timeout_ms=ANSWER_MS)
         except Refused as error:
             return Reached(is_there=error.refusal.kind not in NOT_THERE)
         except TimeoutError:
@@ -70,12 +80,34 @@ class ReachabilityProbe:
         asked = (self._ask(other, address) for other in islice(others, WITNESSES))
         return await asyncio.gather(*asked)
 
+    async def older_standbys(self, leader: str) -> Sequence[str]:
+        """Ask the active coordinator which of its standbys have a lower level than this process.
+
+        Returns: Their addresses. "" stands for all those that are too old to give one.
+        Raises: Refused, Unavailable: it does not respond, or does not lead.
+        """
+        timeout_ms = LISTEN_MS + 2 * ANSWER_MS
+        request = replace(self._probe, listen=True)
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                reached = await self._dialer.endpoint(leader).call(request, timeout_ms=timeout_ms)
+        except TimeoutError:
+            raise Unavailable("it does not respond") from None
+        if not reached.leads:
+            raise Unavailable("it no longer leads")
+        return reached.older
+
     async def answer(self, request: Reach) -> Reached:
         """Serve a ``Reach`` request, probing the address in it if there is one.
 
         Raises: Refused: INVALID if the address is not that of a member, or UNAVAILABLE if the
             records cannot be read.
         """
+        for listener in self._listeners:
+            listener.put_nowait(request)
+        if request.listen:
+            older = await self._listen_for_older(request.features_max)
+            return Reached(is_there=True, leads=self._leads(), older=older)
         if request.address:
             try:
                 leader = (await self._records.load(COORDINATOR)).record
@@ -88,12 +120,27 @@ class ReachabilityProbe:
         is_there = not request.address or (await self.reach(request.address)).is_there
         return Reached(is_there=is_there, leads=self._leads())
 
+    async def _listen_for_older(self, level: int) -> Sequence[str]:
+        older: set[str] = set()
+        probes: asyncio.Queue[Reach] = asyncio.Queue()
+        self._listeners.append(probes)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(LISTEN_MS / 1000):
+                    while True:
+                        probe = await probes.get()
+                        if probe.features_max < level:
+                            older.add(probe.sender)
+        finally:
+            self._listeners.remove(probes)
+        return tuple(sorted(older))
+
     async def _ask(self, member: str, address: str) -> bool | None:
         try:
             # Allow extra time, because the member waits for a response of its own.
             async with asyncio.timeout(1.5 * ANSWER_MS / 1000):
                 endpoint = self._dialer.endpoint(member)
-                return (await endpoint.call(Reach(address=address))).is_there
+                return (await endpoint.call(replace(self._probe, address=address))).is_there
         except (Refused, TimeoutError):
             return None
 

@@ -10,6 +10,7 @@ from tests.integration.released_kit import released_env
 import woodpecker as wp
 from woodpecker.cli.cluster.upgrade import _raise_level
 from woodpecker.core import indexing
+from woodpecker.rpc.credentials import Access
 
 OLD_PROGRAM = """
 import asyncio, sys
@@ -81,7 +82,7 @@ async def test_a_released_store_has_no_indexed_segment_until_it_is_upgraded(tmp_
                 await writer.append(b"new")
         assert (await client.run_background()).sealed >= 2
         assert await listed_by_the_release() >= {"imported", "created"}
-        await _raise_level(client)
+        await _raise_level(client, Access())
     async with wp.connect(url, background=False) as client:
         await client.create_log("later")
         found = [await client.environment.catalog.read(name) for name in await client.list_logs()]

@@ -13,6 +13,7 @@ from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
+    from woodpecker.rpc.credentials import Access
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -35,7 +36,7 @@ def upgrade(
     This enables the new features. Afterwards, older versions cannot open the store.
     """
     session: Session = ctx.obj
-    level, inactive = session.with_client(_raise_level)
+    level, inactive = session.with_client(lambda client: _raise_level(client, session.access))
     lines = [f"the store is at feature level {level}"]
     applied: Settings = {}
     if inactive and apply_stored_settings:
@@ -52,8 +53,9 @@ def upgrade(
     session.report(facts, "\n".join(lines))
 
 
-async def _raise_level(client: Client) -> tuple[int, Settings]:
+async def _raise_level(client: Client, access: Access) -> tuple[int, Settings]:
     """Return the new level and the inactive settings."""
+    from woodpecker.cli.cluster.standbys import check_standbys
     from woodpecker.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.refusals import Refused
     from woodpecker.streaming.metadata.features import raise_level
@@ -68,6 +70,7 @@ async def _raise_level(client: Client) -> tuple[int, Settings]:
         )
     records = StreamRecords(env.catalog.store, env.runtime)
     try:
+        await check_standbys(client, access)
         level = (await raise_level(records)).level
     except Refused as error:
         raise InvalidRequest(error.refusal.message) from None

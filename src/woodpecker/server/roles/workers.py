@@ -26,6 +26,7 @@ from woodpecker.server.roles.streaming import StreamingRole
 from woodpecker.server.roles.streaming_settings import KafkaSettings, ProcessSettings
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.cluster.workers import worker_name
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.metadata.node_session import forget_workers
@@ -157,7 +158,9 @@ async def _start(worker: Child, env: Environment) -> None:
     except Unavailable as error:
         raise Unavailable(f"{error} ({PORTS})") from None
     try:
-        await env.dialer.endpoint(worker.address).call(Reach(), timeout_ms=REACH_MS)
+        await env.dialer.endpoint(worker.address).call(
+            Reach(features_max=LEVEL), timeout_ms=REACH_MS
+        )
     except Refused as error:
         raise Unavailable(
             f"{worker.title} cannot be reached at {worker.address}: {error}. Workers connect to each "

@@ -60,13 +60,11 @@ class KnownLevel:
         return self._level
 
 
-async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
-    """Let members write what this version knows; versions before it can no longer open the store.
+async def check_members(records: StreamRecords, level: int) -> str:
+    """Check that the nodes and the active coordinator know ``level``.
 
-    Owners notice by themselves: at the next request that needs it, or within a minute.
-
-    Raises: Refused: INVALID: a node or the coordinator does not know the level: upgrade or drain it first.
-        WoodpeckerError.
+    Returns: The address of that coordinator, or "" if there is none.
+    Raises: Refused: INVALID: one of them is too old. WoodpeckerError.
     """
     nodes = [stored.record for stored in (await records.all(NODES)).values()]
     old = too_old(nodes, level)
@@ -81,6 +79,18 @@ async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
             "start it with this version first"
         )
         raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+    return leading.address if leading is not None and leading.holder else ""
+
+
+async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
+    """Let members write what this version knows; versions before it can no longer open the store.
+
+    Owners notice by themselves: at the next request that needs it, or within a minute.
+
+    Raises: Refused: INVALID: a node or the coordinator does not know the level: upgrade or drain it first.
+        WoodpeckerError.
+    """
+    await check_members(records, level)
 
     def decide(found: Features | None) -> Features:
         found = found or Features()

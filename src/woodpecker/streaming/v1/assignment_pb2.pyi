@@ -456,15 +456,23 @@ class Proven(_message.Message):
     def __init__(self, process: _Optional[str] = ..., token: _Optional[str] = ...) -> None: ...
 
 class ReachRequest(_message.Message):
-    __slots__ = ("address",)
+    __slots__ = ("address", "sender", "features_max", "listen")
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    SENDER_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_MAX_FIELD_NUMBER: _ClassVar[int]
+    LISTEN_FIELD_NUMBER: _ClassVar[int]
     address: str
-    def __init__(self, address: _Optional[str] = ...) -> None: ...
+    sender: str
+    features_max: int
+    listen: bool
+    def __init__(self, address: _Optional[str] = ..., sender: _Optional[str] = ..., features_max: _Optional[int] = ..., listen: bool = ...) -> None: ...
 
 class Reached(_message.Message):
-    __slots__ = ("is_there", "leads")
+    __slots__ = ("is_there", "leads", "older")
     IS_THERE_FIELD_NUMBER: _ClassVar[int]
     LEADS_FIELD_NUMBER: _ClassVar[int]
+    OLDER_FIELD_NUMBER: _ClassVar[int]
     is_there: bool
     leads: bool
-    def __init__(self, is_there: bool = ..., leads: bool = ...) -> None: ...
+    older: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, is_there: bool = ..., leads: bool = ..., older: _Optional[_Iterable[str]] = ...) -> None: ...

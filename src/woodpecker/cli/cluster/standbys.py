@@ -1,0 +1,62 @@
+"""Finds the coordinators on standby that are too old for ``woodpecker cluster upgrade``."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+
+from woodpecker.app.dialing import make_dialer
+from woodpecker.cli.common.stream_session import access_from_store
+from woodpecker.client.client import Client
+from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.rpc.credentials import Access
+from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.metadata.features import check_members, find_level
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.reachability import ReachabilityProbe
+from woodpecker.streaming.store_proof import ProvenDialer
+
+
+async def check_standbys(client: Client, access: Access) -> None:
+    """Ask the active coordinator about its standbys, unless the level is raised already.
+
+    An upgrade needs only the store, so a coordinator that cannot be asked causes only a warning.
+
+    Raises:
+        InvalidRequest: A standby is too old.
+        Refused: A node or the active coordinator is too old.
+    """
+    env = client.environment
+    records = StreamRecords(env.catalog.store, env.runtime)
+    leader = await check_members(records, LEVEL)
+    if not leader or await find_level(records) >= LEVEL:
+        return
+    try:
+        older = await _ask(client, access, records, leader)
+    except (Refused, WoodpeckerError) as error:
+        print(
+            f"woodpecker: coordinators on standby were not checked, because the coordinator at "
+            f"{leader} could not be asked: {error}",
+            file=sys.stderr,
+        )
+        return
+    if older:
+        named = [address for address in older if address]
+        where = f"at {', '.join(named)}" if named else "of a version before 0.2.0"
+        raise InvalidRequest(
+            f"a coordinator on standby {where} does not know feature level {LEVEL}: "
+            "upgrade or stop it first"
+        )
+
+
+async def _ask(
+    client: Client, access: Access, records: StreamRecords, leader: str
+) -> Sequence[str]:
+    runtime = client.environment.runtime
+    dialer = make_dialer(runtime, await access_from_store(client, access))
+    proven = ProvenDialer(dialer, records.store, runtime, "")
+    try:
+        return await ReachabilityProbe(records, proven, "").older_standbys(leader)
+    finally:
+        await proven.close()
