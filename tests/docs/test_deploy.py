@@ -118,7 +118,7 @@ def test_three_members_serve_kafka_inside_and_outside(read, tmp_path, seaweed):
 def test_the_containers_pip_line_installs_a_working_server(tmp_path):
     source = copy_of_source(tmp_path / "source")
     env = {name: value for name, value in clean_env().items() if name != "PYTHONPATH"}
-    # The image has Python 3.13.
+    # The image has Python 3.15.
     python = os.environ.get("PYTHON", sys.executable)
     subprocess.run([python, "-m", "venv", tmp_path / "venv"], env=env, check=True)
     words = shlex.split(deploy_files.container_steps()[1].replace("/source", str(source)))

@@ -7,6 +7,7 @@ import subprocess
 from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
+from tests.integration.cluster_kit import quick_command
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.kill.test_upgrade_to_archive import read
@@ -43,7 +44,12 @@ class Cluster:
         self.addresses = [member.address for member in self.members]
 
     async def run(self, *words, code=0):
-        return await run(*self._where, *words, code=code)
+        """Run a command of this version, and return all that it printed."""
+        argv = [*COMMAND, *self._where, *map(str, words)]
+        options = {"capture_output": True, "text": True, "timeout": 200, "check": False}
+        done = await asyncio.to_thread(subprocess.run, argv, env=clean_env(), **options)
+        assert done.returncode == code, done.stderr
+        return done.stdout + done.stderr
 
     async def upgrade(self, member):
         await member.stop()
@@ -67,25 +73,10 @@ class Cluster:
             await process.kill()
 
 
-async def run(*words, code=0):
-    """Run a command of this version, and return all that it printed."""
-    done = await asyncio.to_thread(
-        subprocess.run,
-        [*COMMAND, *map(str, words)],
-        env=clean_env(),
-        capture_output=True,
-        text=True,
-        timeout=200,
-        check=False,
-    )
-    assert done.returncode == code, done.stderr
-    return done.stdout + done.stderr
-
-
 async def check_backup(backup, before, committed):
     """It has whole transactions only, and among them all that were committed before it began."""
     store = backup.with_suffix(".restored")
-    await run("--store", store, "restore", backup)
+    await asyncio.to_thread(quick_command, "--store", str(store), "restore", str(backup))
     async with (
         wp.connect(f"file://{store}") as logs,
         Standalone(logs) as service,

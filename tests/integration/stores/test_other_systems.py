@@ -109,4 +109,4 @@ def test_the_workflows_are_valid():
     actionlint = find_program("actionlint")
     if actionlint is None:
         raise ProgramMissing("no actionlint: make servers")
-    check([actionlint, ".github/workflows/portable.yml"])
+    check([actionlint, *(ROOT / ".github/workflows").glob("*.yml")])

@@ -1,0 +1,50 @@
+"""The steps of the release workflow that need neither GitHub nor Docker."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+import yaml
+from tests.docs.pages import ROOT
+
+from woodpecker import __version__
+
+WORKFLOW = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())
+
+
+def build(tag, directory):
+    """Run the workflow's own line, with another directory for the result."""
+    lines = [step.get("run", "") for step in WORKFLOW["jobs"]["package"]["steps"]]
+    (line,) = [line for line in lines if line.endswith(" dist")]
+    env = os.environ | {"GITHUB_REF_NAME": tag, "PYTHON": sys.executable, "DIST": str(directory)}
+    argv = ["bash", "-c", line.removesuffix("dist") + '"$DIST"']
+    return subprocess.run(argv, cwd=ROOT, env=env, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("tag", ["v0.0.1", __version__, f"v{__version__}.1", ""])
+def test_a_tag_that_differs_from_the_version_is_refused(tag, tmp_path):
+    done = build(tag, tmp_path)
+    assert done.returncode == 1
+    assert f"needs the tag v{__version__}" in done.stderr
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.integration
+def test_files_of_an_earlier_build_are_refused(tmp_path):
+    (tmp_path / "old.whl").touch()
+    done = build(f"v{__version__}", tmp_path)
+    assert done.returncode == 1
+    assert "is not empty" in done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_the_package_is_built_and_checked(tmp_path):
+    done = build(f"v{__version__}", tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert {path.name for path in tmp_path.iterdir()} == {
+        f"woodpecker_wal-{__version__}.tar.gz",
+        f"woodpecker_wal-{__version__}-py3-none-any.whl",
+    }
