@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from woodpecker.app.client import connect
-from woodpecker.bench.append import Say, size_text
+from woodpecker.bench.append import Say
 from woodpecker.bench.payloads import Payloads
 from woodpecker.bench.processes import running
 from woodpecker.bench.report import Row
@@ -50,7 +50,7 @@ async def run(target: Target, volume_bytes: int, say: Say) -> list[Row]:
     rows = []
     for volume in (volume_bytes // 10, volume_bytes):
         for kind, fill in (("logs", _fill_logs), ("channels", _fill_channels)):
-            name = f"{size_text(volume)} in {kind}"
+            name = f"{volume / 1e6:,.0f} MB in {kind}"
             say(f"{name}: writing")
             scratch = [make_target(target.url) for _ in range(4)]
             try:
