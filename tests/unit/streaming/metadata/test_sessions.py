@@ -99,8 +99,9 @@ async def test_lost_answers_and_an_outage_end_nothing() -> None:
     await world.runtime.sleep_ms(20_000)
     world.faults.is_away = True
     await world.runtime.sleep_ms(20_000)
-    assert session.beat_age_ms > 15_000
+    assert session.beat_age_ms > 15_000 and session.fault
     world.faults.is_away = False
     await world.runtime.sleep_ms(5_000)
     assert session.beat_age_ms < 5_000 and not world.lost and not world.changes
+    assert not session.fault
     await session.stop()

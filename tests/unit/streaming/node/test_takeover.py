@@ -151,8 +151,12 @@ async def test_after_a_store_outage_the_same_owner_serves_on() -> None:
         await asyncio.sleep(40)
         answer = await producing.answer()
         assert is_class(answer, ErrorCode.UNKNOWN) or is_class(answer, ErrorCode.MOVED), answer
+        await until(
+            lambda: "log stream.p0 cannot be opened" in member.node.storage_fault, within_s=20
+        )
         member.site.on_objects.is_away = False
         await until(lambda: member.state == "serving", within_s=120)
+        assert not member.node.storage_fault
         assert member.leader.term == 1
         again = await produce(cluster, member, "billing", epoch=producing.attached.epoch)
         await again.stream.send(batch)
