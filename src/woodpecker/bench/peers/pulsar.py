@@ -12,7 +12,8 @@ from typing import Any
 from woodpecker.bench.peers.base import NotHere, Peer, PeerPlace, client_library
 from woodpecker.bench.peers.pulsar_server import VERSION, pulsar_server
 
-TIMEOUT_S = 10
+# A new broker can take many seconds to create its first topic.
+TIMEOUT_S = 60
 # Batches are as large as those of Kafka's client, and wait as long.
 BULK_MS, BULK_BYTES = 5, 1_000_000
 
