@@ -43,6 +43,10 @@ hypothesis.settings.load_profile("untimed")
 def pytest_configure() -> None:
     """A suite that was started in the background inherits an ignored SIGINT; tests of Ctrl-C need it."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    # A test that forgets its keys must not make the SDK ask a cloud's metadata service for some.
+    os.environ["AWS_METADATA_ENDPOINT"] = "http://127.0.0.1:9"
+    for name in ("GCE_METADATA_HOST", "GCE_METADATA_ROOT", "GCE_METADATA_IP"):
+        os.environ[name] = "127.0.0.1:9"
 
 
 @pytest.fixture(scope="session", autouse=True)

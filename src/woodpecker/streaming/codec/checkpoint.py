@@ -2,7 +2,7 @@
 
 A checkpoint has four bytes of magic, one byte for the format, and the XXH3-128 digest of the rest.
 The rest is a msgpack array of the fields of ``_Fold``, in which each row of a table is an array.
-The format is the feature level of the log, so that every release that knows the level can read it.
+The format is the feature level of the log, up to 5, so that every release that knows the level can read it.
 Format 1 ends before ``counted_from``, format 2 ends with ``kept``, format 3 with
 ``consumer_groups``, and format 4 with ``share_groups``.
 
@@ -204,13 +204,13 @@ def _format_of(fold: Fold) -> int:
 
 
 def _is_from_older_restore(view: memoryview, fold: Fold) -> bool:
-    """Return whether a version that knows only level 4 has restored this log of level 5 [C49].
+    """Return whether a version that knows only level 4 has restored this log of a higher level [C49].
 
     It does so only if the log has none of the new kinds of records, so the tables that its format
     lacks are empty.
     """
     head = _array_head(len(_NAMES[4]))
-    return (view[4], fold.features) == (4, 5) and view[_BODY_AT : _BODY_AT + len(head)] == head
+    return view[4] == 4 < fold.features and view[_BODY_AT : _BODY_AT + len(head)] == head
 
 
 def digest_of(data: bytes | memoryview) -> str:
