@@ -174,7 +174,7 @@ class Channel:
         self.policy = policy
         self.partitions = []
         self.subscriptions = {}
-        self.is_mirrored = self.has_group_moved = False
+        self.is_mirrored = self.has_group_moved = self.is_protected = False
         self.grow(partitions)
 
     def grow(self, count):

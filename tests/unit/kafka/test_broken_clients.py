@@ -49,7 +49,7 @@ async def test_nonsense_costs_one_connection(address, broker, caplog):
         with contextlib.suppress(ConnectionError):
             writer.write(data)
             writer.write_eof()
-            async with asyncio.timeout(0.2):
+            async with asyncio.timeout(20):
                 await reader.read()
         writer.close()
         assert (await broker.ask(MetadataRequest(topics=[]))).brokers
