@@ -18,7 +18,7 @@ import woodpecker as wp
 from woodpecker.app.streaming import connect
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.core.features import LEVEL
-from woodpecker.testing.servers.member import ClusterMember
+from woodpecker.testing.servers.member import START_S, ClusterMember
 from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
 pytestmark = pytest.mark.timeout(600)
@@ -54,7 +54,7 @@ class Cluster:
     async def upgrade(self, member):
         await member.stop()
         member._env = clean_env()
-        await member.start()
+        await start(member)
 
     @asynccontextmanager
     async def released_standby(self):
@@ -67,10 +67,16 @@ class Cluster:
             env=self._released,
         )
         try:
-            await process.start()
+            await start(process)
             yield
         finally:
             await process.kill()
+
+
+async def start(process):
+    """A member is two processes, which take their time on a busy machine."""
+    process.spawn()
+    await process.wait_ready(START_S)
 
 
 async def check_backup(backup, before, committed):
@@ -111,7 +117,7 @@ async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
     async with AsyncExitStack() as stack:
         for member in cluster.members:
             stack.push_async_callback(member.kill)
-        await asyncio.gather(*(member.start() for member in cluster.members))
+        await asyncio.gather(*map(start, cluster.members))
         client = await stack.enter_async_context(connect(cluster.addresses, timeout_s=120))
         channel = await client.create_channel(TOPIC, partitions=PARTITIONS)
         events = await client.create_channel("events")

@@ -29,6 +29,7 @@ from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import forks, needs
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
@@ -52,6 +53,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
     "slayout": partial(stream_records.decode, type_=LayoutRecord, where="record"),
     "saccess": partial(stream_records.decode, type_=Rules, where="record"),
+    "scut": partial(stream_records.decode, type_=CutRecord, where="record"),
     "cataloghead": partial(stream_records.decode, type_=CatalogHead, where="record"),
     "catalogpage": partial(stream_records.decode, type_=CatalogPage, where="record"),
 }

@@ -361,9 +361,8 @@ def alter(
         min_cleanable_dirty_ratio,
         delete_retention_ms,
     )
-    if {partitions, retention_age_s, retention_bytes, compact, protected} == {
-        None
-    } and not attributes:
+    given = {partitions, retention_age_s, retention_bytes, compact, protected}
+    if given == {None} and not attributes:
         raise InvalidRequest(
             "nothing to change: give --partitions, --retention-age-s, --retention-bytes, --compact, "
             "--protected or --attribute"

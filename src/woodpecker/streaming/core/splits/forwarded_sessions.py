@@ -45,7 +45,8 @@ def with_aliases(producer: str, aliases: Mapping[str, Alias]) -> str:
 def parse_id(producer: str) -> tuple[str, dict[str, Alias]]:
     """Undo ``with_aliases``. Any other id is returned as it is."""
     own, separator, suffix = producer.rpartition(_SEPARATOR)
-    if not (own and separator):
+    # From Python 3.15 on, the decoder accepts a suffix that has lost its padding.
+    if not (own and separator) or len(suffix) % 4:
         return producer, {}
     try:
         return own, msgpack.decode(urlsafe_b64decode(suffix), type=dict[str, Alias])
