@@ -45,24 +45,17 @@ async def test_small_batches_count_with_their_real_memory_and_give_the_collector
     async with a_service() as service:
         client, tail = service.connect(), leader_of(service).tail
         await client.create("t")
-        await send(client, b"v")
-        gc.collect(1)
-        tracked = len(gc.get_objects())
-        tail.evict(tail.size_bytes)
-        assert tracked - len(gc.get_objects()) < COUNT / 2
-
         tracemalloc.start()
         try:
             await send(client, b"v")
-            # A full collection also empties the free lists, in which dead objects keep their memory.
-            gc.collect()
-            held_bytes = tracemalloc.get_traced_memory()[0]
+            gc.collect(1)
+            tracked, held_bytes = len(gc.get_objects()), tracemalloc.get_traced_memory()[0]
             counted_bytes = tail.evict(tail.size_bytes)
-            gc.collect()
             freed_bytes = held_bytes - tracemalloc.get_traced_memory()[0]
         finally:
             tracemalloc.stop()
         assert counted_bytes == pytest.approx(freed_bytes, rel=0.3)
+        assert tracked - len(gc.get_objects()) < COUNT / 2
 
 
 @on_virtual_time

@@ -15,7 +15,7 @@ from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
 Content = LogBatch | Ephemeral
 # The memory of the objects that describe a batch. It exceeds the size of a commit or a small message.
-SLOT_BYTES = 512
+SLOT_BYTES = 448
 # Eviction frees a little extra, so that not every batch has to evict. Much more would pause the
 # server. The step grows with the number of holders, because each eviction sorts them.
 STEP_BYTES, STEP_HOLDER_BYTES = 256 << 10, 4 << 10
