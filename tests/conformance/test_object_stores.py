@@ -84,10 +84,6 @@ class TestMinio(ObjectStoreSuite):
         assert (head.key, head.size, listed.size) == (KEY, 5, 5)
         assert head.modified_ms == listed.modified_ms // 1000 * 1000
 
-    @pytest.mark.xfail(strict=True, reason="it sends 'bytes 0--1/0' for the end of an empty object")
-    async def test_objects_of_zero_bytes(self, store):
-        await super().test_objects_of_zero_bytes(store)
-
     @IGNORES_IF_MATCH
     async def test_replace_refuses_an_absent_object(self, store):
         await super().test_replace_refuses_an_absent_object(store)

@@ -58,8 +58,7 @@ def container():
     steps, _ = container_steps()
     assert json.loads(steps["ENTRYPOINT"]) == ["woodpecker"]
     assert {"9092", "7400"} <= set(steps["EXPOSE"].split())
-    env = {"WOODPECKER_STORE": re.search(r"WOODPECKER_STORE=(\S+)", steps["ENV"])[1]}
-    return [Launch(json.loads(steps["CMD"]), env, ["localhost"], [9092], [(7400, "/metrics")])]
+    return [Launch(json.loads(steps["CMD"]), {}, ["localhost"], [9092], [(7400, "/metrics")])]
 
 
 def compose():

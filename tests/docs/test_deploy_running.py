@@ -125,6 +125,8 @@ def test_the_image_serves_kafka_and_keeps_its_messages_in_the_volume(debian, tmp
             assert "orders" in run(*inside, "woodpecker", "channel", "list")
         with default_command():
             consume(KAFKA, "orders", group="after the restart")
+    own = "cd /tmp && echo 'store = \"/tmp/own\"' >woodpecker.toml && woodpecker log create a"
+    assert "file:///tmp/own" in run(*inside, "sh", "-c", own)
     (volume,) = config["Volumes"]
     assert f"store file://{volume}/" in log.read_text()
 

@@ -179,7 +179,8 @@ def take_apart(error: BaseException) -> Failure:
 def begins_beyond_end(error: BaseException) -> bool:
     """True if a range was asked for that begins at or behind the object's end."""
     text = str(error)
-    return take_apart(error).status == 416 or "StartTooLarge" in text
+    # MinIO answers for the end of an empty object with a range that the SDK cannot parse.
+    return take_apart(error).status == 416 or "StartTooLarge" in text or "bytes 0--1/0" in text
 
 
 def deleted_paths(error: BaseException) -> set[str]:
