@@ -92,7 +92,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: woodpecker
-          image: "woodpecker:0.1.0"
+          image: "woodpecker:0.2.0"
           imagePullPolicy: IfNotPresent
           args:
             - up

@@ -48,3 +48,9 @@ def test_the_package_is_built_and_checked(tmp_path):
         f"woodpecker_wal-{__version__}.tar.gz",
         f"woodpecker_wal-{__version__}-py3-none-any.whl",
     }
+
+
+def test_the_chart_names_the_image_of_this_version():
+    chart = ROOT / "deploy/helm/woodpecker"
+    assert f'appVersion: "{__version__}"' in (chart / "Chart.yaml").read_text()
+    assert f"image: woodpecker:{__version__}\n" in (chart / "values.yaml").read_text()
