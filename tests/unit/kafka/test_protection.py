@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from tests.unit.backup.kit import back_up, read, restored, send
-from tests.unit.kafka.service_kit import a_store, service_on
+from tests.unit.kafka.service_kit import TOPIC, a_store, service_on
 
 import woodpecker as wp
 from woodpecker.kafka.topic_settings import INACTIVE, caveats_of
@@ -56,6 +56,9 @@ async def test_kafkas_clients_set_and_remove_it_as_a_topic_setting():
         assert (await client.alter("t", {PROTECTED: "yes"})).error_code == Error.INVALID_CONFIG
         assert not (await client.alter("t", {PROTECTED: "TRUE"})).error_code
         assert (await service.native.open_channel("t")).protected
+        assert await delete_with_kafka(client, "t") == Error.TOPIC_DELETION_DISABLED
+        replaced = topics_api.AlteredResource(resource_type=TOPIC, resource_name="t", configs=[])
+        await client.ask(topics_api.AlterConfigsRequest(resources=[replaced]))
         assert await delete_with_kafka(client, "t") == Error.TOPIC_DELETION_DISABLED
         assert not (await client.alter("t", {PROTECTED: None})).error_code
         assert not await delete_with_kafka(client, "t")

@@ -34,6 +34,7 @@ from woodpecker.kafka.wire.topics_api import (
 )
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.protection import PROTECTED
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
 SET, DELETE, APPEND, SUBTRACT = range(4)  # operations
@@ -157,7 +158,9 @@ def _changes(
 ) -> dict[str, str | None]:
     if isinstance(resource, ChangedResource):
         return {one.name: _changed(one, stored) for one in resource.configs}
-    return dict.fromkeys(stored) | {one.name: one.value for one in resource.configs}
+    # A tool that replaces all settings to change one must not lift a protection on the way.
+    reset = dict.fromkeys(name for name in stored if name != PROTECTED)
+    return reset | {one.name: one.value for one in resource.configs}
 
 
 def _changed(change: SettingChange, stored: Mapping[str, str]) -> str | None:
