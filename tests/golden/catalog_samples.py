@@ -1,4 +1,4 @@
-"""The snapshot of channel records, the defaults of topics, and the cut of a backup."""
+"""The snapshot of channel records, the defaults of topics, and the records of backups and restores."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     Life,
+    RestoreRecord,
     TopicDefaults,
     VchannelRecord,
 )
@@ -27,3 +28,4 @@ CUT = CutRecord(
     ends={"p0": 12, "p1": 5},
     earlier={"stream/vc/new": None, "stream/counters": b"{}"},
 )
+RESTORE = RestoreRecord(is_finished=False)

@@ -22,7 +22,7 @@ from tests.golden import (
     txn_samples,
 )
 from tests.golden.access_samples import ACCESS_RULES
-from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, CUT, TOPIC_DEFAULTS
+from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, CUT, RESTORE, TOPIC_DEFAULTS
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -528,6 +528,11 @@ JSON = [
         file="stream-cut.v1.json",
         make=lambda: stream_records.encode(CUT, nonce="5" * 32),
         value=CUT,
+    ),
+    Golden(
+        file="stream-restore.v1.json",
+        make=lambda: stream_records.encode(RESTORE, nonce="5" * 32),
+        value=RESTORE,
     ),
     Golden(file="proof.v1.json", make=lambda: records.encode_tokens(PROOF), value=PROOF),
     # As commit 3a66e54 writes it.

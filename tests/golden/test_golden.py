@@ -31,7 +31,7 @@ from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.needs import decode_needs
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup.cut import CutRecord
-from woodpecker.streaming.core.records import CatalogHead, CatalogPage
+from woodpecker.streaming.core.records import CatalogHead, CatalogPage, RestoreRecord
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 
 HERE = Path(__file__).parent
@@ -52,6 +52,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
         stream_records.decode, type_=CatalogPage, where="golden"
     ),
     "stream-cut.v1.json": partial(stream_records.decode, type_=CutRecord, where="golden"),
+    "stream-restore.v1.json": partial(stream_records.decode, type_=RestoreRecord, where="golden"),
     "stream-needs.v1.json": decode_needs,
     "stream-fork.v1.json": decode_fork,
     "journal.v1": read_journal,

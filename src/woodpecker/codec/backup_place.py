@@ -30,6 +30,8 @@ from woodpecker.codec.compression import Buffer
 from woodpecker.core.backup_catalog import Catalog, Chunk
 
 MARKER, CATALOG, DATA = "woodpecker-backups.json", "catalog/", "data/"
+# A verification marks a damaged chunk with an empty object here, so that no backup shares it again.
+DAMAGED = "damaged/"
 CHUNK_BYTES = 8 << 20
 MAX_BYTES = 1 << 30
 

@@ -24,6 +24,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.restores import refuse_unfinished_restore
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
 from woodpecker.streaming.node.service import StreamingNode
@@ -178,7 +179,9 @@ class Member:
         Raises:
             Unavailable, OutcomeUnknown: the metadata store is unreachable; try again.
             Conflict: this is a standalone service, and another one is running.
+            InvalidRequest: a restore into this store has not finished.
         """
+        await refuse_unfinished_restore(self._records)
         await self.access.start(self.authorizer.follow)
         if self.node is not None and self._sole is not None:
             await self._sole.claim(self.node.register)

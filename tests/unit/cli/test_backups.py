@@ -51,6 +51,22 @@ def test_the_life_of_a_place(cli, tmp_path):
     assert str(lost) in Cli(str(tmp_path / "last")).fails(14, "restore", place)
 
 
+def test_damage_that_was_found_is_not_shared_again(cli, tmp_path):
+    place = (tmp_path / "place").as_uri()
+    first = cli.json("backup", place)["backup"]["name"]
+    chunk = tmp_path / "place" / "data" / first / "00000000"
+    chunk.write_bytes(bytes(chunk.stat().st_size))
+    assert "back up again" in Cli(None).fails(14, "backups", "verify", place)
+    assert cli("backup", place, "--keep", "1").exit_code == 0
+    assert Cli(None).json("backups", "verify", place)["damage"] == []
+    assert not [path for path in (tmp_path / "place" / "damaged").rglob("*") if path.is_file()]
+
+
+def test_a_path_without_a_backup_leaves_no_store_behind(cli, tmp_path):
+    Cli(str(tmp_path / "new")).fails(4, "restore", "nothing")
+    assert not (tmp_path / "new").exists()
+
+
 def test_a_caveat_is_shown_by_every_command(cli, tmp_path, monkeypatch):
     async def records(plan):
         plan.caveat = "It may be inexact."
@@ -90,7 +106,7 @@ def test_places_stores_and_single_backups_are_kept_apart(cli, tmp_path):
     assert "plain path" in new.fails(4, "restore", single.as_uri())
     assert "no backups" in new.fails(4, "restore", store.as_uri())
     assert "no backups" in new.fails(4, "restore", (tmp_path / "typo").as_uri())
-    assert "no backup 'x'" in new.fails(4, "restore", place.as_uri(), "--name", "x")
+    assert "no finished backup 'x'" in new.fails(4, "restore", place.as_uri(), "--name", "x")
     assert not any((tmp_path / name).exists() for name in ("new", "typo", "place/new"))
 
 

@@ -34,6 +34,7 @@ from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     CheckpointsRecord,
+    RestoreRecord,
     TopicDefaults,
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord
@@ -53,6 +54,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
     "slayout": partial(stream_records.decode, type_=LayoutRecord, where="record"),
     "saccess": partial(stream_records.decode, type_=Rules, where="record"),
+    "srestore": partial(stream_records.decode, type_=RestoreRecord, where="record"),
     "scut": partial(stream_records.decode, type_=CutRecord, where="record"),
     "cataloghead": partial(stream_records.decode, type_=CatalogHead, where="record"),
     "catalogpage": partial(stream_records.decode, type_=CatalogPage, where="record"),

@@ -130,7 +130,7 @@ class _Copies:
         self._sizes: defaultdict[str, dict[int, int]] = defaultdict(dict)  # by backup and number
 
     async def load_base(self, base: Finished | None) -> None:
-        """Read the index of the base, and list the chunks, so that a lost one is never reused."""
+        """Read the index of the base, and list the chunks, so that no lost or damaged one is reused."""
         if base is None:
             return
         try:
@@ -142,6 +142,10 @@ class _Copies:
             for info in page:
                 if found := form.parse_chunk_key(info.key):
                     self._sizes[found[0]][found[1]] = info.size
+        async for page in self._place.objects.list(form.DAMAGED):
+            for info in page:
+                if found := form.parse_chunk_key(form.DATA + info.key.removeprefix(form.DAMAGED)):
+                    self._sizes[found[0]].pop(found[1], None)
 
     async def target(self, name: str) -> Target:
         base: list[form.Frame] = []

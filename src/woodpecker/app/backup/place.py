@@ -169,7 +169,9 @@ class Place:
             return matching[-1]
         if name is None:
             raise NotFound(f"{self.url} holds no finished backup")
-        raise NotFound(f"{self.url} holds no backup {name!r}: `woodpecker backups list` shows all")
+        raise NotFound(
+            f"{self.url} holds no finished backup {name!r}: `woodpecker backups list` shows all"
+        )
 
     async def read(self, chunk: Chunk) -> Buffer:
         """Read and verify a chunk. Raises: Corrupt: it is missing or damaged."""

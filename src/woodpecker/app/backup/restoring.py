@@ -15,10 +15,12 @@ from woodpecker.client.export import ExportReport
 from woodpecker.client.import_file import PASSES, file_frames, import_frames
 from woodpecker.client.log import Log
 from woodpecker.core.backup_catalog import Finished
-from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.host.file_names import file_for
 from woodpecker.host.local_paths import local_path
 from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.metadata.restores import mark_restore
+from woodpecker.streaming.metadata.store import StreamRecords
 
 
 async def restore(
@@ -93,8 +95,13 @@ async def _restore(
     told: Told,
     where: str,
 ) -> None:
-    logs: dict[str, Log] = {}
-    for name in backup.logs:
-        told(name, await load(name))
-        logs[name] = await client.open_log(name)
+    env, logs = client.environment, dict[str, Log]()
+    await mark_restore(StreamRecords(env.catalog.store, env.runtime), is_finished=False)
+    try:
+        for name in backup.logs:
+            told(name, await load(name))
+            logs[name] = await client.open_log(name)
+    except WoodpeckerError as error:
+        error.args = (f"{error}; delete the new store before you try again",)
+        raise
     await restore_service(client, backup, logs, where)

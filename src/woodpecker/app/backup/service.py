@@ -32,6 +32,7 @@ from woodpecker.streaming.core.records import (
     Counters,
 )
 from woodpecker.streaming.core.splits.layout import holders_of
+from woodpecker.streaming.metadata.restores import mark_restore
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
 
@@ -69,7 +70,8 @@ async def restore_service(
         for record in pchannels
     ]
     counters = one_of(backup.records, codec.COUNTERS) or Counters()
-    prepared = await Restoring(StreamRecords(env.catalog.store, env.runtime), env.runtime).prepare(
+    records = StreamRecords(env.catalog.store, env.runtime)
+    prepared = await Restoring(records, env.runtime).prepare(
         copied,
         all_of(backup.records, codec.VCHANNELS),
         layout_of(backup.records),
@@ -83,6 +85,7 @@ async def restore_service(
         for name, record in prepared.channels.items()
     }
     await _put_records(env.catalog.store, {**backup.records, **channels}, logs, term)
+    await mark_restore(records, is_finished=True)
     if broken := prepared.broken:
         raise Corrupt(
             f"{where} is restored except for the channels in these logs, which cannot be opened. Use "

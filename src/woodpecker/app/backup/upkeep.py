@@ -14,6 +14,7 @@ from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
+from woodpecker.storage.creating import ensure_object
 
 # A process that was paused may write a deleted version again. It notices that as long as a listing
 # shows one of the versions that are kept [C240].
@@ -81,6 +82,14 @@ async def verify(place: Place, name: str | None = None, meter: Meter | None = No
         bytes=sum(chunk.size for chunk in users),
         damage=tuple(damage),
     )
+
+
+async def mark_damage(place: Place, verified: Verified) -> None:
+    """Make later backups copy again what is damaged, instead of sharing it."""
+    for one in verified.damage:
+        _, is_chunk, name = one.object.partition(f"{place.url}/{form.DATA}")
+        if is_chunk:
+            await ensure_object(place.objects, place.runtime, form.DAMAGED + name, b"")
 
 
 async def _read_all(
@@ -190,8 +199,11 @@ async def _chunks_of(
 
 
 async def _delete_leftovers(place: Place, now_ms: int) -> None:
-    """Delete old versions of the catalog, and what killed processes left of their probes."""
+    """Delete old versions of the catalog, marks of deleted chunks, and the probes of killed processes."""
     keys = [form.version_key(number) for number in (await place.versions())[:-KEPT_VERSIONS]]
+    async for page in place.objects.list(form.DAMAGED):
+        marked = {info.key: form.DATA + info.key.removeprefix(form.DAMAGED) for info in page}
+        keys += [mark for mark, key in marked.items() if not await place.objects.head(key)]
     async for page in place.objects.list(PROBES):
         keys += [info.key for info in page if now_ms - info.modified_ms >= rules.LASTS_MS]
     await place.objects.delete(keys)

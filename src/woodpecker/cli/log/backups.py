@@ -23,7 +23,7 @@ from woodpecker.cli.common.output import (
 from woodpecker.cli.common.progress import Progress
 from woodpecker.cli.common.session import Session, run
 from woodpecker.cli.log.portable import copying
-from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.host.local_paths import scheme_of
 
 if TYPE_CHECKING:
@@ -142,6 +142,8 @@ def restore(
     ] = None,
 ) -> None:
     """Restore all logs and channels of a backup into a new store."""
+    from woodpecker.app.backup.index import INDEX, read_index
+
     session: Session = ctx.obj
     if scheme_of(directory):
         _restore_from_place(session, directory, name)
@@ -155,6 +157,8 @@ def restore(
         _warn_of((await restore_all(client, path, reports.take, meter=reports.meter)).caveat)
         await _warn_of_secret(client)
 
+    # A mistyped path must not leave a new store behind.
+    read_index(path / INDEX)
     with _Reports(session) as reports:
         session.with_client(work, creates=True)
     reports.end(f"restored {path}")
@@ -222,6 +226,7 @@ def verify(
 ) -> None:
     """Read every object of the backups, and name each one that is missing or damaged."""
     from woodpecker.app import backup as backups
+    from woodpecker.app.backup.upkeep import mark_damage
 
     session: Session = ctx.obj
     with Progress(None, sys.stderr) as progress:
@@ -232,9 +237,16 @@ def verify(
     checked = f"{counted(len(found.backups), 'backup')} in {counted(found.objects, 'object')}"
     session.report(found, "\n".join([*lines, f"read {checked}, {bytes_text(found.bytes)}"]))
     if found.damage:
+        advice = "back up again, which replaces that data"
+        try:
+            session.writable()
+            _with_place(url, lambda place: mark_damage(place, found), writes=True)
+        except WoodpeckerError:
+            advice = (
+                "run `woodpecker backup --full`, because later backups would share damaged data"
+            )
         raise Corrupt(
-            f"{counted(len(found.damage), 'object')} missing or damaged, first {found.damage[0].object}: "
-            "run `woodpecker backup --full`, because later backups would share damaged data",
+            f"{counted(len(found.damage), 'object')} missing or damaged, first {found.damage[0].object}: {advice}",
             where=found.damage[0].object,
         )
 

@@ -30,6 +30,7 @@ from woodpecker.streaming.core.records import (
     NodeRecord,
     PchannelRecord,
     Policy,
+    RestoreRecord,
     TopicDefaults,
     VchannelRecord,
 )
@@ -61,6 +62,7 @@ _KINDS: dict[type[object], str] = {
     Rules: "saccess",
     LayoutRecord: "slayout",
     CutRecord: "scut",
+    RestoreRecord: "srestore",
 }
 _NEWEST_FORMATS: dict[type[object], int] = {CheckpointsRecord: ARCHIVE_FORMAT, Rules: ACLS_FORMAT}
 
@@ -97,8 +99,9 @@ TOPIC_DEFAULTS = Key(path=f"{ROOT}defaults", type=TopicDefaults)
 CATALOG_HEAD = Key(path=f"{CATALOG}head", type=CatalogHead)
 ACCESS = Key(path=f"{ROOT}access", type=Rules)
 LAYOUT = Key(path=f"{ROOT}layout", type=LayoutRecord)
-# This is outside ROOT too, because it concerns only the backup that is running.
-CUT = Key(path="meta/backup/cut", type=CutRecord)
+# These are outside ROOT too, because a backup must not copy them.
+CUT = Key(path="meta/cut", type=CutRecord)
+RESTORE = Key(path="meta/restore", type=RestoreRecord)
 
 NODES = Table(prefix=f"{ROOT}node/", type=NodeRecord, what="node")
 PCHANNELS = Table(prefix=f"{ROOT}p/", type=PchannelRecord, what="pchannel")

@@ -15,7 +15,8 @@
 ``stream/kafka``          KafkaBrokers
 ``stream/access``         access.Rules
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
-``meta/backup/cut``       backup.cut.CutRecord
+``meta/cut``              backup.cut.CutRecord
+``meta/restore``          RestoreRecord
 ``meta/channels/head``    CatalogHead
 ``meta/channels/<n>.<s>`` CatalogPage
 ========================  =====================================================================
@@ -197,6 +198,13 @@ class Features:
     """The level up to which formats and kinds may be written. Never lowered."""
 
     level: int = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreRecord:
+    """Exists in a store that was restored from a backup, or is being restored [C229]."""
+
+    is_finished: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

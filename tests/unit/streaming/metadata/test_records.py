@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, CUT, TOPIC_DEFAULTS
+from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, CUT, RESTORE, TOPIC_DEFAULTS
 from tests.golden.split_samples import LAYOUT
 
 from woodpecker.core.passes import key_text
@@ -94,6 +94,7 @@ SAMPLES = [
     TOPIC_DEFAULTS,
     LAYOUT,
     CUT,
+    RESTORE,
 ]
 
 
@@ -201,8 +202,8 @@ async def test_pages_and_all_and_what_cannot_be_read() -> None:
 def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
-    # The samples of the catalog, the defaults, the layout and the cut are in tests/golden.
-    for line, record in zip(lines, SAMPLES[:-5], strict=True):
+    # The samples of later records are in tests/golden.
+    for line, record in zip(lines, SAMPLES[:-6], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 
