@@ -32,7 +32,7 @@ from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified
 from woodpecker.streaming.core.txn.records import Participant
 from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS, BATCH_MAX_BYTES
-from woodpecker.streaming.requests import ShareGroupSettings
+from woodpecker.streaming.requests.groups import ShareGroupSettings
 
 __all__ = [
     "NAME_RULE",

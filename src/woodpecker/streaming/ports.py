@@ -15,6 +15,7 @@ from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
+from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 
 Out_contra = TypeVar("Out_contra", contravariant=True)
 In_co = TypeVar("In_co", covariant=True)
@@ -143,8 +144,8 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.VerifyTxn,
     requests.WriteTxnMarkers,
     requests.FindTxn,
-    requests.ConfigureShareGroup,
-    requests.ListEnds,
+    ConfigureShareGroup,
+    ListEnds,
     mirror_requests.PromotePartitions,
     split_requests.SplitLog,
     backup_requests.PauseLog,

@@ -44,6 +44,7 @@ from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.backup import PauseLog
+from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
 # Who succeeds. Each of these users has just the grant of that name, and None has not logged in.
@@ -341,10 +342,10 @@ GRPC = {
     ),
     "ConfigureShareGroup": (
         NO_USER,
-        fixed(requests.ConfigureShareGroup(pchannel="p0", group="g")),
+        fixed(ConfigureShareGroup(pchannel="p0", group="g")),
     ),
     "PauseLog": (NO_USER, fixed(PauseLog(pchannel="p0"))),
-    "ListEnds": (NO_USER, fixed(requests.ListEnds(pchannel="p0"))),
+    "ListEnds": (NO_USER, fixed(ListEnds(pchannel="p0"))),
     "Reach": (NO_USER, fixed(requests.Reach())),
 }
 

@@ -37,7 +37,8 @@ from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
-from woodpecker.streaming.requests import CommittedOffsets, GetCommitted, ListEnds
+from woodpecker.streaming.requests import CommittedOffsets, GetCommitted
+from woodpecker.streaming.requests.groups import ListEnds
 
 EXPIRE_MS = 3_600_000.0
 # The catalog also lacks a topic whose record is damaged, and this leaves time to repair that.

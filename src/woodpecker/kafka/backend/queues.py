@@ -34,14 +34,13 @@ from woodpecker.streaming.core.values import Start, StartForm
 from woodpecker.streaming.requests import (
     ChangeQueue,
     Channel,
-    ConfigureShareGroup,
     CreateQueue,
     ListQueues,
     RemoveQueue,
     Request,
     ResetQueue,
-    ShareGroupSettings,
 )
+from woodpecker.streaming.requests.groups import ConfigureShareGroup, ShareGroupSettings
 
 PARTITIONS_AT_ONCE = 64
 

@@ -41,11 +41,11 @@ from woodpecker.streaming.requests import (
     DeleteChannel,
     GetCommitted,
     ListChannels,
-    ListEnds,
     Locate,
     Request,
     SyncCatalog,
 )
+from woodpecker.streaming.requests.groups import ListEnds
 
 ANSWER_MS = 15_000  # Kafka clients give up after 30 s
 SPARE_DESCRIPTIONS = 10_000

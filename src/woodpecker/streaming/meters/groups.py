@@ -16,7 +16,7 @@ from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.requests import ListEnds, PartitionEnds
+from woodpecker.streaming.requests.groups import ListEnds, PartitionEnds
 
 LOGS_AT_ONCE = 16
 ANSWER_MS = 2_000

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.requests import ListEnds, PartitionEnds
+from woodpecker.streaming.requests.groups import ListEnds, PartitionEnds
 
 CHANNELS_A_PAGE = 1_000
 

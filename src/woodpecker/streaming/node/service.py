@@ -67,14 +67,9 @@ from woodpecker.streaming.node.unary_requests import (
 )
 from woodpecker.streaming.node.write.produce_stream import ProduceStream
 from woodpecker.streaming.ports import Dialer, Stream
-from woodpecker.streaming.requests import (
-    ConfigureShareGroup,
-    ListEnds,
-    QueueRequest,
-    Request,
-    TxnRequest,
-)
+from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog
+from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.mirror import CommitMirrored, PartitionRequest
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings

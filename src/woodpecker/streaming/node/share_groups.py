@@ -6,7 +6,7 @@ from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.groups.share import SetShareSettings, ShareGroup, room_problem
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.starting import invalid
-from woodpecker.streaming.requests import ConfigureShareGroup, ShareGroupSettings
+from woodpecker.streaming.requests.groups import ConfigureShareGroup, ShareGroupSettings
 
 
 async def configure_share_group(

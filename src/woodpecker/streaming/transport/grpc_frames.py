@@ -27,6 +27,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
+from woodpecker.streaming.requests import groups as group_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
@@ -123,6 +124,7 @@ def _named() -> dict[str, type[Any]]:
             mirror_requests,
             split_requests,
             backup_requests,
+            group_requests,
         )
         for kind in vars(module).values()
         if dataclasses.is_dataclass(kind) and isinstance(kind, type)

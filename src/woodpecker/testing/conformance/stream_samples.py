@@ -20,6 +20,12 @@ from woodpecker.streaming.core.values import (
 )
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import ConfirmedEnd, PauseLog
+from woodpecker.streaming.requests.groups import (
+    ConfigureShareGroup,
+    ListEnds,
+    PartitionEnds,
+    ShareGroupSettings,
+)
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
@@ -397,14 +403,12 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         requests.TxnFound(is_unfinished=True),
     ),
     (
-        requests.ConfigureShareGroup(
-            pchannel="p0", group="g", settings=(("a", "b"),), without=["c"]
-        ),
-        requests.ShareGroupSettings(settings=(("a", "b"),), vcids=[5]),
+        ConfigureShareGroup(pchannel="p0", group="g", settings=(("a", "b"),), without=["c"]),
+        ShareGroupSettings(settings=(("a", "b"),), vcids=[5]),
     ),
     (
-        requests.ListEnds(pchannel="p0", after=4),
-        requests.PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
+        ListEnds(pchannel="p0", after=4),
+        PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
     (PauseLog(pchannel="p0", pause_ms=400), ConfirmedEnd(seq=9)),
     (requests.ScopeSubscription(name="orders", vcid=5, subscription="s", is_single=True), _CHANNEL),
