@@ -30,7 +30,7 @@ class Relay:
         self.made = []
         self._trial, self._kinds = trial, kinds
         self._chance = random.Random(trial.setup.seed)
-        self._kafka = KafkaClient(trial.cluster, JOBS)
+        self._kafka = KafkaClient(trial.cluster, JOBS, group=RELAY)
 
     async def open(self, stack):
         client = self._trial.client
@@ -80,7 +80,7 @@ class Relay:
         found = [int(one.payload) async for one in relay.consume(end="tail")]
         finished = MOST_CHANGES - (await jobs.lag("queue")).messages
         held, counts = [], {"finish": itertools.count(), "commit": itertools.count()}
-        commits = await KafkaClient(cluster, JOBS).committed(0) + 1
+        commits = await KafkaClient(cluster, JOBS, group=RELAY).committed(0) + 1
         for number, kind in enumerate(self.made):
             copies = PARTITIONS if kind == "broadcast" else 1
             require(found.count(number) in (0, copies), "a broadcast is restored in part", number)

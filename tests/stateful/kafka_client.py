@@ -33,8 +33,8 @@ def _only_added_partition(response):
 class KafkaClient:
     """A client of one topic, which retries while leaders change."""
 
-    def __init__(self, cluster, topic, transactional_id=TRANSACTIONAL_ID):
-        self.transactional_id = transactional_id
+    def __init__(self, cluster, topic, transactional_id=TRANSACTIONAL_ID, group=GROUP_ID):
+        self.transactional_id, self._group = transactional_id, group
         self._client = SimClient(cluster.town, Ledger(()), cluster.application)
         self._runtime = cluster.application.runtime
         self._topic = topic
@@ -156,16 +156,16 @@ class KafkaClient:
             groups_api.CommittedPartition(partition_index=partition, committed_offset=offset)
         ]
         topics = [groups_api.CommittedTopic(name=self._topic, partitions=offsets)]
-        request = groups_api.OffsetCommitRequest(group_id=GROUP_ID, topics=topics)
-        await self._client.to_coordinator(GROUP, GROUP_ID, request, _only_partition)
+        request = groups_api.OffsetCommitRequest(group_id=self._group, topics=topics)
+        await self._client.to_coordinator(GROUP, self._group, request, _only_partition)
 
     async def committed(self, partition):
         topics = [groups_api.OffsetFetchTopic(name=self._topic, partition_indexes=[partition])]
         request = groups_api.OffsetFetchRequest(
-            groups=[groups_api.OffsetFetchGroup(group_id=GROUP_ID, topics=topics)]
+            groups=[groups_api.OffsetFetchGroup(group_id=self._group, topics=topics)]
         )
         found = await self._client.to_coordinator(
-            GROUP, GROUP_ID, request, lambda found: found.groups[0]
+            GROUP, self._group, request, lambda found: found.groups[0]
         )
         return _only_partition(found).committed_offset
 
