@@ -31,9 +31,8 @@ from woodpecker.streaming.metadata.store import StreamRecords
 CUT_TRIES, SPLIT_TRIES = 4, 10
 RETRY_MS = 1_000
 CAVEAT = (
-    "this backup is not one moment of the service, because {}. It has each Kafka transaction whole, "
-    "but may have an effect without its cause, such as a finished job without its result, or a "
-    "broadcast in only some channels"
+    "this backup is not one moment of the service, because {}. It may have an effect without its "
+    "cause, such as a finished job without its result, or a broadcast in only some channels"
 )
 
 
