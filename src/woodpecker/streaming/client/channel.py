@@ -267,7 +267,7 @@ class Channel(ChannelAdmin):
         """
         require_pyarrow()
         from woodpecker.arrow import payloads, stream  # noqa: PLC0415  these import pyarrow
-        from woodpecker.streaming.client.read import arrow_source  # noqa: PLC0415
+        from woodpecker.streaming.client.read import arrow_source  # noqa: PLC0415  so does this
 
         form = payloads.Form(
             payload=payload,

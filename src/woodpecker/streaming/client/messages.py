@@ -209,10 +209,10 @@ def tell_partition(messages: Iterable[Message], index: int, first_number: int) -
     """
     if index:
         for message in messages:
-            message._partition = index  # noqa: SLF001
+            message._partition = index  # noqa: SLF001  a class of this module
     elif first_number:
         for message in messages:
-            message._partition_number = first_number  # noqa: SLF001
+            message._partition_number = first_number  # noqa: SLF001  the same
 
 
 Item = Message | bytes
