@@ -122,6 +122,18 @@ class SegmentRoller:
             self._task = self._committer.env.runtime.spawn(
                 self._run(effect), f"log {self._committer.name}: segment"
             )
+            self._task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        # A task that is cancelled before its first step runs none of the handlers in ``_run``.
+        if task is self._task:
+            self._task = None
+            self._on_cancelled()
+
+    def _on_cancelled(self) -> None:
+        # Unless the writer is closing, a cancellation means that the event loop is shutting down.
+        if self._stranded is not None or not self._life.is_leaving:
+            self._fail(Closed(f"log {self._committer.name!r}: this writer's task was cancelled"))
 
     def _step(self, event: Event) -> Effect | None:
         self._life, effect = step(self._life, event)
@@ -138,10 +150,7 @@ class SegmentRoller:
         except WoodpeckerError as error:
             self._fail(error)
         except asyncio.CancelledError:
-            # Unless the writer is closing, a cancellation means that the event loop is shutting
-            # down.
-            if self._stranded is not None or not self._life.is_leaving:
-                self._fail(Closed(f"log {committer.name!r}: this writer's task was cancelled"))
+            self._on_cancelled()
             raise
         except BaseException as error:
             self._fail(committer.broken(error))

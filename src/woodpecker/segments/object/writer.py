@@ -311,7 +311,15 @@ class ObjectSegmentWriter:
                 future.exception()
 
     def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        self._tasks.spawn(work, f"segment {self._segment.id}: {name}")
+        task = self._tasks.spawn(work, f"segment {self._segment.id}: {name}")
+        task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        # ``asyncio.run`` cancels all tasks at its end, and then waits for whoever closes the writer.
+        if task.cancelled():
+            self._is_watched = False
+            if self._sent:
+                self._give_up(f"{self._where()}: this writer's task was cancelled")
 
     def _key(self, number: int) -> str:
         return keys.block(self._log_id, self._segment.id, number)

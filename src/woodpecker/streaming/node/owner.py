@@ -119,6 +119,7 @@ class PchannelOwner:
         self._rested = asyncio.Event()
         self._work: asyncio.Task[Event | None] | None = None
         self._task = context.runtime.spawn(self._run(), f"owner of {name}")
+        self._task.add_done_callback(lambda _: self._rested.set())
 
     # --- requests from the coordinator ---
 
@@ -144,8 +145,12 @@ class PchannelOwner:
         await self._splitting.wait()
 
     async def rested(self) -> None:
-        """Wait until the pchannel is neither opening, serving nor closing."""
-        while self.machine.state not in _RESTING:
+        """Wait until the pchannel is neither opening, serving nor closing, or its task has ended.
+
+        ``asyncio.run`` cancels all tasks when one of them calls ``sys.exit``. Nothing changes the
+        state after that, and ``close`` has to stop the leader.
+        """
+        while self.machine.state not in _RESTING and not self._task.done():
             self._rested.clear()
             await self._rested.wait()
 

@@ -87,7 +87,15 @@ class ReceivingLane(ABC, Generic[Reader, Up, Down]):
         self._readers[reader.number] = reader
         if self._task is None:
             self._task = self._env.runtime.spawn(self._follow(), f"receive from {self._pchannel}")
+            self._task.add_done_callback(self._on_done)
         self.wake(reader)
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        # ``asyncio.run`` cancels all tasks at its end, and then waits for whoever closes a reader.
+        if task is self._task and task.cancelled():
+            self._task = None
+            for reader in list(self._readers.values()):
+                reader.end(Closed("this client's task was cancelled: connect again"))
 
     def _remove(self, reader: Reader) -> None:
         del self._readers[reader.number]

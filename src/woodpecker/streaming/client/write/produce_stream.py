@@ -122,8 +122,15 @@ class ProduceLane:
                 spawn(self._follow(), f"produce to {self._pchannel}"),
                 spawn(self._watch_deadlines(), f"deadlines of {self._pchannel}"),
             ]
+            self._tasks[0].add_done_callback(self._on_done)
         elif any(session.window.drafts()):
             self._earlier_deadline.wake()
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        # ``asyncio.run`` cancels all tasks at its end, and then waits for whoever closes a producer.
+        if task in self._tasks and task.cancelled():
+            for session in list(self._sessions.values()):
+                session.end(None, "this client's task was cancelled")
 
     def hand_over(self, number: int, to: ProduceLane) -> None:
         """Give a session to another lane, where it resumes as after a broken stream [C2]."""
