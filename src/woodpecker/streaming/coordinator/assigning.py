@@ -32,6 +32,7 @@ from woodpecker.streaming.core.cluster.assignment import (
 from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import PchannelStatus, Report
+from woodpecker.streaming.metadata.sole_service import NAME as STANDALONE
 from woodpecker.streaming.metadata.store import Seen, Stored
 from woodpecker.streaming.requests import Assign
 from woodpecker.streaming.requests import Release as ReleaseRequest
@@ -199,7 +200,10 @@ class Assigner:
 
     def _round(self) -> None:
         now_ms = self._runtime.monotonic_ms()
-        if now_ms - self._measured_ms >= BUSY_SWEEP_MS / 2:  # not with every word of every node
+        # Measuring after every report of every node would be costly, but a standalone service has
+        # few reports, and its start waits for the first measurement that finds its node.
+        is_starting = not self._balancer.is_settled and STANDALONE in self._membership.fleet.nodes
+        if is_starting or now_ms - self._measured_ms >= BUSY_SWEEP_MS / 2:
             self._measured_ms = now_ms
             self._measure(self.records())
         due, self._dirty = sorted(self._dirty), set()
