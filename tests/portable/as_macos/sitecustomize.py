@@ -31,6 +31,10 @@ def is_ours(frame):
 
 
 class System(types.ModuleType):
+    def __new__(cls, *args):
+        # Importing calls `type(sys)`, and the property below would hide `platform.platform`.
+        return types.ModuleType(*args)
+
     @property
     def platform(self):
         # Libraries must still load their binaries for Linux.
