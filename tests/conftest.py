@@ -26,7 +26,12 @@ if TYPE_CHECKING:
     from woodpecker.testing.servers.minio import MinioServer
     from woodpecker.testing.servers.seaweed import SeaweedServer
 
-pytest_plugins = ["tests.garbage", "tests.tiers", "woodpecker.testing.pytest_plugin"]
+pytest_plugins = [
+    "tests.garbage",
+    "tests.tiers",
+    "woodpecker.testing.kafka_plugin",
+    "woodpecker.testing.pytest_plugin",
+]
 
 NO_SKIPS = os.environ.get("WOODPECKER_NO_SKIPS") == "1"
 

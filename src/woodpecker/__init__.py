@@ -2,6 +2,8 @@
 
 The public names, and nothing else. They are loaded when first used, so that importing a part of the
 package (the pure core, the command line's help) does not load the whole.
+
+PYTEST_DONT_REWRITE keeps pytest from warning if a program imports this package before it runs pytest.
 """
 
 from __future__ import annotations

@@ -155,6 +155,7 @@ def test_only_the_simulators_command_imports_the_test_kit() -> None:
         "woodpecker.bench.servers",
         "woodpecker.bench.distant.model",
         "woodpecker.bench.freeing",
+        "woodpecker.bench.goals.fixture",
     )
     assert not [
         module.name

@@ -40,7 +40,7 @@ HEAD = """\
 
 This page lists the public classes and functions. To learn how they work together, start with [Logs](logs.md), [Channels](channels.md), [Work queues](queues.md) or [Tables](tables.md).
 
-The page assumes `import woodpecker as wp`. Classes whose heading does not start with `wp` are returned by other calls, so you never import them. A name that ends in `_s`, `_ms` or `_us` is in seconds, milliseconds or microseconds.
+The page assumes `import woodpecker as wp`. Classes whose heading does not start with `wp` or `woodpecker` are returned by other calls, so you never import them. A name that ends in `_s`, `_ms` or `_us` is in seconds, milliseconds or microseconds.
 """
 
 # Each name is given by the module that users import it from, or else by the one that defines it.
@@ -71,6 +71,7 @@ CHAPTERS = {
         "client.background.WorkReport", "client.batch.CallerColumn", "client.objects.LogObject",
         "streaming.SubscriptionState", "streaming.Lag", "streaming.ChannelTrim",
     ),
+    "The test broker": ("testing.kafka.KafkaBroker", "testing.kafka.KafkaRecord"),
     "Errors": ("WoodpeckerError", *(error.__name__ for error in errors.ALL_ERRORS)),
 }  # fmt: skip
 
@@ -327,6 +328,8 @@ def class_section(signatures: Signatures, module: str, node: ast.ClassDef) -> It
 def title_of(path: str) -> str:
     """Return ``wp.streaming.Channel`` for a name that users import, and otherwise the bare name."""
     module, _, name = path.rpartition(".")
+    if module == "testing.kafka":
+        return f"woodpecker.{path}"
     return f"wp.{path}" if module in ("", "streaming") else name
 
 

@@ -47,6 +47,7 @@ PARTS = (
     "workers",
     "queues",
     "start",
+    "fixture",
     "topics",
     "many_topics",
     "partitions",

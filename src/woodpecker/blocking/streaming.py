@@ -255,10 +255,17 @@ class Standalone(Handle):
         store: An open ``woodpecker.blocking.Client``. You remain responsible for closing it.
     """
 
-    def __init__(self, store: blocking.Client, *, mode: str | None = None) -> None:
-        self._inner = standalone_module.Standalone(store._inner, mode=mode)  # noqa: SLF001  what it stands for
+    def __init__(
+        self, store: blocking.Client, *, mode: str | None = None, kafka_port: int | None = None
+    ) -> None:
+        self._inner = standalone_module.Standalone(store._inner, mode=mode, kafka_port=kafka_port)  # noqa: SLF001  what it stands for
         self._portal = store._portal  # noqa: SLF001  one loop for all of them
         self._has_left = False
+
+    @property
+    def bootstrap_servers(self) -> str:
+        """The address for Kafka clients, if the service has a ``kafka_port``."""
+        return self._inner.bootstrap_servers
 
     def connect(
         self, *, timeout_s: float = client_module.TIMEOUT_S, name: str = ""

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from woodpecker.client.client import Client
 from woodpecker.core.costs import is_billed
-from woodpecker.errors import Closed
+from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata import sole_service
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 from woodpecker.streaming.transport.memory import MemoryNetwork, MemoryServer
+
+if TYPE_CHECKING:
+    from woodpecker.kafka.local_port import LocalPort
 
 NAME = sole_service.NAME
 PCHANNELS = 1
@@ -22,6 +26,7 @@ SETTINGS = replace(
 )
 # For stores in which each heartbeat is a request that costs money.
 BUCKET_SETTINGS = replace(SETTINGS, beat_ms=10_000, session_ttl_ms=30_000)
+NOT_RUNNING = "this service is not running: start it using `with` (`async with` for asyncio)"
 
 
 def settings_for(store: Client) -> StreamSettings:
@@ -41,18 +46,49 @@ class Standalone:
     take over the store, and a ``Standalone`` can take over from a cluster.
     """
 
-    def __init__(self, store: Client, *, mode: str | None = None) -> None:
+    def __init__(
+        self, store: Client, *, mode: str | None = None, kafka_port: int | None = None
+    ) -> None:
         """Prepare the service, which starts when you enter ``async with``.
 
         Args:
             store: An open client of the store. You remain responsible for closing it.
             mode: The mode of the logs that the service creates. None uses the store's default.
+            kafka_port: Also serve Kafka clients on this port of 127.0.0.1, or on any free port if
+                it is 0. Consumer groups get their first assignment without the usual wait for more
+                members. Entering raises ``Unavailable`` if the port is in use.
+        Raises:
+            InvalidRequest: ``kafka_port`` is invalid, or the ``kafka`` extra is not installed.
         """
         self._store = store
         self._mode = mode
         self._network: MemoryNetwork | None = None
         self._server: MemoryServer | None = None
         self._member: Member | None = None
+        self._kafka: LocalPort | None = None
+        if kafka_port is not None:
+            from woodpecker.kafka import local_port  # noqa: PLC0415  few programs need all of Kafka
+
+            self._kafka = local_port.LocalPort(kafka_port)
+
+    @property
+    def bootstrap_servers(self) -> str:
+        """The address for Kafka clients, such as ``127.0.0.1:9092``.
+
+        Raises:
+            InvalidRequest: The service has no ``kafka_port``.
+            Closed: The service has not started.
+        """
+        port = self.local_port()
+        if self._network is None:
+            raise Closed(NOT_RUNNING)
+        return port.address
+
+    def local_port(self) -> LocalPort:
+        """Internal: return the Kafka port, for the test broker."""
+        if self._kafka is None:
+            raise InvalidRequest("this service has no Kafka port: pass kafka_port=0 to Standalone")
+        return self._kafka
 
     def connect(self, *, timeout_s: float = TIMEOUT_S, name: str = "") -> StreamingClient:
         """Return a client of this service, to use in ``async with``.
@@ -62,9 +98,7 @@ class Standalone:
         identifying the program, process and host.
         """
         if self._network is None:
-            raise Closed(
-                "this service is not running: start it using `with` (`async with` for asyncio)"
-            )
+            raise Closed(NOT_RUNNING)
         return StreamingClient(
             self._network.dialer(name or "client"),
             [NAME],
@@ -83,7 +117,12 @@ class Standalone:
         )
         self._server = network.serve(NAME, member.services)
         try:
+            # A port that is in use should fail before the service has touched the store.
+            if self._kafka is not None:
+                await self._kafka.listen(self.connect(name="kafka"))
             await member.start()
+            if self._kafka is not None:
+                await self._kafka.serve(member, StreamRecords(env.catalog.store, env.runtime))
         except BaseException:
             await self.__aexit__()
             self._network = None
@@ -93,5 +132,9 @@ class Standalone:
     async def __aexit__(self, *exc: object) -> None:
         assert self._member is not None
         assert self._server is not None
-        await self._member.stop()
-        await self._server.close()
+        try:
+            if self._kafka is not None:
+                await self._kafka.close()
+        finally:
+            await self._member.stop()
+            await self._server.close()

@@ -6,7 +6,7 @@ from tests.unit.streaming.node.kit import Cluster
 from tests.unit.streaming.test_wrong_clocks import service
 
 from woodpecker.app.streaming import kafka_addresses
-from woodpecker.server.roles.kafka_brokers import with_broker, withdraw
+from woodpecker.kafka.backend.brokers import with_broker, withdraw
 from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.records import KafkaBrokers, NodeRecord
 from woodpecker.streaming.metadata.store import StreamRecords

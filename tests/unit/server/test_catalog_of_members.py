@@ -13,10 +13,10 @@ from tests.unit.kafka.test_many_partitions import commit
 from tests.unit.server.test_rolling_restart import running
 
 from woodpecker.bench.distant.model import run_model
+from woodpecker.kafka.backend.brokers import STARTING_MS
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
-from woodpecker.server.roles.kafka_brokers import STARTING_MS
 from woodpecker.streaming.requests import SyncCatalog
 
 ROUNDS = 40

@@ -8,7 +8,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from tests.unit.streaming.node.kit import Cluster
 from tests.unit.streaming.test_wrong_clocks import service
 
-from woodpecker.server.roles.kafka_brokers import PATIENCE_MS, BrokerList
+from woodpecker.kafka.backend.brokers import PATIENCE_MS, BrokerList
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 

@@ -14,10 +14,10 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import NAMES, send_steadily
 from woodpecker.bench.distant.model import run_model
 from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.roles.handover import SUCCESSOR_MS, hand_over
-from woodpecker.server.roles.kafka_brokers import BrokerList
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.moves import MOVE_MS
 from woodpecker.streaming.member import Member, Roles

@@ -12,7 +12,7 @@ from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
 from woodpecker.kafka.context import Brokers, RequestContext
-from woodpecker.kafka.coordinator import GroupCoordinator
+from woodpecker.kafka.coordinator import FIRST_WAIT_MS, GroupCoordinator
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
@@ -25,18 +25,21 @@ def start_backend(
     env: Environment,
     records: StreamRecords,
     brokers: Brokers,
+    *,
+    first_wait_ms: int = FIRST_WAIT_MS,
 ) -> RequestContext:
     """Start the group coordinator of a member that is a node, and stop it with ``parts``.
 
     Args:
         env: that of a streaming client, through which the member reaches the others.
+        first_wait_ms: how long an empty group waits for more members after the first has joined.
     """
     node = member.node
     assert node is not None
     groups = LedGroups(node, records, env.routing.owner, functools.partial(ask_home, env))
     groups.start()
     parts.push_async_callback(groups.close)
-    coordinator = GroupCoordinator(node.runtime, groups)
+    coordinator = GroupCoordinator(node.runtime, groups, first_wait_ms=first_wait_ms)
     coordinator.start()
     parts.push_async_callback(coordinator.close)
     partitions = LedPartitions(node)

@@ -7,7 +7,7 @@ coordinator is elected first, while all messages still flow, and the pchannels m
 
 from __future__ import annotations
 
-from woodpecker.server.roles.kafka_brokers import BrokerList
+from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
 

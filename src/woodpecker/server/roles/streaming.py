@@ -16,6 +16,7 @@ from woodpecker.core.costs import is_billed
 from woodpecker.core.joining import Manner
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.host.memory import WINDOWS, available_bytes
+from woodpecker.kafka.backend.brokers import withdraw
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.rpc.keyring import Keyring
@@ -33,7 +34,6 @@ from woodpecker.server.memory import pchannels_to_fit, streaming_within
 from woodpecker.server.named_metrics import NamedCollector
 from woodpecker.server.roles.existing_logs import unapplied_options
 from woodpecker.server.roles.joining import Joining, host_id, refusing
-from woodpecker.server.roles.kafka_brokers import withdraw
 from woodpecker.server.roles.streaming_pages import StreamCollector, status_of
 from woodpecker.server.roles.streaming_settings import (
     ProcessSettings,

@@ -18,6 +18,7 @@ from typing import Self
 CHUNK_BYTES = 64 << 10
 QUEUED_CHUNKS = 64  # under way in one direction of one connection; more waits in the sender
 RETRANSMIT_MS = (200.0, 400.0)  # how long a lost packet holds up those behind it
+ACCEPT_TURNS = 4  # of the event loop, from accepting a connection to the start of its task
 
 MakeSocket = Callable[[], socket.socket]
 
@@ -57,7 +58,7 @@ class Relay:
     """Accepts on ``listener``, connects to ``target``; ``async with``.
 
     Args:
-        target: address and port.
+        target: address and port; may be changed at any time.
         listener: bound, perhaps in another network namespace; closed by the relay.
         make_socket: for connections to the target; default: in this namespace.
     """
@@ -72,7 +73,7 @@ class Relay:
     ) -> None:
         self.to_server, self.to_client = Way(), Way()
         self.injected: Counter[str] = Counter()
-        self._target = target
+        self.target = target
         self._listener = listener
         self._make_socket = make_socket
         self._rng = random.Random(seed)
@@ -91,6 +92,13 @@ class Relay:
 
     async def __aexit__(self, *exc: object) -> None:
         assert self._server is not None
+        self._is_cut = True
+        # asyncio leaks a socket that it has accepted but not yet handed over when its server closes.
+        # Other event loops refuse this call.
+        with contextlib.suppress(NotImplementedError, RuntimeError):
+            asyncio.get_running_loop().remove_reader(self._listener)
+        for _ in range(ACCEPT_TURNS):
+            await asyncio.sleep(0)
         self._server.close()
         await self._end_connections()
         await self._server.wait_closed()
@@ -101,9 +109,13 @@ class Relay:
         self.injected["cut"] += 1
         await self._end_connections()
 
+    def reopen(self) -> None:
+        """Accept connections again after ``cut``, and keep the other faults."""
+        self._is_cut = False
+
     def heal(self) -> None:
         """Relay as if it were not there."""
-        self._is_cut = False
+        self.reopen()
         self.to_server.heal()
         self.to_client.heal()
 
@@ -130,7 +142,7 @@ class Relay:
         sock = self._make_socket()
         sock.settimeout(0)
         try:
-            await asyncio.get_running_loop().sock_connect(sock, self._target)
+            await asyncio.get_running_loop().sock_connect(sock, self.target)
         except BaseException:
             sock.close()
             raise

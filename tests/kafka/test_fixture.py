@@ -1,0 +1,89 @@
+"""The fixture ``woodpecker_kafka`` works in a user's project, and costs nothing where it is not used."""
+
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+from tests.docs.pages import ROOT, blocks
+
+ORDERS = Path(__file__).parent / "user_project" / "orders.py"
+AS_MACOS = ROOT / "tests/portable/as_macos"
+UNUSED = """
+import sys
+
+def test_little_is_loaded():
+    ours = {name for name in sys.modules if name.startswith("woodpecker")}
+    assert ours == {"woodpecker", "woodpecker.testing", "woodpecker.testing.kafka_plugin"}
+
+def test_the_library_keeps_its_bytecode():
+    from woodpecker import errors
+
+    assert type(errors.__loader__).__name__ == "SourceFileLoader"
+"""
+
+
+@pytest.fixture
+def project(tmp_path):
+    """A directory in which pytest finds the plugin as it does after an installation."""
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    ((name, module),) = settings["project"]["entry-points"]["pytest11"].items()
+    metadata = tmp_path / "woodpecker_wal-0.dist-info"
+    metadata.mkdir()
+    (metadata / "METADATA").write_text("Name: woodpecker-wal\nVersion: 0\n")
+    (metadata / "entry_points.txt").write_text(f"[pytest11]\n{name} = {module}\n")
+    (metadata / "RECORD").write_text("woodpecker/__init__.py,,\n")
+    (tmp_path / "woodpecker").symlink_to(ROOT / "src" / "woodpecker")
+    return tmp_path
+
+
+def run_pytest(directory, *args, python=sys.executable, code=0, **env):
+    done = subprocess.run(
+        [python, "-m", "pytest", "-q", "-p", "no:asyncio", "-p", "no:hypothesispytest", *args],
+        cwd=directory, env=os.environ | env, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_the_manual_and_a_run_that_does_not_use_the_fixture(project):
+    (project / "test_a.py").write_text(UNUSED)
+    assert "2 passed" in run_pytest(project, "-W", "error")
+    (project / "test_a.py").write_text("\n".join(blocks("docs/test-broker.md", "python")))
+    (project / "conftest.py").write_text('pytest_plugins = ["woodpecker.testing.kafka_plugin"]')
+    assert "2 passed" in run_pytest(project, "-W", "error")
+
+
+def test_without_the_extra_the_fixture_says_how_to_get_it(project):
+    (project / "crc32c.py").write_text("raise ImportError")
+    (project / "test_a.py").write_text("def test_a(woodpecker_kafka): ...")
+    assert "pip install 'woodpecker-wal[kafka]'" in run_pytest(project, code=1)
+
+
+@pytest.mark.parametrize(
+    ("count", "system"),
+    [
+        (3, "macos"),
+        pytest.param(100, "macos", marks=pytest.mark.slow),
+        pytest.param(100, "linux", marks=pytest.mark.slow),
+    ],
+)
+def test_three_clients_under_xdist(project, count, system):
+    shutil.copy(ORDERS, project / "test_orders.py")
+    env = {"PYTHONPATH": str(AS_MACOS)} if system == "macos" else {}
+    assert f"{count} passed" in run_pytest(project, "-n", "2", TESTS=str(count), **env)
+
+
+@pytest.mark.slow
+def test_a_clean_installation_has_the_fixture(tmp_path):
+    subprocess.run([sys.executable, "-m", "venv", tmp_path / "venv"], check=True)
+    python = tmp_path / "venv" / "bin" / "python"
+    install = [python, "-m", "pip", "install", "-q", f"{ROOT}[kafka]", "pytest", "confluent-kafka"]
+    subprocess.run(install, check=True)
+    (tmp_path / "test_a.py").write_text("\n".join(blocks("docs/test-broker.md", "python")))
+    (tmp_path / "unused.py").write_text(UNUSED)
+    assert "2 passed" in run_pytest(tmp_path, "test_a.py", python=python)
+    assert "2 passed" in run_pytest(tmp_path, "unused.py", python=python)
