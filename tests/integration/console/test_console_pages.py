@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import signal
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
@@ -307,6 +308,42 @@ def test_a_shared_subscription_shows_its_counts_and_what_blocks_its_dead_letters
         expect(rows.nth(1).get_by_role("cell")).to_contain_text(cells, timeout=20_000)
         expect(rows).to_have_count(4)
         expect(page.get_by_role("alert")).to_contain_text("'failed' is compacted", timeout=20_000)
+
+
+def test_dead_letters_show_their_reasons_and_the_command_that_sends_them_back(
+    browser: Browser, service: Serving
+) -> None:
+    async def reject() -> None:
+        async with connect(service.address) as client:
+            channel = await client.create_channel("invoices")
+            async with channel.producer() as producer:
+                await producer.send(b'{"id": 1}')
+                await producer.send(b'{"id": 2}', properties={"trace": b"\xff"})
+            async with channel.subscribe("pdf", shared=True, dead_letters="unprinted") as jobs:
+                for reason in ("KeyError: 'currency'", "the job's process was killed by SIGKILL"):
+                    await jobs.reject(await anext(jobs), reason=reason)
+            letters = await client.open_channel("unprinted")
+            async with letters.consume() as arriving, letters.producer() as producer:
+                await anext(arriving), await anext(arriving)
+                forged = {"woodpecker.dead.channel": "a'; b", "woodpecker.dead.subscription": "c"}
+                await producer.send(b"forged", properties=forged)
+
+    done(reject)
+    with watched(browser) as page:
+        _open(page, service, "channels/unprinted")
+        expect(page.locator(".reason")).to_have_text(
+            [
+                "Failed in c: no reason given",
+                "Failed in pdf: the job's process was killed by SIGKILL",
+                "Failed in pdf: KeyError: 'currency'",
+            ]
+        )
+        commands = [shlex.split(one) for one in page.locator(".command code").all_inner_texts()]
+        assert [words[3:5] for words in commands] == [["a'; b", "c"], ["invoices", "pdf"]]
+        page.get_by_role("link", name="invoices").click()
+        expect(page.locator(".command code")).to_have_text(
+            "woodpecker subscription redrive invoices pdf"
+        )
 
 
 def test_acls_are_shown_on_the_page_of_users(browser: Browser, service: Serving) -> None:

@@ -3,6 +3,7 @@
 import { html, useEffect, useState } from "./vendor/htm-preact.js";
 import { ask, path, query, useEvents, usePoll } from "./api.js";
 import { indented } from "./json.js";
+import { RedriveHints, letterOf } from "./letters.js";
 import { State, Text, Trouble } from "./parts.js";
 import { Send } from "./send.js";
 import { ZONE, bytes, count, fromBase64, hex, time, visible, withZone } from "./text.js";
@@ -175,7 +176,7 @@ function Rows({ name, messages, form, empty, undecoded }) {
   const reason = undecoded || messages.find((message) => message.decode_error)?.decode_error;
   const warning = reason && html`<p class="trouble" role="alert">At least one message could not be decoded: <${Text} value=${reason} /></p>`;
   if (!messages.length) return html`${warning}<p class="empty">${empty}</p>`;
-  return html`${warning}<div class="messages">
+  return html`${warning}<${RedriveHints} name=${name} messages=${messages} /><div class="messages">
     <div class="row head" aria-hidden="true">
       <span>Partition</span><span>Offset</span><span>Time (${ZONE})</span><span>Key</span><span>Type</span><span>Size</span><span>Payload</span>
     </div>
@@ -215,6 +216,7 @@ function lineOf(message, form) {
 function Row({ name, message, form }) {
   const [isOpen, setOpen] = useState(false);
   const key = message.decoded_key ?? message.key_base64 ?? message.key;
+  const letter = letterOf(message);
   return html`<details open=${isOpen} onToggle=${(event) => setOpen(event.target.open)}>
     <summary class="row">
       <span>${message.partition ?? 0}</span>
@@ -224,6 +226,7 @@ function Row({ name, message, form }) {
       <span>${message.type && html`<${Text} value=${message.type} />`}</span>
       <span>${bytes(message.size_bytes)}</span>
       <span class="payload"><bdi>${lineOf(message, form)}</bdi></span>
+      ${letter && html`<span class="reason">Failed in <${Text} value=${letter.queue} />: <${Text} value=${letter.reason.replace(/\s+/g, " ")} /></span>`}
     </summary>
     ${isOpen && html`<${Whole} name=${name} message=${message} form=${form} />`}
   </details>`;

@@ -5,6 +5,7 @@ import { path, usePoll } from "./api.js";
 import { Change } from "./change.js";
 import { Chart, grown } from "./chart.js";
 import { GroupLink, ResetGroup } from "./groups.js";
+import { RedriveHint } from "./letters.js";
 import { ChannelLink, Table, Text, Trouble } from "./parts.js";
 import { bytes, count, short, span, sumOf } from "./text.js";
 
@@ -142,6 +143,7 @@ function QueuesPart({ name, found, isSplit }) {
         ["", ofSum((each) => html`<${Reset} channel=${name} name=${each.name} />`)],
       ]}
     />
+    ${queues.map(([own, queue]) => queue.dead > 0 && queue.dead_letters && html`<${RedriveHint} channel=${name} queue=${own} />`)}
   `;
 }
 
