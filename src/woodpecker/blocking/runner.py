@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import contextvars
-import inspect
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.portal import Portal
-from woodpecker.streaming.client.queues.runner import THREAD_NAME, Job, Runner, call_job
+from woodpecker.streaming.client.queues.job_results import Job, abandon, call_job
+from woodpecker.streaming.client.queues.runner import THREAD_NAME, Runner
 
 NEEDS_ASYNCIO = (
     "the blocking run() cannot await a job: pass a plain function, or connect with "
@@ -40,8 +40,8 @@ def run_in_threads(
 
 def _work(portal: Portal, runner: Runner, function: Job) -> None:
     while (message := portal.call(runner.next())) is not None:
-        result, error = call_job(function, message)
-        if inspect.iscoroutine(result):
-            result.close()
+        left, error = call_job(function, message)
+        if left:
+            abandon(left)
             raise InvalidRequest(NEEDS_ASYNCIO)
         portal.call(runner.finish(message, error))

@@ -41,7 +41,7 @@ from woodpecker.streaming.client.messages import (
 )
 from woodpecker.streaming.client.policy import Compaction
 from woodpecker.streaming.client.queues import shared
-from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, check_job
+from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, Plan
 from woodpecker.streaming.client.queues.worker import SharedMessage
 from woodpecker.streaming.client.read.places import StartInput, StopInput
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
@@ -161,21 +161,35 @@ class SharedSubscription(Shown, Handle, Iterator[SharedMessage]):
         function: Callable[[SharedMessage], object],
         *,
         concurrency: int = 1,
+        processes: int | None = None,
+        timeout_s: float | None = None,
         retry_delay_s: float = RETRY_DELAY_S,
         max_retry_delay_s: float = MAX_RETRY_DELAY_S,
     ) -> None:
         """Call ``function`` with each message. See ``woodpecker.streaming.SharedSubscription.run``.
 
         With ``concurrency=1``, jobs run in the calling thread. Otherwise they run in a pool of
-        threads, and a ``KeyboardInterrupt`` stops the subscription and waits for them.
+        threads, and a ``KeyboardInterrupt`` stops the subscription and waits for them. With
+        ``processes``, it kills them. ``timeout_s`` always needs ``processes``.
         """
-        check_job(function, concurrency)
+        inner, portal = self._inner, self._portal
+        if processes is not None:
+            work = inner.run(
+                function,
+                concurrency=concurrency,
+                processes=processes,
+                timeout_s=timeout_s,
+                retry_delay_s=retry_delay_s,
+                max_retry_delay_s=max_retry_delay_s,
+            )
+            portal.call(work)
+            return
+        plan = Plan(function, concurrency, timeout_s=timeout_s)
         if inspect.iscoroutinefunction(function):
             raise InvalidRequest(NEEDS_ASYNCIO)
-        inner, portal = self._inner, self._portal
         runner = portal.call(inner._start_runner(retry_delay_s, max_retry_delay_s))  # noqa: SLF001  not for users
         try:
-            run_in_threads(portal, runner, function, concurrency, self.stop)
+            run_in_threads(portal, runner, plan.function, plan.concurrency, self.stop)
         finally:
             portal.call(inner._end_runner(runner))  # noqa: SLF001  likewise
         self.flush()

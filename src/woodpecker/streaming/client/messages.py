@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import repeat
 from reprlib import repr as brief
-from typing import Any, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, NamedTuple, Self, TypeVar, overload
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.values import TOMBSTONE, Position, Properties, Where, is_tombstone
@@ -18,6 +18,8 @@ PropertyInput = Mapping[str, Text] | Mapping[bytes, Text] | Iterable[tuple[Text,
 
 MESSAGE_OVERHEAD_BYTES = 64  # what a queued message costs besides its bytes, about
 PLAIN = frozenset({bytes})
+
+T = TypeVar("T")
 
 
 class Tick(int):
@@ -37,6 +39,40 @@ class TickSignal(NamedTuple):
     """
 
     tick: int
+
+
+class PropertyDict(dict[bytes, bytes]):
+    """A dict whose keys are bytes, but which also finds them by their text in UTF-8."""
+
+    __slots__ = ()
+
+    def __missing__(self, name: Text) -> bytes:
+        if (value := self.get(name)) is None:
+            raise KeyError(name)
+        return value
+
+    if TYPE_CHECKING:
+
+        def __getitem__(self, name: Text) -> bytes: ...
+
+    def __contains__(self, name: object) -> bool:
+        return super().__contains__(_as_name(name))
+
+    @overload
+    def get(self, name: Text, default: None = None, /) -> bytes | None: ...
+    @overload
+    def get(self, name: Text, default: T, /) -> bytes | T: ...
+    def get(self, name: Text, default: object = None, /) -> object:
+        """Return the value of a property, or ``default``."""
+        return super().get(_as_name(name), default)
+
+    def __reduce__(self) -> tuple[type[dict[bytes, bytes]], tuple[dict[bytes, bytes]]]:
+        # Its pickle must load where Woodpecker is older or missing, as that of a plain dict does.
+        return dict, (dict(self),)
+
+
+def _as_name(name: Any) -> Any:  # noqa: ANN401  other keys are looked up as they are
+    return name.encode(errors="surrogatepass") if isinstance(name, str) else name
 
 
 class Message:
@@ -110,9 +146,9 @@ class Message:
         return is_tombstone(self.payload, self._properties)
 
     @property
-    def properties(self) -> dict[bytes, bytes]:
-        """The properties by name."""
-        return dict(self._properties)
+    def properties(self) -> PropertyDict:
+        """The properties as a dict of bytes. You can look a name up as bytes or as text."""
+        return PropertyDict(self._properties)
 
     @property
     def pairs(self) -> Properties:

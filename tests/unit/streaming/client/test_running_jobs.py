@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import multiprocessing.pool
+import pickle
 import sys
 import threading
 from collections import defaultdict
-from contextlib import asynccontextmanager
+from concurrent.futures import BrokenExecutor, Future, ThreadPoolExecutor
+from contextlib import asynccontextmanager, nullcontext
 from itertools import pairwise
 
 import pytest
@@ -276,6 +279,157 @@ async def test_a_wrapped_generator_and_a_missing_parameter_cost_no_message():
         assert (await channel.lag("w")).messages == 1
 
 
+def fail_once(message):
+    if message.delivery_count == 1:
+        raise ValueError
+
+
+async def fail_once_async(message):
+    await asyncio.sleep(0)
+    fail_once(message)
+
+
+RETURNED = {
+    "future": lambda threads, _, message: threads.submit(fail_once, message),
+    "list": lambda threads, _, message: [threads.submit(int), threads.submit(fail_once, message)],
+    "dict": lambda threads, _, message: {"page": threads.submit(fail_once, message)},
+    "nested": lambda threads, _, message: threads.submit(threads.submit, fail_once, message),
+    "pool": lambda _, pool, message: pool.apply_async(fail_once, [message]),
+}
+
+
+@pytest.fixture
+def pools():
+    with ThreadPoolExecutor(2) as threads, multiprocessing.pool.ThreadPool(1) as pool:
+        yield threads, pool
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_job_fails_if_the_work_that_it_returns_does(pools, is_async):
+    ways = list(RETURNED.values())
+    ways += [lambda *args: fail_once_async(args[-1])]
+    ways += [lambda *args: asyncio.create_task(fail_once_async(args[-1]))] * is_async
+    repeated = []
+
+    def job(message):
+        if message.delivery_count == 2:
+            repeated.append(int(message.payload))
+        if len(repeated) == len(ways):
+            jobs.stop()
+        return ways[int(message.payload)](*pools, message)
+
+    async def async_job(message):
+        return job(message)
+
+    async with in_real_time(len(ways)) as (channel, jobs):
+        await run_for(20, jobs, async_job if is_async else job, retry_delay_s=0)
+        assert (await channel.lag("w")).messages == 0
+    assert sorted(repeated) == list(range(len(ways)))
+
+
+async def test_work_whose_outcome_cannot_be_known_is_refused():
+    may_end = threading.Event()
+    (thread := threading.Thread(target=may_end.wait)).start()
+
+    async def lazy(message):
+        return (byte for byte in message.payload)
+
+    try:
+        for function in (lambda _: thread, lambda message: map(print, [message]), lazy):
+            async with in_real_time(1) as (channel, jobs):
+                with pytest.raises(wp.InvalidRequest, match="function"):
+                    await run_for(20, jobs, function)
+                await jobs.close()
+                assert (await channel.lag("w")).messages == 1
+    finally:
+        may_end.set()
+
+
+@on_virtual_time
+async def test_the_reason_names_the_exceptions_inside_groups_and_is_found_by_text():
+    async def step():
+        raise ExceptionGroup("inner", [KeyError("currency"), KeyError("currency"), OSError("disk")])
+
+    async def job(_):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(step())
+
+    async with a_channel(1) as (client, channel):
+        async with worker(channel, max_deliveries=1, dead_letters="failed") as jobs:
+            await run_for(5, jobs, job)
+        (letter,) = await read(client, "failed")
+    assert origin(letter)["reason"].endswith("KeyError: 'currency'; OSError: disk")
+    assert letter.properties.get("woodpecker.dead.reason").decode() == origin(letter)["reason"]
+
+
+def test_properties_are_a_dict_of_bytes_that_also_finds_names_in_text():
+    found = wp.Message(b"", properties={"größe": "1"}).properties
+    assert found == {"größe".encode(): b"1"}
+    assert (found["größe"], found.get("größe"), "größe" in found) == (b"1", b"1", True)
+    assert (found.get("other", 7), "\ud800" in found, 5 in found) == (7, False, False)
+    with pytest.raises(KeyError, match="other"):
+        found["other"]
+    assert b"woodpecker" not in pickle.dumps(found)
+
+
+@on_virtual_time
+async def test_a_coroutine_is_cancelled_at_its_time_limit_and_others_are_not():
+    ended = []
+
+    async def job(message):
+        try:
+            if message.payload == b"2":
+                raise TimeoutError("its own")
+            await asyncio.sleep(9 + 2 * int(message.payload))
+        finally:
+            ended.append(int(message.payload))
+
+    async with a_channel(3) as (client, channel):
+        async with worker(channel, ack_wait_s=2, max_deliveries=1, dead_letters="failed") as jobs:
+            await run_for(30, jobs, job, concurrency=3, timeout_s=10)
+        reasons = [origin(one)["reason"] for one in await read(client, "failed")]
+    assert ended == [2, 0, 1]
+    assert reasons[0].endswith("TimeoutError: its own")
+    assert reasons[1].endswith("the job took longer than timeout_s=10")
+    assert len(reasons) == 2
+
+
+@pytest.mark.parametrize("concurrency", [1, 4])
+async def test_a_pool_that_stays_broken_ends_the_run_and_costs_no_delivery(concurrency):
+    with ThreadPoolExecutor(1, initializer=lambda: 1 / 0) as pool:
+        assert isinstance(pool.submit(int).exception(), BrokenExecutor)
+
+        def job(_):
+            try:
+                pool.submit(int)
+            except BrokenExecutor as error:
+                raise OSError("wrapped") from error
+
+        async with in_real_time(8) as (channel, jobs):
+            with pytest.raises(BrokenExecutor, match="processes="):
+                await run_for(20, jobs, job, concurrency=concurrency)
+            await jobs.close()
+            async with worker(channel) as others:
+                assert [(await anext(others)).delivery_count for _ in range(8)] == [1] * 8
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+@on_virtual_time
+async def test_jobs_are_blamed_for_a_pool_that_breaks_only_if_it_is_their_own(is_shared):
+    shared = BrokenExecutor()
+
+    async def job(_):
+        await asyncio.sleep(1)
+        (future := Future()).set_exception(shared if is_shared else BrokenExecutor())
+        future.result()
+
+    async with a_channel(3) as (_, channel):
+        with pytest.raises(BrokenExecutor) if is_shared else nullcontext():
+            async with worker(channel, max_deliveries=1) as jobs:
+                await run_for(10, jobs, job, concurrency=3)
+        assert len(await drain(channel)) == (3 if is_shared else 0)
+
+
 @pytest.fixture
 def three_jobs():
     with blocking_client() as client:
@@ -299,6 +453,22 @@ def test_a_single_blocking_job_runs_in_the_calling_thread_and_is_retried(three_j
         jobs.run(job, retry_delay_s=0)
     assert threads == [threading.current_thread()] * 3
     assert three_jobs.lag("w").messages == 0
+
+
+def test_a_blocking_job_fails_if_the_future_that_it_returns_does(three_jobs, pools):
+    deliveries = []
+
+    def job(message):
+        deliveries.append(message.delivery_count)
+        if len(deliveries) == 6:
+            jobs.stop()
+        return RETURNED["list"](*pools, message)
+
+    with worker(three_jobs) as jobs:
+        (watchdog := threading.Timer(20, jobs.stop)).start()
+        jobs.run(job, retry_delay_s=0)
+        watchdog.cancel()
+    assert sorted(deliveries) == [1, 1, 1, 2, 2, 2]
 
 
 def test_an_exit_in_one_thread_ends_the_run_after_the_other_jobs(three_jobs):
@@ -326,6 +496,17 @@ def test_wrong_arguments_are_refused_and_cost_no_message(three_jobs):
             for value in (None, -1, "1", 10**12):
                 with pytest.raises(wp.InvalidRequest, match=name):
                     jobs.run(print, **{name: value})
+        for name in ("processes", "timeout_s"):
+            for value in (0, -1, "1", True, float("nan"), 10**12):
+                with pytest.raises(wp.InvalidRequest, match=name):
+                    jobs.run(print, **{"processes": 1, name: value})
+        for function, options, text in (
+            (print, {"timeout_s": 1}, "cannot stop a plain function"),
+            (print, {"processes": 2, "concurrency": 3}, "leave out concurrency"),
+            (lambda _: None, {"processes": 1}, "picklable"),
+        ):
+            with pytest.raises(wp.InvalidRequest, match=text):
+                jobs.run(function, **options)
         with pytest.raises(wp.InvalidRequest, match="is above"):
             jobs.run(print, retry_delay_s=600)
     assert three_jobs.lag("w").messages == 3

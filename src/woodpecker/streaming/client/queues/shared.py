@@ -35,9 +35,9 @@ from woodpecker.streaming.client.queues.prefetch import Prefetcher, by_worker
 from woodpecker.streaming.client.queues.runner import (
     MAX_RETRY_DELAY_S,
     RETRY_DELAY_S,
+    Plan,
     Runner,
     Taken,
-    check_job,
     recording_decisions,
     run_in_tasks,
 )
@@ -233,6 +233,8 @@ class SharedSubscription:
         function: Callable[[SharedMessage], object],
         *,
         concurrency: int = 1,
+        processes: int | None = None,
+        timeout_s: float | None = None,
         retry_delay_s: float = RETRY_DELAY_S,
         max_retry_delay_s: float = MAX_RETRY_DELAY_S,
     ) -> None:
@@ -241,29 +243,36 @@ class SharedSubscription:
         A message is acknowledged when the function returns, and is extended for as long as the
         function runs. An exception is logged, and the message is delivered again after a delay.
         After ``max_deliveries``, the last exception becomes the reason of the dead letter. If the
-        function calls ``nack`` or ``reject`` itself, that decision stands.
+        function calls ``nack`` or ``reject`` itself, that decision stands. If it returns a future
+        or an awaitable, or a list of them, the job ends when they do.
 
         The call returns when all running jobs have ended and their results are durable. Cancelling
-        it cancels the running coroutines, whose messages are delivered again. It still waits for
-        the jobs in threads, unless you cancel it a second time.
+        it cancels the running coroutines and kills the processes, and their messages are delivered
+        again. It still waits for the jobs in threads, unless you cancel it a second time.
 
         Args:
             function: An ``async`` function, or a plain one, which then runs in a thread.
             concurrency: How many jobs may run at a time, up to 10,000.
+            processes: Run this many jobs at a time, each in a child process. If a process dies,
+                only its job fails. The function must be picklable.
+            timeout_s: A job fails after this time. Its coroutine is cancelled, or its process is
+                killed. A plain function needs ``processes``, because a thread cannot be stopped.
             retry_delay_s: The delay after the first delivery. It doubles with each further one,
                 and is shortened at random by up to a quarter.
             max_retry_delay_s: The longest delay.
         Raises:
-            InvalidRequest: An argument is invalid.
+            InvalidRequest: An argument is invalid, or the function cannot be used.
+            Unavailable: The system cannot start another process.
             OutcomeUnknown: As in ``flush``.
+            BrokenExecutor: A pool of yours that several jobs use is broken.
         """
-        check_job(function, concurrency)
+        plan = Plan(function, concurrency, processes, timeout_s)
         # The class keeps its coroutine functions, on which mocks and other tools rely.
         for name in ("nack", "reject"):
             vars(self).setdefault(name, recording_decisions(getattr(self, name)))
         runner = await self._start_runner(retry_delay_s, max_retry_delay_s)
         try:
-            await run_in_tasks(runner, function, concurrency, self.stop)
+            await run_in_tasks(runner, plan)
         finally:
             await self._end_runner(runner)
         await self.flush()
