@@ -55,11 +55,18 @@ class Shell:
                 block = block.replace(old, new)
         return block
 
-    def run(self, block: str, argv: tuple[str, ...] = ("sh", "-e"), *, code: int = 0) -> str:
+    def run(
+        self,
+        block: str,
+        argv: tuple[str, ...] = ("sh", "-e"),
+        *,
+        code: int = 0,
+        timeout_s: int = 120,
+    ) -> str:
         """What a block prints. Anything on stderr is an error, unless another ``code`` is expected."""
         done = subprocess.run(
             argv, input=self.text(block), env=self.env, cwd=self.directory,
-            capture_output=True, text=True, check=False, timeout=120,
+            capture_output=True, text=True, check=False, timeout=timeout_s,
         )  # fmt: skip
         assert done.returncode == code, done.stderr + done.stdout
         assert code or not done.stderr, done.stderr

@@ -10,7 +10,7 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-PROGRAM, WORKER = blocks("README.md", "python")
+PROGRAM, TEST, WORKER = blocks("README.md", "python")
 COMMANDS, START, USE = blocks("README.md", "sh")
 
 
@@ -26,6 +26,11 @@ def test_the_commands(shell: Shell) -> None:
         assert lines[1] == f"2 entries appended to events: seq {first} .. {first + 1}"
         assert lines[2:4] == ["started", "stopped"]
         assert lines[4].startswith(f"log events is intact: seq 0 .. {first + 2} (exclusive)")
+
+
+def test_the_test(woodpecker_kafka) -> None:
+    exec(TEST, names := {})
+    names["test_orders"](woodpecker_kafka)
 
 
 def test_the_service(shell: Shell) -> None:

@@ -26,7 +26,7 @@ pytestmark = pytest.mark.slow
 
 # In text mode, Windows would change the line endings and stop reading at 0x1A.
 BINARY = b"a\r\nb\nc\x1ad\x00\xff"
-PROGRAM, WORKER = blocks("README.md", "python")
+PROGRAM, _, WORKER = blocks("README.md", "python")
 
 
 @pytest.mark.parametrize("place", ["memory", "bucket"])
