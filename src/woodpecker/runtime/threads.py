@@ -10,6 +10,7 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
@@ -95,6 +96,9 @@ class Threads:
 
     def _wait(self) -> Work | None:
         with self._lock:
+            # Nobody would subtract this thread again for a job that is queued already.
+            with suppress(Empty):
+                return self._queue.get_nowait()
             self._free += 1
         while True:
             try:
