@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import getpass
 import socket
-from collections.abc import AsyncIterator
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.streaming.core.access.events import Event
 
-LOOK_MS = 1_000.0
+LIST_MS = 15_000.0  # between searches for the logs of new members
+QUEUED_EVENTS = 1_000
 COMMANDS = "commands"  # the log of those who change users
 
 
@@ -78,25 +79,78 @@ def line(event: Event) -> str:
 async def events(client: Client, start: datetime, *, follow: bool) -> AsyncIterator[Event]:
     """Of all who write the trail, in the order of time; while following, as they are found."""
     from woodpecker.streaming.auth.audit import PREFIX
+
+    places: dict[str, int] = {}
+    found = [
+        event
+        for name in await client.list_logs(PREFIX)
+        async for event in _events_of(client, name, start, places, follow=False)
+    ]
+    for event in sorted(found, key=lambda event: event.at_us):
+        yield event
+    if follow:
+        async with aclosing(_new_events(client, start, places)) as new:
+            async for event in new:
+                yield event
+
+
+async def _events_of(
+    client: Client, name: str, start: datetime, places: dict[str, int], *, follow: bool
+) -> AsyncIterator[Event]:
+    """Yield the events of one log, and keep its next seq in ``places``."""
     from woodpecker.streaming.core.access.events import read
 
-    runtime, places = client.environment.runtime, dict[str, int]()
-    while True:
-        found: list[Event] = []
-        for name in await client.list_logs(PREFIX):
-            with suppress(NotFound):  # deleted just now
-                log = await client.open_log(name)
-                try:
-                    async for entry in log.read(places.get(name, start), "tail"):
-                        found.append(read(entry.payload))
+    try:
+        log = await client.open_log(name)
+        while True:
+            try:
+                async with log.read(places.get(name, start), follow=follow) as entries:
+                    async for entry in entries:
                         places[name] = entry.seq + 1
-                except OutOfRange as error:
-                    places[name] = error.earliest or 0  # it was trimmed meanwhile
-        for event in sorted(found, key=lambda event: event.at_us):
-            yield event
-        if not follow:
-            return
-        await runtime.sleep_ms(LOOK_MS)
+                        yield read(entry.payload)
+            except OutOfRange as error:
+                places[name] = error.earliest or 0  # it was trimmed meanwhile
+            else:
+                return
+    except NotFound:
+        places.pop(name, None)  # it was deleted, and may be created again
+
+
+async def _new_events(
+    client: Client, start: datetime, places: dict[str, int]
+) -> AsyncGenerator[Event, None]:
+    """Follow each log, because reading them all again and again would be expensive on a bucket."""
+    import asyncio
+
+    from woodpecker.runtime.tasks import cancel_and_wait
+    from woodpecker.streaming.auth.audit import PREFIX
+
+    runtime, followers = client.environment.runtime, dict[str, asyncio.Task[None]]()
+    found: asyncio.Queue[Event | Exception] = asyncio.Queue(QUEUED_EVENTS)
+
+    async def copy(name: str) -> None:
+        try:
+            async for event in _events_of(client, name, start, places, follow=True):
+                await found.put(event)
+        except WoodpeckerError as error:
+            await found.put(error)
+
+    try:
+        while True:
+            for name in await client.list_logs(PREFIX):
+                if name not in followers or followers[name].done():
+                    followers[name] = runtime.spawn(copy(name), f"follow {name}")
+            until_ms = runtime.monotonic_ms() + LIST_MS
+            while (left_ms := until_ms - runtime.monotonic_ms()) > 0:
+                try:
+                    event = await asyncio.wait_for(found.get(), left_ms / 1000)
+                except TimeoutError:
+                    break
+                if isinstance(event, Exception):
+                    raise event
+                yield event
+    finally:
+        await cancel_and_wait(*followers.values())
 
 
 async def note(client: Client, what: str) -> None:
