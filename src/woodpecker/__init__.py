@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from woodpecker.client.cursor import Cursor
     from woodpecker.client.entry import Entry
     from woodpecker.client.log import Log
+    from woodpecker.client.replica import Replica
     from woodpecker.client.writer import LogWriter
     from woodpecker.errors import (
         Aborted,
@@ -71,6 +72,7 @@ __all__ = [
     "Overloaded",
     "Position",
     "ProducerExpired",
+    "Replica",
     "SchemaRegistry",
     "Tick",
     "TickSignal",
@@ -91,6 +93,7 @@ _HOMES = {
     "LogWriter": "woodpecker.client.writer",
     "Message": "woodpecker.streaming.client.messages",
     "Position": "woodpecker.streaming.core.values",
+    "Replica": "woodpecker.client.replica",
     "SchemaRegistry": "woodpecker.schemas.registry",
     "Tick": "woodpecker.streaming.client.messages",
     "TickSignal": "woodpecker.streaming.client.messages",

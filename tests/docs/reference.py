@@ -46,7 +46,7 @@ The page assumes `import woodpecker as wp`. Classes whose heading does not start
 # Each name is given by the module that users import it from, or else by the one that defines it.
 CHAPTERS = {
     "Logs": (
-        "connect", "Client", "Log", "LogWriter", "Cursor", "client.reader.BatchReader",
+        "connect", "Client", "Log", "LogWriter", "Cursor", "Replica", "client.reader.BatchReader",
         "client.reader.EntryReader", "Entry", "Batch", "client.objects.LogObjects",
     ),
     "Channels": (
@@ -80,6 +80,7 @@ BLOCKING = {
     "blocking.Log": "Log",
     "blocking.LogWriter": "LogWriter",
     "blocking.Cursor": "Cursor",
+    "blocking.Replica": "Replica",
     "blocking.LogObjects": "client.objects.LogObjects",
     "blocking.ArrowStream": "arrow.stream.ArrowStream",
 } | {

@@ -1,38 +1,34 @@
-"""examples/key_value_store.py recovers all changes, wherever its predecessor stopped."""
+"""examples/key_value_store.py in one process. tests/kill/test_failover.py kills and pauses it."""
 
 from __future__ import annotations
 
 import json
 
-import pytest
-from examples.key_value_store import main, open_store
+from examples import key_value_store
+from examples.key_value_store import LOG, Store, main
 
 import woodpecker as wp
 
 
-def test_a_restart_needs_only_the_last_snapshot_and_the_changes_after_it(tmp_path, capsys):
-    main(str(tmp_path), "colour=red", "size=9", *(f"count={n}" for n in range(203)))
+def test_a_restart_needs_only_a_snapshot_and_the_changes_after_it(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(key_value_store, "SNAPSHOT_EVERY", 5)
+    for first in (0, 5, 10):
+        main(str(tmp_path), "colour=red", "size=9", *(f"count={first + n}" for n in range(5)))
     main(str(tmp_path), "size=")
-    assert json.loads(capsys.readouterr().out.splitlines()[1]) == {"colour": "red", "count": "202"}
+    main(str(tmp_path))
+    assert json.loads(capsys.readouterr().out.splitlines()[-1]) == {"colour": "red", "count": "14"}
     with wp.blocking.connect(tmp_path) as client:
-        kept = [len(list(client.open_log(name).read())) for name in ("snapshots", "changes")]
-    assert kept == [1, 6]
+        assert client.open_log(LOG).earliest() >= 5
 
 
-def test_a_successor_takes_over_in_the_middle_of_a_snapshot(monkeypatch):
-    def crash(*_, **__):
-        raise SystemExit
-
-    with wp.blocking.connect("memory://") as client, open_store(client) as old:
-        old.put("a", "1")
-        old.snapshot()
-        old.put("b", "2")
-        monkeypatch.setattr(wp.blocking.Log, "trim", crash)
-        with pytest.raises(SystemExit):
-            old.snapshot()
-        with open_store(client) as new:
-            with pytest.raises(wp.Fenced):
-                old.put("a", "stale")
-            new.put("c", "3")
-        with open_store(client) as newest:
-            assert newest.data == {"a": "1", "b": "2", "c": "3"}
+def test_a_read_replica_sees_the_write_that_it_waits_for(tmp_path):
+    with wp.blocking.connect(tmp_path) as client:
+        log = client.create_log(LOG)
+        with (
+            Store(log) as store,
+            log.open_writer(standby=True) as writer,
+            wp.blocking.connect(tmp_path, read_only=True) as other,
+            Store(other.open_log(LOG), read_only=True) as reader,
+        ):
+            for value in ("1", "2", None):
+                assert reader.get("a", after=store.put(writer, "a", value)) == value

@@ -25,9 +25,11 @@ def test_the_blocks_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixture
         await names["client"].close()
 
     asyncio.run(run_all())
-    assert capsys.readouterr().out.splitlines()[:2] == ["True", "0 b'paid' ((b'shop', b'12'),)"]
+    printed = capsys.readouterr().out.splitlines()
+    assert printed[:3] == ["True", "True", "0 b'paid' ((b'shop', b'12'),)"]
+    assert printed[-1] == "2"
     exec(pages.parse(in_threads.replace("/tmp/woodpecker-", f"{tmp_path}/"), PAGE), names)
-    assert capsys.readouterr().out == "1005\n"
+    assert capsys.readouterr().out == "1006\n"
 
 
 def test_the_example_of_a_test_finds_the_bug(tmp_path: Path) -> None:

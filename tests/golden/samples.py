@@ -53,6 +53,8 @@ from woodpecker.core.register import (
     ProducerState,
     Register,
 )
+from woodpecker.core.snapshots import Snapshot
+from woodpecker.core.standby import Heartbeats
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
@@ -461,6 +463,11 @@ NEEDS = Needs(seq=120, low=85, objects={7: 4096, (1 << 63) - 1: 300})
 # Versions after commit 27bd2caa write forks, at any feature level.
 FORK = Fork(seq=90, last_term=3, next_term=125_000_000, offsets={1: 40, 7: 2})
 PROOF = Tokens(tokens=(TOKEN, DIGEST))
+HEARTBEATS = Heartbeats(epoch=3, sent=17, asked=48, nonce=TOKEN)
+SNAPSHOTS = (
+    Snapshot(seq=200, token=TOKEN, parts=9, digest=DIGEST),
+    Snapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
+)
 
 JSON = [
     Golden(file="manifest.v1.json", make=lambda: records.encode_manifest(MANIFEST), value=MANIFEST),
@@ -533,6 +540,14 @@ JSON = [
         file="stream-restore.v1.json",
         make=lambda: stream_records.encode(RESTORE, nonce="5" * 32),
         value=RESTORE,
+    ),
+    Golden(
+        file="heartbeats.v1.json",
+        make=lambda: records.encode_heartbeats(HEARTBEATS),
+        value=HEARTBEATS,
+    ),
+    Golden(
+        file="snapshots.v1.json", make=lambda: records.encode_snapshots(SNAPSHOTS), value=SNAPSHOTS
     ),
     Golden(file="proof.v1.json", make=lambda: records.encode_tokens(PROOF), value=PROOF),
     # As commit 3a66e54 writes it.

@@ -43,6 +43,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "index.v1": lambda data: sealed.parse_index_object(data, where="index")[2],
     "node.v1.json": records.decode_node,
     "disk.v1.json": records.decode_disk,
+    "heartbeats.v1.json": records.decode_heartbeats,
+    "snapshots.v1.json": records.decode_snapshots,
     "proof.v1.json": records.decode_tokens,
     "stream-access.v2.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-catalog-head.v1.json": partial(

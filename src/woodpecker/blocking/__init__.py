@@ -21,6 +21,8 @@ cancellation in asyncio. A subscription stays usable after a ``KeyboardInterrupt
 ``submit`` returns a ``concurrent.futures.Future``, which cannot be cancelled. All errors are set on
 that future, including ``Overloaded``. Do not change a mutable payload until the future is done.
 
+The functions of a replica run one at a time in a background thread, and cannot be ``async``.
+
 ``to_arrow`` determines the range and the schema before it returns. Any Arrow consumer can read the
 result, in any thread.
 """
@@ -41,6 +43,7 @@ from woodpecker.app import client
 from woodpecker.arrow import DecodeFunction, InferRows, OnError, OnUnknownField, PayloadForm
 from woodpecker.blocking.arrow import ArrowStream
 from woodpecker.blocking.facade import Handle, Inbox, Shown, Walk, mirror
+from woodpecker.blocking.replica import FunctionsInThread, Replica
 from woodpecker.client import client as client_module
 from woodpecker.client import cursor as cursor_module
 from woodpecker.client import log as log_module
@@ -48,6 +51,7 @@ from woodpecker.client import objects as objects_module
 from woodpecker.client import writer as writer_module
 from woodpecker.client.batch import Batch
 from woodpecker.client.entry import Entry, HeaderInput
+from woodpecker.client.replica import Apply, ReplicaOptions, UseFile
 from woodpecker.errors import Closed, WoodpeckerError
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.portal import Portal
@@ -65,6 +69,7 @@ __all__ = [
     "Entries",
     "Log",
     "LogWriter",
+    "Replica",
     "connect",
     "streaming",
 ]
@@ -260,22 +265,60 @@ class Log(Shown):
         return LogObjects(self._inner.objects, self._portal)
 
     def open_writer(
-        self, *, producer: str | None = None, claim: tuple[int, str] | None = None
+        self,
+        *,
+        producer: str | None = None,
+        claim: tuple[int, str] | None = None,
+        standby: bool = False,
     ) -> LogWriter:
         """Become the only writer of the log. See ``woodpecker.Log.open_writer``."""
-        work = self._inner.open_writer(producer=producer, claim=claim)
+        work = self._inner.open_writer(producer=producer, claim=claim, standby=standby)
         return LogWriter(self._portal.call(work), self._portal)
 
-    def read(self, start: Start = "earliest", end: End = None, *, follow: bool = False) -> Entries:
+    def read(
+        self,
+        start: Start = "earliest",
+        end: End = None,
+        *,
+        follow: bool = False,
+        max_pause_ms: int = 1000,
+    ) -> Entries:
         """Return an iterator over entries. See ``woodpecker.Log.read``."""
-        return Entries(self.read_batches(start, end, follow=follow))
+        return Entries(self.read_batches(start, end, follow=follow, max_pause_ms=max_pause_ms))
 
     def read_batches(
-        self, start: Start = "earliest", end: End = None, *, follow: bool = False
+        self,
+        start: Start = "earliest",
+        end: End = None,
+        *,
+        follow: bool = False,
+        max_pause_ms: int = 1000,
     ) -> Batches:
         """Return an iterator over batches of entries. See ``woodpecker.Log.read_batches``."""
         place = start.position if isinstance(start, Cursor) else start
-        return Batches(self._inner.read_batches(place, end, follow=follow), self._portal)
+        inner = self._inner.read_batches(place, end, follow=follow, max_pause_ms=max_pause_ms)
+        return Batches(inner, self._portal)
+
+    def replica(
+        self,
+        apply: Apply,
+        *,
+        save: UseFile | None = None,
+        load: UseFile | None = None,
+        snapshot_every: int | None = None,
+        keep_snapshots: int = 2,
+        name: str = "state",
+        max_pause_ms: int = 1000,
+    ) -> Replica:
+        """Rebuild your state from the log, and keep it up to date. See ``woodpecker.Log.replica``."""
+        options = ReplicaOptions(
+            name=name,
+            snapshot_every=snapshot_every,
+            keep_snapshots=keep_snapshots,
+            max_pause_ms=max_pause_ms,
+        )
+        inner = log_module.replica_of(self._inner, FunctionsInThread(apply, save, load), options)
+        return Replica(self._portal.call(inner.open()), self._portal)
 
     def to_arrow(
         self,

@@ -193,6 +193,7 @@ class Client:
         self._is_closed = True
         if self._environment is not None:
             await self._environment.senders.flush_before_close()
+            await self._environment.standby_calls.close()
         if self._worker is not None:
             await self._worker.stop()
         if self._environment is not None:

@@ -177,6 +177,7 @@ async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
         count += await _delete_objects(env, grave.log_id, storage, keep_fence=not is_due)
         count += await _drop_files(env, grave.log_id, storage)
     await cursors_of(env).purge(grave.log_id)
+    await env.standby_calls.records.remove(grave.log_id)
     env.observer.count(Counter.GC_DELETED, count)
     if is_due and count == 0:  # a complete pass found nothing left
         await env.catalog.change(name, RemoveGrave(log_id=grave.log_id))

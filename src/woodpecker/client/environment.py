@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
+from woodpecker.client.heartbeats import CallListener
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.metadata.catalog import Catalog
@@ -98,10 +99,12 @@ class Environment:
     hub: Hub = field(default_factory=Hub)
     levels: Levels = field(init=False)
     senders: Senders = field(init=False)
+    standby_calls: CallListener = field(init=False)
 
     def __post_init__(self) -> None:
         self.levels = Levels(self.observer)
         self.senders = Senders(self.runtime)
+        self.standby_calls = CallListener(self.catalog, self.runtime)
 
     def history(self, manifest: Manifest) -> History:
         """Return access to a log's pages and registers, which are in its first storage."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -11,7 +12,7 @@ from pathlib import Path
 
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import register_before
-from woodpecker.client.cursor import ordinary_cursors
+from woodpecker.client.cursor import cursors_of, ordinary_cursors
 from woodpecker.client.environment import Environment
 from woodpecker.client.export_output import Earlier, FileOutput, Output
 from woodpecker.client.holds import holding
@@ -20,6 +21,7 @@ from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer
+from woodpecker.core import snapshots
 from woodpecker.core.ids import ZERO_DIGEST, State
 from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
@@ -34,6 +36,8 @@ OBJECTS_AT_ONCE, OBJECTS_AHEAD_BYTES = 32, 32 << 20
 
 Progress = Callable[[int, int], None]
 """A callback that periodically receives the number of entries done and the total."""
+
+_log = logging.getLogger("woodpecker.backup")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -167,6 +171,7 @@ class _Export:
         self._first_seq = self._next_seq = self._next_segment = self._until = 0
         self._entries = self._blocks = self._segments = 0
         self._scan: ChainScan | None = None  # of the segment being written
+        self._object_names: set[str] = set()
 
     async def take_snapshot(self) -> Snapshot:
         manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
@@ -182,6 +187,7 @@ class _Export:
             await self._reuse(output, manifest, output.earlier)
         await self._write_segments(output, manifest)
         objects = await self._write_objects(output)
+        await self._check_replicas(output, snapshot.cursors)
         cursors = await self._write_cursors(output, snapshot.cursors)
         return await self._write_tail(output, manifest, anchor, objects, cursors)
 
@@ -361,6 +367,7 @@ class _Export:
         async for page in objects.list(prefix):
             new = [one for one in page if not output.reuse_object(one.key[len(prefix) :], one)]
             count += len(page) - len(new)
+            self._object_names.update(one.key[len(prefix) :] for one in page)
             loads = (
                 PrefetchLoad(size_bytes=info.size, start=partial(_load_object, objects, info))
                 for info in new
@@ -373,7 +380,36 @@ class _Export:
                     if data is not None:
                         await output.add_object(info.key[len(prefix) :], info, data)
                         count += 1
+                    else:
+                        self._object_names.discard(info.key[len(prefix) :])
         return count
+
+    async def _check_replicas(self, output: Output, cursors: list[StoredCursor]) -> None:
+        """Raise Unavailable if a replica could start from the log, but not from its copy [C254].
+
+        That happens if the export has no hold, and newer snapshots replace those that it lists.
+        """
+        for stored in cursors:
+            replica = stored.name.removeprefix(snapshots.CURSOR_PREFIX)
+            if replica == stored.name or stored.cursor is None:
+                continue
+            try:
+                kept = records.decode_snapshots(stored.cursor.data)
+            except (Corrupt, InvalidRequest):  # an ordinary cursor, or one of a newer version
+                continue
+            if snapshots.can_restore(kept, replica, self._object_names, output.earliest):
+                continue
+            now = (await cursors_of(self._env).load(self._log_id, stored.name)).cursor
+            if now is not None and now.data != stored.cursor.data:
+                raise Unavailable(
+                    f"log {self._name!r}: the snapshots of replica {replica!r} were replaced faster "
+                    "than they could be exported; try again, with a client that is not read-only"
+                )
+            _log.warning(
+                "log %s has no complete snapshot of replica %s that covers its trimmed entries, "
+                "so its copy has none either",
+                self._name, replica,
+            )  # fmt: skip
 
     async def _read_cursors(self) -> list[StoredCursor]:
         return await ordinary_cursors(self._env, self._log_id)

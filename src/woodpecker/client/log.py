@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING
 
 from woodpecker.arrow import (
@@ -18,7 +19,10 @@ from woodpecker.client import holds, reader, retention, salvage, takeover, verif
 from woodpecker.client.cursor import Cursor, find_cursor, list_cursors, open_cursor
 from woodpecker.client.describe import Description, describe
 from woodpecker.client.environment import Environment
+from woodpecker.client.heartbeats import HeartbeatSender
 from woodpecker.client.objects import LogObjects
+from woodpecker.client.replica import Apply, Replica, ReplicaOptions, StateFunctions, UseFile
+from woodpecker.client.standby import open_when_free
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.commands import AlterLog, Command
 from woodpecker.core.manifest import Claim, Manifest
@@ -59,7 +63,11 @@ class Log:
     # --- writing ---
 
     def open_writer(
-        self, *, producer: str | None = None, claim: tuple[int, str] | None = None
+        self,
+        *,
+        producer: str | None = None,
+        claim: tuple[int, str] | None = None,
+        standby: bool = False,
     ) -> Opening[LogWriter]:
         """Become the only writer of the log, and fence the previous writer.
 
@@ -71,23 +79,56 @@ class Log:
                 is written only once. See ``sequence`` in ``LogWriter.append_many``.
             claim: A pair ``(number, holder)`` from your own leader election. The call is refused if
                 the log was claimed with a higher number, or with the same number by another holder.
+            standby: Wait until the current writer has closed or stopped responding, instead of
+                fencing it at once. Of several standbys, one takes over and the others keep waiting.
+                The wait has no time limit, and outlasts an outage of the store. It cannot be
+                combined with ``claim``.
         Raises:
             NotFound: The log was deleted.
             LogEnded: The log has ended.
-            Conflict: The claim was refused.
+            Conflict: The claim was refused, or the log needs one.
             Fenced: Another client opened a writer at the same time and won.
             Unavailable: A store is unreachable, or the previous writer used a local file on
                 another host. Such a writer can only be fenced from that host.
             Corrupt: The log is damaged. ``verify`` finds the damage.
         """
-        return Opening(self._open_writer(producer, claim))
+        return Opening(self._open_writer(producer, claim, standby=standby))
 
-    async def _open_writer(self, producer: str | None, claim: tuple[int, str] | None) -> LogWriter:
+    async def _open_writer(
+        self, producer: str | None, claim: tuple[int, str] | None, *, standby: bool
+    ) -> LogWriter:
         self._check_writable()
+        if standby and claim is not None:
+            raise InvalidRequest(
+                "standby=True elects the writer, and claim= brings the result of your own election: "
+                "pass only one of them"
+            )
         wanted = None if claim is None else Claim(number=claim[0], holder=claim[1])
-        taken = await takeover.take_over(self._env, self.name, claim=wanted, log_id=self.log_id)
-        self._claim = wanted
-        writer = LogWriter(self._env, self.name, taken, producer=producer)
+        take_over = partial(self._take_over, producer, wanted)
+        if standby:
+            return await open_when_free(self._env, self.name, self.log_id, take_over)
+        return await take_over(None)
+
+    async def _take_over(
+        self, producer: str | None, claim: Claim | None, seen_epoch: int | None
+    ) -> LogWriter:
+        env = self._env
+        beats = HeartbeatSender(env.standby_calls, self.name, was_standby=seen_epoch is not None)
+        try:
+            taken = await takeover.take_over(
+                env,
+                self.name,
+                claim=claim,
+                log_id=self.log_id,
+                seen_epoch=seen_epoch,
+                # A claimed log can have no standby.
+                on_epoch=beats.start if claim is None else None,
+            )
+            writer = LogWriter(env, self.name, taken, producer=producer, beats=beats)
+        except BaseException:
+            await beats.stop()
+            raise
+        self._claim = claim
         try:
             await writer.open_session()
         except BaseException:
@@ -111,16 +152,28 @@ class Log:
     # --- reading ---
 
     def read(
-        self, start: Start = "earliest", end: End = None, *, follow: bool = False
+        self,
+        start: Start = "earliest",
+        end: End = None,
+        *,
+        follow: bool = False,
+        max_pause_ms: int = 1000,
     ) -> reader.EntryReader:
         """Return an async iterator over the entries from ``start`` up to ``end``.
 
         It has the same arguments and errors as ``read_batches``, which is faster.
         """
-        return reader.read(self._env, self.name, self.log_id, start=start, end=end, follow=follow)
+        return reader.EntryReader(
+            self.read_batches(start, end, follow=follow, max_pause_ms=max_pause_ms)
+        )
 
     def read_batches(
-        self, start: Start = "earliest", end: End = None, *, follow: bool = False
+        self,
+        start: Start = "earliest",
+        end: End = None,
+        *,
+        follow: bool = False,
+        max_pause_ms: int = 1000,
     ) -> reader.BatchReader:
         """Return an async iterator over batches of entries from ``start`` up to ``end``.
 
@@ -135,13 +188,64 @@ class Log:
                 the log ends when the read begins. Without ``follow``, the default is ``"tail"``.
             follow: Wait for new entries until the reader reaches ``end``, or the log is ended
                 permanently with ``Log.end``.
+            max_pause_ms: The longest pause between two polls of a bucket, from 10 to 3,600,000. A
+                longer one makes an idle reader cheaper, and delays the first entry after a quiet
+                time. A reader that the store can notify gets new entries at once.
         Raises:
-            InvalidRequest: ``start`` or ``end`` is invalid. For the errors that can occur during
+            InvalidRequest: An argument is invalid. For the errors that can occur during
                 iteration, see ``BatchReader``.
         """
         return reader.read_batches(
-            self._env, self.name, self.log_id, start=start, end=end, follow=follow
+            self._env, self.name, self.log_id,
+            start=start, end=end, follow=follow, max_pause_ms=max_pause_ms,
+        )  # fmt: skip
+
+    def replica(
+        self,
+        apply: Apply,
+        *,
+        save: UseFile | None = None,
+        load: UseFile | None = None,
+        snapshot_every: int | None = None,
+        keep_snapshots: int = 2,
+        name: str = "state",
+        max_pause_ms: int = 1000,
+    ) -> Opening[Replica]:
+        """Rebuild your state from the newest snapshot and the log, and keep it up to date.
+
+        Use the result in ``async with``, which also closes the replica, or await it. The replica is
+        returned once it has reached the tail. Begin with an empty state. Your functions may be plain
+        or ``async``, and only one of them runs at a time.
+
+        Args:
+            apply: Changes your state by one ``Entry``. It gets each entry once and in order, except
+                those that a loaded snapshot covers.
+            save: Writes your whole state to the binary file that it is given, in any size.
+                Unless the client is read-only, retention then keeps the entries that no snapshot
+                covers yet.
+            load: Replaces your whole state with the contents of such a file. It is called at the
+                start, and again whenever the next entry has been trimmed.
+            snapshot_every: Save a snapshot in the background after this many entries. By default,
+                only ``Replica.snapshot`` saves one.
+            keep_snapshots: How many snapshots to keep, from 1 to 100. The log is trimmed to the
+                oldest of them, so that it can stand in for a newer one that is damaged.
+            name: Replicas with the same name share their snapshots. Give each kind of state that
+                you derive from one log its own name.
+            max_pause_ms: The same as in ``read_batches``.
+        Raises:
+            InvalidRequest: An argument is invalid.
+            OutOfRange: Entries were trimmed, and no snapshot covers them.
+            Corrupt: The log is damaged, or all snapshots that could replace trimmed entries are.
+            NotFound: The log was deleted.
+            Unavailable: The store was unreachable for a minute.
+        """
+        options = ReplicaOptions(
+            name=name,
+            snapshot_every=snapshot_every,
+            keep_snapshots=keep_snapshots,
+            max_pause_ms=max_pause_ms,
         )
+        return Opening(replica_of(self, StateFunctions(apply, save, load), options).open())
 
     def to_arrow(
         self,
@@ -368,3 +472,8 @@ class Log:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
         if self._env.is_closed:
             raise Closed("this client is closed; connect again")
+
+
+def replica_of(log: Log, functions: StateFunctions, options: ReplicaOptions) -> Replica:
+    """Return a replica that is not open yet. The blocking API brings its own ``functions``."""
+    return Replica(log._env, log.name, log.log_id, functions, options)  # noqa: SLF001  its own module

@@ -11,7 +11,7 @@ from woodpecker.client.entry import Entry
 from woodpecker.client.environment import Environment
 from woodpecker.client.reader_start import seq_at, tail
 from woodpecker.client.reader_walk import Walk
-from woodpecker.core.reading import absolute, parse_end, parse_start
+from woodpecker.core.reading import MAX_PAUSE_MS, absolute, check_pause, parse_end, parse_start
 from woodpecker.errors import Closed, InvalidRequest
 from woodpecker.runtime.closing import Closing
 
@@ -38,6 +38,7 @@ def read_batches(
     start: Start = "earliest",
     end: End | None = None,
     follow: bool = False,
+    max_pause_ms: int = MAX_PAUSE_MS,
 ) -> BatchReader:
     """Return the batches from ``start`` to ``end``. Nothing is read until iteration begins.
 
@@ -47,9 +48,12 @@ def read_batches(
         end: a seq, a datetime or "tail", exclusive. Without ``follow``, the read never goes past
             the tail as of its start, which is also the default.
         follow: wait for new entries, until the log is ended or ``end`` is reached.
+        max_pause_ms: the longest pause between two polls of a store that cannot notify.
     Raises: InvalidRequest: ``start`` or ``end`` is none of these.
     """
-    return BatchReader(env, name, log_id, start=start, end=end, follow=follow)
+    return BatchReader(
+        env, name, log_id, start=start, end=end, follow=follow, max_pause_ms=max_pause_ms
+    )
 
 
 def read(
@@ -90,10 +94,20 @@ class BatchReader(Closing):
         start: Start,
         end: End | None,
         follow: bool,
+        max_pause_ms: int = MAX_PAUSE_MS,
     ) -> None:
+        check_pause(max_pause_ms)
         now_us = env.runtime.now_us()
         start, end = absolute(start, now_us), absolute(end, now_us)
-        walk = Walk(env, name, log_id, parse_start(start), parse_end(end), follow=follow)
+        walk = Walk(
+            env,
+            name,
+            log_id,
+            parse_start(start),
+            parse_end(end),
+            follow=follow,
+            max_pause_ms=max_pause_ms,
+        )
         # The generator has no reference to this object, so dropping the reader ends it at once.
         self._batches = walk.batches()
         self._is_busy = False

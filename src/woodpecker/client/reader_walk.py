@@ -55,6 +55,7 @@ class Walk:
         end: EndSpot | None,
         *,
         follow: bool,
+        max_pause_ms: int,
     ) -> None:
         self._env = env
         self._name = name
@@ -65,7 +66,7 @@ class Walk:
         bound_ms = None if follow else PATIENCE_MS
         self._retries = RetryBudget(env.runtime, f"log {name!r}", bound_ms)
         self._waiting = Waiting(env.runtime, f"log {name!r}", bound_ms)
-        self._wait = TailWait(env, name, log_id)
+        self._wait = TailWait(env, name, log_id, max_pause_ms)
         self._range = Range(start=0, end_seq=None, end_us=None)
         self._start_us = 0  # entries before this time are skipped
         self._place = Place(seq=0)
@@ -148,13 +149,14 @@ class Walk:
         """Yield the batches of one segment. An open one is followed until a reload is needed."""
         source = await self._source(manifest, segment)
         while True:
-            async with closing(self._blocks(source, segment)) as blocks:
-                async for block in blocks:
-                    batch = self._take(block, segment)
-                    if batch is not None:
-                        yield batch
-                    if self._is_done:
-                        return
+            if not self._wait.has_nothing_new(source):
+                async with closing(self._blocks(source, segment)) as blocks:
+                    async for block in blocks:
+                        batch = self._take(block, segment)
+                        if batch is not None:
+                            yield batch
+                        if self._is_done:
+                            return
             if segment.end is None:
                 if await self._wait_for(source):
                     return

@@ -5,6 +5,7 @@ Any client may repeat any step after a crash. Only the closing CAS makes the end
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 
 from woodpecker.client.environment import Environment
@@ -26,10 +27,19 @@ class TakenOver:
 
 
 async def take_over(
-    env: Environment, name: str, *, claim: Claim | None = None, log_id: str | None = None
+    env: Environment,
+    name: str,
+    *,
+    claim: Claim | None = None,
+    log_id: str | None = None,
+    seen_epoch: int | None = None,
+    on_epoch: Callable[[Ownership], None] | None = None,
 ) -> TakenOver:
     """Become the one writer of log ``name``.
 
+    Args:
+        seen_epoch: replace only the writer of this epoch, and raise Fenced if there is a later one.
+        on_epoch: is called once the epoch is raised, before the recovery, which can take long.
     Raises:
         NotFound: no such log. LogEnded: it has ended. Fenced: another opener was faster.
         Conflict: the claim is too small.
@@ -39,7 +49,11 @@ async def take_over(
     """
     started_ms = env.runtime.monotonic_ms()
     with env.observer.span(Span.OPEN_WRITER, log=name):
-        manifest, owner = await raise_epoch(env, name, claim=claim, log_id=log_id)
+        manifest, owner = await raise_epoch(
+            env, name, claim=claim, log_id=log_id, seen_epoch=seen_epoch
+        )
+        if on_epoch is not None:
+            on_epoch(owner)
         manifest, register = await close_open_segment(env, name, manifest, owner)
     env.observer.count(Counter.TAKEOVERS)
     env.observer.observe(
@@ -61,6 +75,7 @@ async def raise_epoch(
     *,
     claim: Claim | None = None,
     log_id: str | None = None,
+    seen_epoch: int | None = None,
     to_delete: bool = False,
 ) -> tuple[Manifest, Ownership]:
     """Step 1: one CAS gives the log a new epoch under a token that nobody else has."""
@@ -71,7 +86,7 @@ async def raise_epoch(
             raise NotFound(f"log {name!r} does not exist (any more) in {env.url}")
         return OpenWriter(
             log_id=manifest.log_id,
-            seen_epoch=manifest.epoch,
+            seen_epoch=manifest.epoch if seen_epoch is None else seen_epoch,
             token=token,
             claim=claim,
             to_delete=to_delete,

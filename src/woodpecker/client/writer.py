@@ -16,6 +16,7 @@ from typing import Any
 from woodpecker.client.entry import Entry, HeaderInput, as_headers
 from woodpecker.client.environment import Environment
 from woodpecker.client.group_committer import GroupCommitter, QueueGrowth
+from woodpecker.client.heartbeats import HeartbeatSender
 from woodpecker.client.lone_append import LoneAppender
 from woodpecker.client.pacer import Pacer
 from woodpecker.client.queue import (
@@ -51,9 +52,16 @@ class LogWriter(WriterControl):
     """
 
     def __init__(
-        self, env: Environment, name: str, taken: TakenOver, *, producer: str | None = None
+        self,
+        env: Environment,
+        name: str,
+        taken: TakenOver,
+        *,
+        producer: str | None = None,
+        beats: HeartbeatSender | None = None,
     ) -> None:
-        super().__init__(name, GroupCommitter(env, name, taken), producer)
+        beats = beats or HeartbeatSender(env.standby_calls, name, was_standby=False)
+        super().__init__(name, GroupCommitter(env, name, taken), producer, beats)
         self._put_plain = self._queue.put_plain
         self._streak = self._committer.streak
         self._append_alone = LoneAppender(self._committer).append

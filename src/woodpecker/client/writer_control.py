@@ -8,6 +8,7 @@ from copy import copy
 from typing import Self
 
 from woodpecker.client.group_committer import GroupCommitter
+from woodpecker.client.heartbeats import HeartbeatSender
 from woodpecker.client.queue import Result
 from woodpecker.core.outcomes import Known, judge
 from woodpecker.core.register import Control, DropProducer, EndLog
@@ -24,9 +25,13 @@ from woodpecker.errors import (
 class WriterControl:
     """The base of ``LogWriter``."""
 
-    def __init__(self, name: str, committer: GroupCommitter, producer: str | None) -> None:
+    def __init__(
+        self, name: str, committer: GroupCommitter, producer: str | None, beats: HeartbeatSender
+    ) -> None:
         self.name = name
         self._committer = committer
+        self._beats = beats
+        beats.is_alive = lambda: committer.error is None
         self._queue = committer.queue
         self._sessions = committer.sessions
         self._producer = producer
@@ -182,7 +187,10 @@ class WriterControl:
         try:
             await self._committer.close()
         finally:
-            self._closed.set_result(None)
+            try:
+                await self._beats.stop()
+            finally:
+                self._closed.set_result(None)
 
     def on_fork(self) -> None:
         """Internal: disable this writer in a forked child, because it belongs to the parent."""

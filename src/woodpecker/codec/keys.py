@@ -6,6 +6,8 @@ Metadata store (keys may lie in the same bucket as the objects):
 ``meta/logs/<name>``                                manifest of a log
 ``meta/cursors/<log id>/<name>``                    cursor; of one incarnation of the log
 ``meta/leases/<name>``                              lease of a background worker
+``meta/heartbeats/<log id>``                        heartbeats that standbys ask of a log's writer
+``meta/standby``                                    changes when a standby begins to watch a writer
 ``meta/nodes/<node>``                               a LogStore node
 ``meta/nodes/!<node>``                              ... while its process lives, in etcd only
 ``meta/proofs/<process>``                           tokens by which others see that a process has this store
@@ -42,6 +44,8 @@ STORE_MARKER = "woodpecker.json"
 LOGS = "meta/logs/"  # prefixes, for listings
 CURSORS = "meta/cursors/"
 LEASES = "meta/leases/"
+HEARTBEATS = "meta/heartbeats/"
+STANDBY_CALL = "meta/standby"
 NODES = "meta/nodes/"
 ALIVE = "!"
 PROOFS = "meta/proofs/"
@@ -122,6 +126,11 @@ def cursors(log_id: str) -> str:
 def cursor(log_id: str, name: str) -> str:
     """One cursor. Raises: InvalidRequest."""
     return cursors(log_id) + check_name(name, "cursor")
+
+
+def heartbeats(log_id: str) -> str:
+    """The record of a writer's heartbeats, for one incarnation of a log."""
+    return HEARTBEATS + _hex(log_id)
 
 
 def lease(name: str) -> str:

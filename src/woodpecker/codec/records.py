@@ -26,6 +26,8 @@ from woodpecker.core.membership import NodeRecord
 from woodpecker.core.node_disk import DiskState
 from woodpecker.core.proofs import Tokens
 from woodpecker.core.register import ProducerState, Register
+from woodpecker.core.snapshots import Kept, Snapshot
+from woodpecker.core.standby import Heartbeats
 from woodpecker.errors import Corrupt, InvalidRequest
 
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
@@ -35,7 +37,7 @@ MAX_CURSOR_DATA_BYTES = 64 << 10
 
 _FORMATS = {  # the newest that this version reads
     "manifest": 3, "page": 1, "register": 1, "cursor": 1, "node": 1, "store": 1,
-    "disk": 1, "proof": 1, "lastbackup": 1,
+    "disk": 1, "proof": 1, "lastbackup": 1, "heartbeats": 1, "snapshots": 1,
 }  # fmt: skip
 
 T = TypeVar("T")
@@ -103,6 +105,8 @@ _DISK = Decoder(DiskState)
 _STORE = Decoder(StoreMarker)
 _TOKENS = Decoder(Tokens)
 _LAST_BACKUP = Decoder(LastBackup)
+_HEARTBEATS = Decoder(Heartbeats)
+_SNAPSHOTS = Decoder(tuple[Snapshot, ...])
 
 
 def digest_of(data: Buffer) -> str:
@@ -254,6 +258,26 @@ def encode_last_backup(value: LastBackup) -> bytes:
 def decode_last_backup(data: Buffer, *, where: str = "last backup") -> LastBackup:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     return _decode("lastbackup", data, _LAST_BACKUP, MAX_RECORD_BYTES, where)
+
+
+def encode_heartbeats(value: Heartbeats) -> bytes:
+    """Encode the record of a writer's heartbeats. Raises: nothing."""
+    return encode("heartbeats", msgspec.to_builtins(value), MAX_RECORD_BYTES)
+
+
+def decode_heartbeats(data: Buffer, *, where: str = "heartbeats") -> Heartbeats:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("heartbeats", data, _HEARTBEATS, MAX_RECORD_BYTES, where)
+
+
+def encode_snapshots(value: Kept) -> bytes:
+    """Encode a replica's list of snapshots, as the data of a cursor. Raises: nothing."""
+    return encode("snapshots", msgspec.to_builtins(value), MAX_CURSOR_DATA_BYTES)
+
+
+def decode_snapshots(data: Buffer, *, where: str = "snapshots") -> Kept:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return _decode("snapshots", data, _SNAPSHOTS, MAX_CURSOR_DATA_BYTES, where)
 
 
 def _decode(kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:

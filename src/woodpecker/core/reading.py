@@ -31,6 +31,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange
 T = TypeVar("T")
 
 MAX_SEQ = (1 << 63) - 1
+MAX_PAUSE_MS = 1_000  # the default for the longest pause between two polls
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -257,6 +258,12 @@ def parse_end(end: object) -> EndSpot | None:
     raise InvalidRequest(
         f"end={end!r}: use a seq, a datetime with a timezone, a duration such as '1h', or 'tail'"
     )
+
+
+def check_pause(max_pause_ms: object) -> None:
+    """Raise InvalidRequest unless this can be a reader's longest pause between two polls."""
+    if not isinstance(max_pause_ms, int | float) or not 10 <= max_pause_ms <= 3_600_000:
+        raise InvalidRequest(f"max_pause_ms={max_pause_ms!r}: use 10 to 3,600,000 milliseconds")
 
 
 def as_timestamp_us(moment: datetime) -> int:

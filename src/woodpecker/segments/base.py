@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from enum import Enum
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
@@ -168,6 +169,26 @@ class LaggingSource(Protocol):
 
         Raises: NotFound, as ``blocks`` does. Unavailable: too little of the store responds.
         """
+
+
+class Next(Enum):
+    """What follows the blocks that a reader has seen."""
+
+    NOTHING = "nothing"
+    BLOCK = "block"
+    END_MARK = "end mark"
+
+
+@runtime_checkable
+class PolledSource(Protocol):
+    """A ``BlockSource`` whose polls cost money, so that its reader chooses when to send them."""
+
+    @property
+    def must_be_polled(self) -> bool:
+        """Whether nothing can wake the reader when a block arrives."""
+
+    async def poll(self) -> Next:
+        """Find out with one request what follows the last block seen. Raises: Unavailable."""
 
 
 class SegmentStore(Protocol):

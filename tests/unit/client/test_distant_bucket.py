@@ -90,8 +90,10 @@ def test_two_writers_share_a_small_budget_and_no_waiting_append_is_refused():
             one, other = await new_writer(client, "one"), await new_writer(client, "other")
             async with one, other:
                 first = asyncio.gather(*(append(one) for _ in range(200)))
-                await asyncio.sleep(0.9)
-                assert growth_of(one).extra_bytes == 40 * MIB
+                # How fast the window grows depends on the order of timers that are due together.
+                while growth_of(one).extra_bytes < 40 * MIB:
+                    assert not first.done()
+                    await asyncio.sleep(0.1)
                 async with flooding(other, [ENTRY]):
                     shares = set()
                     while not first.done():

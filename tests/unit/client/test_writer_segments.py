@@ -93,7 +93,8 @@ async def test_an_empty_open_segment_does_not_age():
 
         loop.call_later = counting
         await asyncio.sleep(1000)
-        assert calls <= 110
+        # One timer checks the segment's age every ten seconds, and one for standbys every four.
+        assert calls <= 110 + 250
         assert len((await world.manifest()).segments) == 2
         assert await writer.append(b"b") == 1
         await writer.close()

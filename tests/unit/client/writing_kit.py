@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
+from woodpecker.client.client import Client
 from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
 from woodpecker.client.writer import LogWriter
@@ -17,6 +18,7 @@ from woodpecker.core.options import make_options
 from woodpecker.core.transitions import check
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.metadata.objects import ObjectMetadata
 from woodpecker.observability.base import SILENT
 from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
@@ -43,6 +45,8 @@ class Site:
         self._store = FaultyObjectStore(MemoryObjectStore(world.bucket), self.on_objects)
         self._segments = FaultySegments(ObjectSegments(self._store, self.runtime), self.disk)
         store = FaultyMetadata(MemoryMetadata(self.runtime, world.records), self.on_metadata)
+        if world.has_metadata_in_bucket:
+            store = ObjectMetadata(self._store, self.runtime)
         self.env = Environment(
             url="memory://test",
             runtime=self.runtime,
@@ -76,6 +80,8 @@ class Site:
 class World:
     """Bucket, metadata and one log; ``sites`` come to be as they are asked for."""
 
+    has_metadata_in_bucket = False
+
     def __init__(self, seed: int = 0, **options: object) -> None:
         self.seed = seed
         self.bucket = MemoryBucket()
@@ -99,6 +105,12 @@ class World:
 
     def log(self, number: int = 0) -> Log:
         return Log(self.site(number).env, NAME, self.log_id)
+
+    def client(self, number: int = 0) -> Client:
+        async def opener() -> Environment:
+            return self.site(number).env
+
+        return Client(opener, lambda: asyncio.sleep(0), background=False)
 
     async def writer(self, number: int = 0, **kwargs: Any) -> Any:  # tests call it wrongly, too
         return await self.log(number).open_writer(**kwargs)
@@ -127,6 +139,22 @@ class World:
 
     def running(self) -> list[str]:
         return [name for site in self._sites.values() for name in site.runtime.running()]
+
+
+class BucketWorld(World):
+    """Its metadata is in the bucket too, so that ``on_objects`` sees every request."""
+
+    has_metadata_in_bucket = True
+
+    async def dollars_a_month(self, *sites: int) -> list[float]:
+        """Let the sites settle, and return what each one's next ten minutes cost at S3's prices."""
+        await asyncio.sleep(60)
+        requests = [self.site(number).on_objects.requests for number in sites]
+        for made in requests:
+            made.clear()
+        await asyncio.sleep(600)
+        millionths = [sum(0.4 if op in ("get", "head") else 5 for op, _ in one) for one in requests]
+        return [cost / 1e6 * 30 * 86_400 / 600 for cost in millionths]
 
 
 @asynccontextmanager

@@ -20,6 +20,7 @@ from woodpecker.client.batch import Batch
 from woodpecker.client.client import Client
 from woodpecker.client.entry import Entry
 from woodpecker.client.log import Log
+from woodpecker.core.reading import MAX_PAUSE_MS
 from woodpecker.segments.prefetch import closing
 
 
@@ -34,6 +35,7 @@ class ReadOptions:
     shape: Shape | TableFlags
     limit: int | None
     template: str | None = None
+    max_pause_ms: int = MAX_PAUSE_MS
 
 
 async def copy_out(client: Client, request: ReadOptions, out: BinaryIO) -> None:
@@ -49,7 +51,7 @@ async def copy_out(client: Client, request: ReadOptions, out: BinaryIO) -> None:
         stream = log.to_arrow(start, end, **arguments_of(request.shape))
         await write_table(stream, request.shape.output, request.limit, out)
         return
-    batches = log.read_batches(start, end, follow=request.follow)
+    batches = log.read_batches(start, end, follow=request.follow, max_pause_ms=request.max_pause_ms)
     left = request.limit
     write = SHAPES[request.shape] if request.template is None else _by(request.template)
     async with closing(batches):

@@ -48,6 +48,15 @@ LineTemplate = Annotated[
         "the time and %v the payload.",
     ),
 ]
+MaxPause = Annotated[
+    int,
+    typer.Option(
+        min=10,
+        max=3_600_000,
+        metavar="MS",
+        help="The longest pause between two polls of a bucket while waiting for entries.",
+    ),
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -73,6 +82,7 @@ def read(
     errors: table_flags.Errors = None,
     unknown_fields: table_flags.UnknownFields = None,
     infer_rows: table_flags.InferRows = None,
+    max_pause_ms: MaxPause = 1000,
 ) -> None:
     """Print the entries of a log."""
     from woodpecker.cli.log.entry_output import ReadOptions, copy_out
@@ -94,6 +104,7 @@ def read(
         shape=flags.checked(follow=follow, template=template),
         limit=limit,
         template=template,
+        max_pause_ms=max_pause_ms,
     )
 
     async def work(client: Client) -> None:

@@ -16,14 +16,14 @@ from woodpecker.codec.block import HEADER_BYTES, Block, BlockHeader, parse_heade
 from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.segments.base import SegmentRef
+from woodpecker.segments.base import Next, SegmentRef
 from woodpecker.segments.object.tail import ObjectTail
 from woodpecker.segments.prefetch import PrefetchLoad, closing
 from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 
 USUAL_BLOCK_BYTES = 4 << 20  # the cut size; a listing would tell the true one
-FIRST_LOOK_MS, LAST_LOOK_MS = 20.0, 1_000.0
+POLL_MS = 20.0
 MAX_PROBES_AT_ONCE = 32
 MAX_PROBES_BEFORE_LISTING = 62
 
@@ -106,20 +106,25 @@ class ObjectSource(ReadsAhead):
         header = await self._header(count - 1)
         return header.end_seq if header is not None else self._next_seq
 
+    @property
+    def must_be_polled(self) -> bool:
+        """Whether the segment's writer is in another process, or gone."""
+        return self._tail is None
+
+    async def poll(self) -> Next:
+        """Ask the bucket for the next key."""
+        info = await self._objects.head(self._key(max(self._next, self._seen)))
+        if info is None:
+            return Next.NOTHING
+        return Next.END_MARK if endmark.is_mark_size(info.size) else Next.BLOCK
+
     async def wait_visible(self, seq: int, timeout_ms: int) -> None:
-        """Wait for a writer in this process, or else poll the next key at growing intervals."""
-        until = self._runtime.monotonic_ms() + timeout_ms
-        pause = FIRST_LOOK_MS
-        while self._runtime.monotonic_ms() < until:
-            tail = self._tail
-            if tail is not None:
-                await self._wait_tail(tail, seq, until - self._runtime.monotonic_ms())
-                return
-            info = await self._objects.head(self._key(max(self._next, self._seen)))
-            if info is not None and not endmark.is_mark_size(info.size):
-                return  # only a block counts, because after a mark only the manifest can change
-            await self._runtime.sleep_ms(min(pause, until - self._runtime.monotonic_ms()))
-            pause = min(pause * 1.5, LAST_LOOK_MS)
+        """Wait for a writer in this process, or else poll once. Followers call ``poll`` instead."""
+        tail = self._tail
+        if tail is not None:
+            await self._wait_tail(tail, seq, timeout_ms)
+        elif await self.poll() is not Next.BLOCK:
+            await self._runtime.sleep_ms(min(POLL_MS, timeout_ms))
 
     async def _wait_tail(self, tail: ObjectTail, seq: int, timeout_ms: float) -> None:
         if tail.count and tail.end_seq > seq:

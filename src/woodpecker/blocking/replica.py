@@ -1,0 +1,96 @@
+"""The blocking form of a replica, whose functions run in a thread of their own."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Callable
+from functools import partial
+from typing import IO, TypeVar
+
+from woodpecker.blocking.facade import Handle, Shown, mirror
+from woodpecker.client import replica
+from woodpecker.client.batch import Batch
+from woodpecker.client.replica import Apply, UseFile
+from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.portal import Portal
+from woodpecker.runtime.threads import Threads
+
+T = TypeVar("T")
+
+
+class FunctionsInThread(replica.StateFunctions):
+    """Keeps slow functions from delaying the client's appends and heartbeats."""
+
+    def __init__(self, apply: Apply, save: UseFile | None, load: UseFile | None) -> None:
+        super().__init__(apply, save, load)
+        # One thread keeps the calls in order, even if the caller of one has been interrupted.
+        self._thread = Threads("woodpecker-replica", 1)
+        self._is_stopped = False
+
+    async def apply_all(self, batch: Batch) -> None:
+        try:
+            await self._thread.run(partial(self._apply_all, batch))
+        except asyncio.CancelledError:
+            # The replica is closing, and must not change the state after that.
+            self._is_stopped = True
+            await self._thread.run(lambda: None)
+            raise
+
+    async def use_file(self, function: UseFile, file: IO[bytes]) -> None:
+        try:
+            await self._thread.run(partial(_call, function, file))
+        except asyncio.CancelledError:
+            # The file must stay open until the function has returned.
+            await self._thread.run(lambda: None)
+            raise
+
+    def _apply_all(self, batch: Batch) -> None:
+        for entry in batch:
+            if self._is_stopped:
+                return
+            _call(self.apply, entry)
+
+
+def _call(function: Callable[[T], object], argument: T) -> None:
+    try:
+        result = function(argument)
+    except (StopIteration, SystemExit) as error:
+        # A future cannot carry the first, and the second would stop the client's event loop.
+        raise RuntimeError(f"{function!r} raised {error!r}") from error
+    if result is not None and inspect.iscoroutine(result):
+        result.close()
+        raise InvalidRequest(
+            f"the blocking API cannot await {function!r}: pass a plain function, or use "
+            "woodpecker.connect"
+        )
+
+
+class Replica(Shown, Handle):
+    """The blocking form of ``woodpecker.Replica``. It is thread-safe.
+
+    Your functions run one at a time in a background thread. Use a lock of your own if other threads
+    must not see the state in the middle of a call.
+    """
+
+    def __init__(self, inner: replica.Replica, portal: Portal) -> None:
+        self._inner = inner
+        self._portal = portal
+
+    @property
+    def next_seq(self) -> int:
+        """The seq of the next entry to apply. The state contains all earlier entries."""
+        return self._inner.next_seq
+
+    @property
+    def ended_by(self) -> BaseException | None:
+        """The error that ended this replica, or None if there has been none."""
+        return self._inner.ended_by
+
+    wait_for = mirror(replica.Replica.wait_for)
+    catch_up = mirror(replica.Replica.catch_up)
+    snapshot = mirror(replica.Replica.snapshot)
+
+    def close(self) -> None:
+        """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""
+        self._portal.close_handle(self._inner.close)

@@ -1,0 +1,365 @@
+"""Keeps the user's state in step with a log. ``snapshots.py`` stores the snapshots of that state."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import IO, Self
+
+from woodpecker.client import reader
+from woodpecker.client.batch import Batch
+from woodpecker.client.entry import Entry
+from woodpecker.client.environment import Environment
+from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
+from woodpecker.client.snapshots import SnapshotFile, SnapshotStore
+from woodpecker.core import snapshots
+from woodpecker.core.reading import check_pause
+from woodpecker.errors import Closed, InvalidRequest, LogEnded, OutOfRange, Unavailable
+from woodpecker.runtime.tasks import cancel_and_wait
+
+# An entry from a writer in this process, or from one that can wake its readers, comes sooner.
+HURRY_AFTER_S = 0.02
+
+Apply = Callable[[Entry], object]
+UseFile = Callable[[IO[bytes]], object]
+
+_log = logging.getLogger("woodpecker.replica")
+
+
+class StateFunctions:
+    """Calls the user's functions in the event loop, and awaits what they return if it is awaitable."""
+
+    def __init__(self, apply: Apply, save: UseFile | None, load: UseFile | None) -> None:
+        for name, function in (("apply", apply), ("save", save), ("load", load)):
+            if not callable(function) and (function is not None or name == "apply"):
+                raise InvalidRequest(f"{name}= must be a function, not {function!r}")
+            if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+                raise InvalidRequest(f"{name}= is a generator, whose body would never run")
+        if save is not None and load is None:
+            raise InvalidRequest("save= needs load=, because a snapshot replaces trimmed entries")
+        self.apply, self.save, self.load = apply, save, load
+
+    async def apply_all(self, batch: Batch) -> None:
+        """Apply the entries of a batch in order."""
+        for entry in batch:
+            if (result := self.apply(entry)) is not None and inspect.isawaitable(result):
+                await result
+
+    async def use_file(self, function: UseFile, file: IO[bytes]) -> None:
+        """Call ``save`` or ``load``."""
+        if inspect.isawaitable(result := function(file)):
+            await result
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicaOptions:
+    """The arguments of ``Log.replica`` other than its functions."""
+
+    name: str
+    snapshot_every: int | None
+    keep_snapshots: int
+    max_pause_ms: int
+
+    def __post_init__(self) -> None:
+        check_pause(self.max_pause_ms)
+        every, keep = self.snapshot_every, self.keep_snapshots
+        if every is not None and (type(every) is not int or every < 1):
+            raise InvalidRequest(f"snapshot_every={every!r}: use a number of entries, 1 or more")
+        if type(keep) is not int or not 1 <= keep <= snapshots.MOST_KEPT:
+            raise InvalidRequest(f"keep_snapshots={keep!r}: use 1 to {snapshots.MOST_KEPT}")
+
+
+class Replica:
+    """Your state, kept in step with a log, as returned by ``Log.replica``.
+
+    It applies new entries in the background until it is closed. It keeps trying while the store is
+    unreachable. It ends if ``apply`` or ``load`` raises, or if the log is deleted or damaged. Every
+    method then raises that error, and so does ``close`` if no other method has raised it yet.
+
+    Any number of tasks of one event loop may share it. It is not thread-safe.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        log: str,
+        log_id: str,
+        functions: StateFunctions,
+        options: ReplicaOptions,
+    ) -> None:
+        self._env = env
+        self._log = log
+        self._log_id = log_id
+        self._functions = functions
+        self._options = options
+        self._snapshots = SnapshotStore(env, log, log_id, options.name)
+        self._next_seq = 0
+        self._saved_seq = 0  # automatic snapshots count their entries from here
+        self._moved = asyncio.Event()
+        self._state_lock = asyncio.Lock()  # held while one of the user's functions runs
+        self._saving_lock = asyncio.Lock()
+        self._error: BaseException | None = None
+        self._is_reported = False
+        self._is_torn = False  # the state may hold a part of a batch or of a snapshot
+        self._is_closed = False
+        self._has_log_ended = False
+        self._following: asyncio.Task[None] | None = None
+        self._saving: asyncio.Task[None] | None = None
+        if options.snapshot_every is not None:
+            self._check_can_save()
+
+    def __repr__(self) -> str:
+        return f"<Replica {self._options.name!r} of log {self._log!r}, next seq {self._next_seq}>"
+
+    @property
+    def next_seq(self) -> int:
+        """The seq of the next entry to apply. The state contains all earlier entries."""
+        return self._next_seq
+
+    @property
+    def ended_by(self) -> BaseException | None:
+        """The error that ended this replica, or None if there has been none."""
+        return self._error
+
+    async def open(self) -> Self:
+        """Internal: load the newest snapshot, and apply the entries up to the tail."""
+        try:
+            await self._load(PATIENCE_MS)
+            if self._next_seq == 0 and self._why_no_saving() is None:
+                await self._snapshots.register()
+            self._following = self._env.runtime.spawn(self._run(), f"replica of log {self._log}")
+            await self.catch_up()
+        except BaseException:
+            await self._stop()
+            raise
+        return self
+
+    async def wait_for(self, seq: int, *, timeout_s: float | None = None) -> None:
+        """Wait until the entry ``seq`` has been applied, for example to read your own write.
+
+        The replica looks for new entries at once, however long it has been idle.
+
+        Raises:
+            TimeoutError: ``timeout_s`` has passed. The replica stays usable.
+            LogEnded: The log has ended before that entry.
+        """
+        if type(seq) is not int or seq < 0:
+            raise InvalidRequest(f"wait_for needs a seq of 0 or more, not {seq!r}")
+        self._check()
+        if self._next_seq > seq:
+            return
+        async with asyncio.timeout(timeout_s):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(HURRY_AFTER_S):
+                    await self._reach(seq)
+                    return
+            self._env.hub.moved(self._log_id)
+            await self._reach(seq)
+
+    async def catch_up(self, *, timeout_s: float | None = None) -> None:
+        """Wait until all entries before the log's current tail have been applied.
+
+        After ``Log.open_writer``, that includes every entry of the earlier writers. In mode
+        ``quorum``, the tail can be a moment behind a running writer, so pass its seq to
+        ``wait_for`` if you must see a certain entry.
+
+        Raises:
+            TimeoutError: ``timeout_s`` has passed. The replica stays usable.
+            Unavailable: The store was unreachable for a minute.
+        """
+        self._check()
+        async with asyncio.timeout(timeout_s):
+            if tail := await reader.tail(self._env, self._log, self._log_id):
+                await self.wait_for(tail - 1)
+
+    async def snapshot(self) -> int:
+        """Save the state, and remove the entries and snapshots that are no longer needed.
+
+        No entry is applied while ``save`` runs. Nothing is saved if a snapshot that is as new exists
+        already. If the call fails or is cancelled, the earlier snapshots stay valid and the replica
+        stays usable.
+
+        Returns:
+            The ``next_seq`` of the newest snapshot.
+        Raises:
+            InvalidRequest: There is no ``save``, or the client is read-only.
+            Unavailable, OutcomeUnknown: The store did not answer. It is safe to repeat the call.
+        """
+        self._check()
+        self._check_can_save()
+        return await self._snapshot(least_entries=1)
+
+    async def close(self) -> None:
+        """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""
+        try:
+            if self._saving is not None:
+                await asyncio.gather(self._saving, return_exceptions=True)
+        finally:
+            await self._stop()
+        if self._error is not None and not self._is_reported:
+            self._check()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: object, *exc: object) -> None:
+        await (self.close() if kind is None else self._stop())
+
+    async def _stop(self) -> None:
+        self._is_closed = True
+        self._wake()
+        await cancel_and_wait(self._following, self._saving)
+
+    # --- following ---
+
+    async def _run(self) -> None:
+        try:
+            while not await self._follow():
+                await self._load(None)
+            self._has_log_ended = True
+        except Exception as error:  # noqa: BLE001  raised by the next call
+            if not (isinstance(error, Closed) and self._env.is_closed):
+                self._error = error
+                _log.error("%r has ended: %r", self, error)
+        finally:
+            self._is_closed |= not self._has_log_ended
+            self._wake()
+
+    async def _follow(self) -> bool:
+        """Apply entries. Return True at the end of the log, and False if it must start again."""
+        batches = reader.read_batches(
+            self._env, self._log, self._log_id,
+            start=self._next_seq, follow=True, max_pause_ms=self._options.max_pause_ms,
+        )  # fmt: skip
+        async with batches:
+            while True:
+                try:
+                    batch = await anext(batches, None)
+                except OutOfRange as error:
+                    if error.earliest is None:
+                        raise
+                    return False
+                except Unavailable:
+                    # A follower gives up only while it looks for its start.
+                    return False
+                if batch is None:
+                    return True
+                await self._advance(partial(self._functions.apply_all, batch), batch.end_seq)
+                self._save_if_due()
+
+    async def _load(self, patience_ms: int | None) -> None:
+        """Replace the state with the newest snapshot, if there is one that is ahead of it."""
+        file = SnapshotFile()
+        try:
+            if (seq := await self._fetch_patiently(file, patience_ms)) is not None:
+                assert self._functions.load is not None
+                load = partial(self._functions.use_file, self._functions.load, file)
+                await self._advance(load, seq)
+                self._saved_seq = seq
+        finally:
+            file.discard()
+
+    async def _advance(self, change: Callable[[], Awaitable[None]], next_seq: int) -> None:
+        async with self._state_lock:
+            self._is_torn = True
+            await change()
+            self._next_seq, self._is_torn = next_seq, False
+        self._wake()
+
+    async def _fetch_patiently(self, file: SnapshotFile, patience_ms: int | None) -> int | None:
+        retries = RetryBudget(self._env.runtime, repr(self), patience_ms)
+        while True:
+            try:
+                return await self._fetch(file)
+            except Unavailable as error:
+                await retries.back_off(error)
+
+    async def _fetch(self, file: SnapshotFile) -> int | None:
+        if self._functions.load is not None:
+            return await self._snapshots.fetch(file, self._next_seq)
+        earliest = (await self._env.catalog.read(self._log, log_id=self._log_id)).trim_point
+        if earliest > self._next_seq:
+            raise OutOfRange(
+                f"log {self._log!r}: the entries before seq {earliest} were trimmed, so its replica "
+                "needs load= to start from a snapshot",
+                earliest=earliest,
+            )
+        return None
+
+    async def _reach(self, seq: int) -> None:
+        while self._next_seq <= seq:
+            self._check()
+            if self._has_log_ended:
+                raise LogEnded(
+                    f"log {self._log!r} was ended at seq {self._next_seq}, so seq {seq} never comes"
+                )
+            await self._moved.wait()
+
+    def _wake(self) -> None:
+        self._moved.set()
+        self._moved = asyncio.Event()
+
+    def _check(self) -> None:
+        if self._error is not None:
+            self._is_reported = True
+            raise self._error
+        if self._is_closed or self._env.is_closed:
+            raise Closed(f"log {self._log!r}: this replica is closed; open a new one")
+
+    # --- saving ---
+
+    def _why_no_saving(self) -> str | None:
+        if self._functions.save is None:
+            return "a replica needs save= and load= to take snapshots"
+        if self._env.read_only:
+            return "this client was opened read_only=True: it cannot save snapshots"
+        if not self._env.has_rights:
+            return f"this client has no access to {self._env.url}, so it cannot save snapshots"
+        return None
+
+    def _check_can_save(self) -> None:
+        if (reason := self._why_no_saving()) is not None:
+            raise InvalidRequest(reason)
+
+    def _save_if_due(self) -> None:
+        every = self._options.snapshot_every
+        if every is None or self._next_seq - self._saved_seq < every:
+            return
+        if self._saving is None or self._saving.done():
+            name = f"snapshot of log {self._log}"
+            self._saving = self._env.runtime.spawn(self._save_by_itself(every), name)
+
+    async def _save_by_itself(self, every: int) -> None:
+        try:
+            await self._snapshot(least_entries=every)
+        except Exception as error:  # noqa: BLE001  the log still has every entry
+            self._saved_seq = self._next_seq
+            _log.warning("%r could not finish a snapshot, and will try again: %r", self, error)
+
+    async def _snapshot(self, *, least_entries: int) -> int:
+        async with self._saving_lock:
+            # Another replica may have saved one meanwhile.
+            kept = await self._snapshots.kept()
+            if self._next_seq - (kept[0].seq if kept else 0) >= least_entries:
+                await self._save()
+            kept = await self._snapshots.clean_up()
+            self._saved_seq = kept[0].seq if kept else 0
+            return self._saved_seq
+
+    async def _save(self) -> None:
+        assert self._functions.save is not None
+        file = SnapshotFile()
+        try:
+            async with self._state_lock:
+                if self._is_torn:
+                    raise Closed(f"log {self._log!r}: this replica has stopped; open a new one")
+                seq = self._next_seq
+                await self._functions.use_file(self._functions.save, file)
+            await self._snapshots.store(seq, file, self._options.keep_snapshots)
+        finally:
+            file.discard()

@@ -1,0 +1,101 @@
+"""The snapshots of a replica: which are kept, how far the log may be trimmed, and what is garbage.
+
+A snapshot's parts are objects of the log, under a name that no other attempt uses. One cursor lists
+the kept snapshots, and its position holds back retention and the trims of other replicas.
+
+[C252] A snapshot is listed only after all its parts are stored, and only if it is newer than every
+listed one. The log is trimmed only afterwards, and no further than the oldest listed snapshot.
+
+[C253] Parts are deleted only if their snapshot is not listed and not newer than the newest listed
+one, because then it can never be listed. A slow saver therefore never lists a snapshot whose parts
+another one has deleted. Whoever deletes checks for a hold first [L33].
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from woodpecker.core.manifest import Loss
+
+CURSOR_PREFIX = "woodpecker.snapshots."
+MOST_KEPT = 100
+
+_PART = re.compile(r"([0-9]{20})-([0-9a-f]{32})-[0-9]{6,}\Z")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """The state after all entries below ``seq``. ``digest`` is the XXH3-128 of all its bytes.
+
+    ``losses`` is the number of losses that the log had recorded when the state was built.
+    """
+
+    seq: int
+    token: str
+    parts: int
+    digest: str
+    losses: int = 0
+
+
+Kept = tuple[Snapshot, ...]
+"""The listed snapshots, newest first."""
+
+
+def prefix_of(replica: str) -> str:
+    """Return the prefix of the names of a replica's objects."""
+    return f"woodpecker.snapshots/{replica}/"
+
+
+def part_names(replica: str, snapshot: Snapshot) -> list[str]:
+    """Return the names of a snapshot's objects, in order."""
+    return [
+        part_name(replica, snapshot.seq, snapshot.token, part) for part in range(snapshot.parts)
+    ]
+
+
+def part_name(replica: str, seq: int, token: str, part: int) -> str:
+    """Return the name of one object of a snapshot."""
+    return f"{prefix_of(replica)}{seq:020}-{token}-{part:06}"
+
+
+def still_valid(kept: Kept, losses: Sequence[Loss]) -> Kept:
+    """Drop the snapshots that contain entries which the log has lost since, and whose seqs it reuses."""
+    return tuple(
+        one for one in kept if all(one.seq <= loss.from_seq for loss in losses[one.losses :])
+    )
+
+
+def is_newer(kept: Kept, seq: int) -> bool:
+    """Whether a snapshot at ``seq`` may still be listed."""
+    return not kept or seq > kept[0].seq
+
+
+def listed(kept: Kept, new: Snapshot, keep: int) -> Kept | None:
+    """Return the list with a new snapshot, or None if that comes too late."""
+    return (new, *kept)[:keep] if is_newer(kept, new.seq) else None
+
+
+def needed_from(kept: Kept, keep: int, before: int) -> int:
+    """Return the first seq that the log must keep, which was ``before`` until now.
+
+    Until there are ``keep`` snapshots, the earlier entries stand in for the missing ones.
+    """
+    return kept[-1].seq if len(kept) >= keep else before
+
+
+def is_garbage(kept: Kept, replica: str, name: str) -> bool:
+    """Whether an object may be deleted, given a list that was read at any earlier time."""
+    found = _PART.match(name.removeprefix(prefix_of(replica)))
+    if found is None or is_newer(kept, int(found[1])):
+        return False
+    return all(snapshot.token != found[2] for snapshot in kept)
+
+
+def can_restore(kept: Kept, replica: str, objects: Collection[str], earliest: int) -> bool:
+    """Whether a replica can start from a copy with these objects and the entries from ``earliest``."""
+    return earliest == 0 or any(
+        one.seq >= earliest and all(name in objects for name in part_names(replica, one))
+        for one in kept
+    )
