@@ -12,7 +12,8 @@ from tests.docs.pages import blocks
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/cluster.md"
-*MEMBERS, USE = blocks(PAGE, "sh", section="Three members on one machine")
+FIRST, USE = blocks(PAGE, "sh", section="Three members on one machine")
+MEMBERS = [FIRST.replace("/1 ", f"/{n} ").replace("0.0.1", f"0.0.{n}") for n in "123"]
 CERTIFICATES, START, ADD_USER = blocks(PAGE, "sh", section="On several machines")
 (CLIENT,) = blocks(PAGE, "python")
 (QUORUM,) = blocks(PAGE, "sh", section="Choose when a message is acknowledged")

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from woodpecker.kafka.wire.apis import APIS
 
 PAGE = Path(__file__).parents[2] / "docs" / "from-kafka.md"
-HEAD = "| key | request | versions | below feature level 3 |\n|---|---|---|---|\n"
+HEAD = "| For | Requests and their versions | Below feature level 3 |\n|---|---|---|\n"
 REFUSED_BELOW_3 = {"ConsumerGroupHeartbeat", "ShareGroupHeartbeat"}
 
 
@@ -15,16 +16,22 @@ def span(first, last):
     return "none" if last < first else str(first) if last == first else f"{first}-{last}"
 
 
-def table():
-    rows = []
-    for key, api in sorted(APIS.items()):
-        older = "none" if api.name in REFUSED_BELOW_3 else span(api.first, api.last_at(2))
-        newest = span(api.first, api.last)
-        rows.append(
-            f"| {key} | {api.name} | {newest} | {'the same' if older == newest else older} |"
-        )
-    return "\n".join(rows)
+def versions_in(cell):
+    return dict(re.findall(r"(\w+) ([\d-]+)", cell))
 
 
 def test_the_table_of_requests_is_that_of_the_code():
-    assert PAGE.read_text().split(HEAD)[1].split("\n\n")[0] == table()
+    listed = []
+    for row in PAGE.read_text().split(HEAD)[1].split("\n\n")[0].splitlines():
+        _, newest, older = row.strip("| ").split(" | ")
+        for name, versions in versions_in(newest).items():
+            usual = "none" if older == "None of these" else versions
+            listed.append((name, versions, versions_in(older).get(name, usual)))
+    assert sorted(listed) == sorted(
+        (
+            api.name,
+            span(api.first, api.last),
+            "none" if api.name in REFUSED_BELOW_3 else span(api.first, api.last_at(2)),
+        )
+        for api in APIS.values()
+    )

@@ -49,11 +49,9 @@ def test_the_page_and_the_rules_have_the_same_alerts() -> None:
     for rule in text_of(RULES).split("- alert: ")[1:]:
         delay = re.findall(r"^ +for: (\w+)$", rule, re.MULTILINE) or ["none"]
         rules.append((rule.split()[0], *re.findall(r"severity: (\w+)", rule), *delay))
-    page = text_of(PAGE)
-    assert (
-        re.findall(r"^\| \[(Woodpecker\w+)\]\S+ \| (\w+) \| (\w+) \|", page, re.MULTILINE) == rules
-    )
-    assert re.findall(r"^### (Woodpecker\w+)$", page, re.MULTILINE) == [one[0] for one in rules]
+    section = r"^### (Woodpecker\w+)\n\n\*\*(\w+), (?:after (\w+)|at once)\."
+    listed = re.findall(section, text_of(PAGE), re.MULTILINE)
+    assert [(name, level.lower(), delay or "none") for name, level, delay in listed] == rules
 
 
 def test_the_page_states_the_bound_on_series() -> None:

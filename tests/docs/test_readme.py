@@ -7,10 +7,11 @@ import sys
 import pytest
 from tests.docs.conftest import Shell
 from tests.docs.pages import blocks
+from tests.portable.worker import WORKER
 
 pytestmark = pytest.mark.integration
 
-PROGRAM, TEST, WORKER = blocks("README.md", "python")
+PROGRAM, TEST = blocks("README.md", "python")
 COMMANDS, START, USE = blocks("README.md", "sh")
 
 

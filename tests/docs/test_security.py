@@ -11,7 +11,8 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-CERTIFICATES, SETTINGS, START, ADD_USER, AS_USER = blocks("docs/security.md", "sh")
+CERTIFICATES, START, _ = blocks("docs/cluster.md", "sh", section="On several machines")
+ADD_USER, AS_USER = blocks("docs/security.md", "sh")
 
 
 def _run_aloud(shell: Shell, block: str) -> None:
@@ -23,11 +24,11 @@ def _run_aloud(shell: Shell, block: str) -> None:
 
 
 def test_three_members_and_a_user(shell: Shell) -> None:
-    shell.moves["127.0.0."] = f"127.{os.getpid() % 250 + 1}.8."  # ports of its own
+    shell.moves["10.0.0."] = f"127.{os.getpid() % 250 + 1}.8."  # ports of its own
+    shell.moves["s3://bucket/wal"] = str(shell.directory / "bucket")
     _run_aloud(shell, CERTIFICATES)
-    shell.run(SETTINGS)
     for number in "123":
-        start = START.replace("--dir 1", f"--dir {number}").replace("0.0.1", f"0.0.{number}")
+        start = START.replace("journal", f"journal-{number}").replace("0.0.1", f"0.0.{number}")
         shell.serve(start, lambda line: line.startswith("ready: member"))
     _run_aloud(shell, ADD_USER)
     assert shell.run(AS_USER).splitlines()[-1] == "paid"

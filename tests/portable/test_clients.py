@@ -12,6 +12,7 @@ import sys
 import pyarrow.parquet
 import pytest
 from tests.docs.pages import blocks
+from tests.portable.worker import WORKER
 from tests.processes import running
 
 import woodpecker as wp
@@ -26,7 +27,7 @@ pytestmark = pytest.mark.slow
 
 # In text mode, Windows would change the line endings and stop reading at 0x1A.
 BINARY = b"a\r\nb\nc\x1ad\x00\xff"
-PROGRAM, _, WORKER = blocks("README.md", "python")
+PROGRAM, _ = blocks("README.md", "python")
 
 
 @pytest.mark.parametrize("place", ["memory", "bucket"])
