@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+from woodpecker.client.writer import pacer_of
 from woodpecker.errors import OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -31,6 +32,9 @@ LOOK_MS = 1000.0
 SUBSCRIPTIONS_MS = 30_000.0
 LARGE_CHECKPOINT_BYTES = 1 << 20
 LOG_PER_CHECKPOINT = 16  # between large checkpoints, the log grows by this many times their size
+# In a bucket, a checkpoint is also due once the number of channels has changed by this many, and
+# by this share. Channels are created in small blocks, each of which costs a successor a request.
+UNSAVED_CHANNELS, UNSAVED_SHARE = 512, 1 / 16
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -52,6 +56,7 @@ class Upkeep:
         self._idle_seq = 0 if replayed else leader.sequencer.fold.next_seq
         self._saved_seq = 0  # the seq of the newest checkpoint that this leader wrote
         self._saved_bytes = 0
+        self._saved_channels = len(leader.sequencer.fold.vchannels)
         self._checkpoint_bytes = 0  # the size of the newest checkpoint
         # The highest seq that a leftover checkpoint can have, or None once all have been swept.
         self._leftover_seq: int | None = leader.sequencer.fold.next_seq - 1
@@ -110,6 +115,7 @@ class Upkeep:
             on_leftovers=self._sweep_again,
         )
         self._saved_seq, self._saved_bytes = fold.next_seq, written
+        self._saved_channels = len(fold.vchannels)
         self._checkpoint_bytes = record.checkpoints[0].size
         leader.counts.add(Counter.STREAM_CHECKPOINTS)
         return record
@@ -198,7 +204,14 @@ class Upkeep:
         return (
             self.uncheckpointed_bytes >= max(settings.checkpoint_bytes, paced_bytes)
             or leader.runtime.monotonic_ms() - self._changed_ms >= settings.checkpoint_age_ms
+            or self._has_many_unsaved_channels()
         )
+
+    def _has_many_unsaved_channels(self) -> bool:
+        leader, saved = self._leader, self._saved_channels
+        unsaved = abs(len(leader.sequencer.fold.vchannels) - saved)
+        is_many = unsaved >= max(UNSAVED_CHANNELS, saved * UNSAVED_SHARE)
+        return is_many and pacer_of(leader.writer).writes_objects
 
     async def _save_checkpoint(self) -> None:
         try:
