@@ -32,12 +32,14 @@ def test_the_snippets_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixtu
             service.connect() as client,
         ):
             channel = await client.create_channel("orders")
-            await pages.run(SNIPPETS, {"wp": wp, "client": client, "channel": channel}, tmp_path)
+            names = {"asyncio": asyncio, "wp": wp, "client": client, "channel": channel}
+            await pages.run(SNIPPETS, names, tmp_path)
 
     asyncio.run(run_all())
     out = capsys.readouterr().out.splitlines()
     assert out[0] == "audit ['audit']"
     assert "True" in out
+    assert "b'delivered'" in out
     assert out[-1] == "['orders']"
 
 

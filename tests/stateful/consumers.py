@@ -92,6 +92,10 @@ class Consumer:
     async def catch_up(self):
         deadline_s = self._trial.now_s + PATIENCE_S
         self.check_deliveries()
+        if not self._subscription.is_queue and not self._reference.has_open_transaction:
+            await self.source.catch_up()
+            self.check_deliveries()
+            require(not self._missing(), f"{self.name} catches up too early", self._missing())
         while missing := self._missing():
             require(self._trial.now_s < deadline_s, f"running {self.name} misses messages", missing)
             await asyncio.sleep(0.5)

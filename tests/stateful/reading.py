@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+from logging.handlers import BufferingHandler
 
 from tests.stateful.kafka_client import GROUP_ID, LATEST
-from tests.stateful.reference import ABORTED, OPEN, Policy, Row, require, require_equal
+from tests.stateful.reference import ABORTED, COMMITTED, OPEN, Policy, Row, require, require_equal
 from tests.stateful.step import Step, one_of
 from tests.stateful.trial import NAME
 
 import woodpecker as wp
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.console.groups import SHARED_MS
 
 READERS = {}
@@ -81,6 +84,51 @@ async def check_times(trial, handle):
                 rest, partition.readable(offsets[partition.number]), "ListOffsets by time"
             )
             require(not 0 <= found < partition.start, "ListOffsets names a removed offset", found)
+
+
+@reader
+async def check_catching_up(trial, handle):
+    rows, is_held_up = [], trial.reference.has_open_transaction
+
+    async def follow():
+        async for message in source:
+            await asyncio.sleep(0.001)
+            rows.append(Row.of(message))
+
+    async with handle.consume() as source:
+        following = asyncio.create_task(follow())
+        try:
+            await source.catch_up(timeout_s=2 if is_held_up else None)
+        except wp.Unavailable as error:
+            require(is_held_up, "a reader does not catch up", error)
+        else:
+            require(not is_held_up, "a reader catches up past an open transaction", rows)
+            require_rows(rows, trial.reference.readable(), "a reader that has caught up")
+        finally:
+            await cancel_and_wait(following)
+
+
+@reader
+async def check_gaps(trial, handle):
+    log = logging.getLogger("woodpecker.streaming")
+    for partition in trial.reference.partitions:
+        # This moves the start as far as retention wants, and tells the reference.
+        await learn_positions(trial, partition)
+        for steps_ago in (3, 12, 100):
+            tick, offsets = trial.resolve(steps_ago)
+            log.addHandler(heard := BufferingHandler(1000))
+            try:
+                await consume(await trial.handle_of(partition), tick)
+            finally:
+                log.removeHandler(heard)
+            is_warned = any("from tick" in one.getMessage() for one in heard.buffer)
+            removed = partition.entries[offsets[partition.number] : partition.start]
+            missed = [one for one in removed if one.state == COMMITTED]
+            missed = [one for one in missed if one.removed_by != "compaction"]
+            require(is_warned or not missed, "a reader at a tick is not warned of a gap", missed)
+            may_be_removed = partition.start or any(one.may_expire for one in partition.entries)
+            require(may_be_removed or not is_warned, "a reader is warned without a gap", tick)
+            trial.coverage["warned of a gap"] += is_warned
 
 
 @reader

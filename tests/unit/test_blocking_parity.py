@@ -152,6 +152,7 @@ def consume(channel):
             subscription.ack_through(message)
         yield outcome(lambda: subscription.position), subscription.lag >= 0
         yield outcome(lambda: subscription.wait_until(messages[0].position))
+        yield outcome(lambda: subscription.catch_up(messages[0].position))
         yield subscription.close()
     yield [(state.name, state.partition) for state in channel.subscriptions()]
     yield channel.lag("mailer").messages

@@ -20,7 +20,17 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, NoReturn, ParamSpec, Self, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    Literal,
+    NoReturn,
+    ParamSpec,
+    Self,
+    TypeVar,
+    overload,
+)
 
 from woodpecker import blocking
 from woodpecker.app import streaming
@@ -43,6 +53,7 @@ from woodpecker.streaming.client.policy import Compaction
 from woodpecker.streaming.client.queues import shared
 from woodpecker.streaming.client.queues.runner import MAX_RETRY_DELAY_S, RETRY_DELAY_S, Plan
 from woodpecker.streaming.client.queues.worker import SharedMessage
+from woodpecker.streaming.client.read import deliveries
 from woodpecker.streaming.client.read.places import StartInput, StopInput
 from woodpecker.streaming.client.subscriptions import subscription as subscription_module
 from woodpecker.streaming.client.write import producer as producer_module
@@ -50,6 +61,7 @@ from woodpecker.streaming.core.values import ANYTHING, Position, Where
 
 __all__ = [
     "Channel",
+    "Consumption",
     "Producer",
     "SharedSubscription",
     "Standalone",
@@ -60,6 +72,19 @@ __all__ = [
 ]
 
 P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class Consumption(Walk[T]):
+    """The blocking form of ``woodpecker.streaming.Consumption`` and ``BatchConsumption``.
+
+    One thread at a time may iterate, and any other may call ``catch_up``.
+    """
+
+    def catch_up(self, point: Position | None = None, *, timeout_s: float | None = None) -> None:
+        """Wait until the loop over this reader has handled every message before a read point."""
+        assert isinstance(self._inner, deliveries.Consumption | deliveries.BatchConsumption)
+        self._portal.call(self._inner.catch_up(point, timeout_s=timeout_s))
 
 
 class Subscription(Shown, Handle, Iterator[Message]):
@@ -120,6 +145,7 @@ class Subscription(Shown, Handle, Iterator[Message]):
     ack = mirror(subscription_module.Subscription.ack)
     ack_through = mirror(subscription_module.Subscription.ack_through)
     wait_until = mirror(subscription_module.Subscription.wait_until)
+    catch_up = mirror(subscription_module.Subscription.catch_up)
 
     def close(self) -> None:
         """Store the acknowledgements and close the subscription. A second call has no effect."""
@@ -475,7 +501,7 @@ class Channel(Shown):
         where: Where = ANYTHING,
         ticks: Literal[False] = False,
         credit_bytes: int | None = None,
-    ) -> Walk[Message]: ...
+    ) -> Consumption[Message]: ...
 
     @overload
     def consume(
@@ -486,7 +512,7 @@ class Channel(Shown):
         where: Where = ANYTHING,
         ticks: bool,
         credit_bytes: int | None = None,
-    ) -> Walk[Message | TickSignal]: ...
+    ) -> Consumption[Message | TickSignal]: ...
 
     def consume(
         self,
@@ -496,12 +522,12 @@ class Channel(Shown):
         where: Where = ANYTHING,
         ticks: bool = False,
         credit_bytes: int | None = None,
-    ) -> Walk[Any]:
+    ) -> Consumption[Any]:
         """Return an iterator over messages. See ``woodpecker.streaming.Channel.consume``."""
         inner = self._inner.consume(
             start, end=end, where=where, ticks=ticks, credit_bytes=credit_bytes
         )
-        return Walk(inner, self._portal)
+        return Consumption(inner, self._portal)
 
     def consume_batches(
         self,
@@ -510,10 +536,10 @@ class Channel(Shown):
         end: StopInput = None,
         where: Where = ANYTHING,
         credit_bytes: int | None = None,
-    ) -> Walk[list[Message]]:
+    ) -> Consumption[list[Message]]:
         """Iterate over lists of messages. See ``woodpecker.streaming.Channel.consume_batches``."""
         inner = self._inner.consume_batches(start, end=end, where=where, credit_bytes=credit_bytes)
-        return Walk(inner, self._portal)
+        return Consumption(inner, self._portal)
 
     @overload
     def subscribe(

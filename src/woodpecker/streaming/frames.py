@@ -230,11 +230,15 @@ class AskProgress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Started:
-    """Node: delivery begins at ``position``; ``tail``: where the channel's tail was."""
+    """Node: delivery begins at ``position``; ``tail``: where the channel's tail was.
+
+    ``may_have_gap``: the start was a tick, and messages from that tick on may have been removed.
+    """
 
     consumer: int
     position: Position
     tail: Position
+    may_have_gap: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

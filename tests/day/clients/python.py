@@ -5,12 +5,15 @@ from __future__ import annotations
 import asyncio
 import functools
 import itertools
+import threading
 import time
 from contextlib import contextmanager
+from multiprocessing import connection
 
 from tests.day.clients.base import TIMEOUT_S, Client, Reason, Refused
 
 import woodpecker as wp
+from woodpecker.runtime.tasks import cancel_and_wait
 
 BY_KEY = {"shared": True, "ordered": "key"}
 REASONS = {
@@ -69,6 +72,30 @@ def _pair(message):
     return message.key.decode(), message.payload.decode()
 
 
+def _report(address, message):
+    with connection.Client(address) as worker:
+        worker.send(_pair(message))
+        worker.recv()
+
+
+def _run_in_a_process(jobs, count):
+    """Returns the messages of so many jobs. Each job ends only when it has been counted."""
+    found = []
+
+    def listen():
+        while len(found) < count:
+            with listener.accept() as job:
+                found.append(job.recv())
+                if len(found) == count:
+                    jobs.stop()
+                job.send(None)
+
+    with connection.Listener(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=listen, daemon=True).start()
+        jobs.run(functools.partial(_report, listener.address), processes=1, timeout_s=TIMEOUT_S)
+    return found
+
+
 class AsyncioClient(Client):
     @_asyncio_step
     async def create(self, client, name, topic):
@@ -92,8 +119,19 @@ class AsyncioClient(Client):
 
     @_asyncio_step
     async def consume(self, client, name):
-        channel = await client.open_channel(name)
-        return [_pair(message) async for message in channel.consume(end="tail")]
+        channel, followed = await client.open_channel(name), []
+
+        async def follow():
+            async for message in reader:
+                followed.append(_pair(message))  # noqa: PERF401  the loop never ends
+
+        async with channel.consume() as reader:
+            following = asyncio.create_task(follow())
+            found = [_pair(message) async for message in channel.consume(end="tail")]
+            await reader.catch_up()
+            await cancel_and_wait(following)
+        assert set(found) <= set(followed)
+        return found
 
     @_asyncio_step
     async def add_partitions(self, client, name, count):
@@ -128,7 +166,7 @@ class AsyncioClient(Client):
 
         async with (await client.open_channel(name)).subscribe(queue, **BY_KEY) as jobs:
             if count:
-                await jobs.run(job, concurrency=4)
+                await jobs.run(job, concurrency=4, timeout_s=TIMEOUT_S)
         return found
 
     @_asyncio_step
@@ -197,12 +235,6 @@ class BlockingClient(Client):
     @_blocking_step
     def read_in_queue(self, client, name, queue, count):
         found = []
-
-        def job(message):
-            found.append(_pair(message))
-            if len(found) == count:
-                jobs.stop()
-
         with client.open_channel(name).subscribe(queue, **BY_KEY) as jobs:
             # One half is taken in batches, and the other half is left to ``run``.
             while len(found) < count // 2:
@@ -210,7 +242,7 @@ class BlockingClient(Client):
                 jobs.ack(messages)
                 found += map(_pair, messages)
             if count:
-                jobs.run(job)
+                found += _run_in_a_process(jobs, count - len(found))
         return found
 
     @_blocking_step

@@ -18,7 +18,6 @@ from woodpecker.arrow import (
 from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
-from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.layout import Layout
@@ -49,7 +48,6 @@ from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import GetReadPoint
 
 if TYPE_CHECKING:
     from woodpecker.arrow.schemas import SchemaInput
@@ -209,7 +207,8 @@ class Channel(ChannelAdmin):
             start: ``"earliest"``, ``"latest"``, a seq or a ``Position``. Pass a message's position
                 to start with that message, or ``position.after()`` to start after it. A ``Tick``,
                 or a datetime with a time zone, selects the first message at or after that time.
-                A timedelta, or a duration such as ``"1h"``, means that long ago.
+                A timedelta, or a duration such as ``"1h"``, means that long ago. If messages from
+                a ``Tick`` on may have been removed, a warning is logged.
             end: Where to stop, exclusive. It is a position, a seq, a time, or ``"tail"``, which is
                 where the channel ends when the read begins. With None, the iterator waits for new
                 messages forever.
@@ -288,7 +287,7 @@ class Channel(ChannelAdmin):
                 arrow_source.Part(
                     number=part.partition_number,
                     lane=partial(self._lanes.consume, part.pchannel, has_end=True),
-                    asked=replace(asked, vcid=part.vcid),
+                    asked=replace(asked, vcid=part.vcid, channel=part.name),
                     stable_point=partial(part.read_point, stable=True),
                 )
                 for part in map(self.partition, range(self.partitions))
@@ -409,7 +408,8 @@ class Channel(ChannelAdmin):
     async def read_point(self, *, stable: bool = False) -> Position:
         """Return how far you must read to see every message that the server has acknowledged.
 
-        It covers all messages, from any producer, that were acknowledged before this call.
+        It covers all messages, from any producer, that were acknowledged before this call. Pass it
+        to ``consume`` as ``end``, or to ``catch_up`` of a running reader.
 
         Args:
             stable: If a Kafka transaction is open, return the position at which consumers pause
@@ -421,15 +421,14 @@ class Channel(ChannelAdmin):
         """
         await self._layout.catch_up()
         self._layout.require_one("a read point")
-        request = GetReadPoint(pchannel=self.pchannel, vcid=self.vcid)
-        what = f"read point of channel {self.name!r}"
-        point = await ask_owner(self._env, self.pchannel, request, what)
+        point = await self._layout.read_point(self._info)
         return point.stable if stable and point.stable is not None else point.position
 
     def _asked(self, start: StartInput, end: StopInput, where: Where, *, ticks: bool) -> Asked:
         now_us = self._env.runtime.now_us()
         return Asked(
             vcid=self.vcid,
+            channel=self.name,
             start=parse_start(absolute(start, now_us)),
             stop=parse_stop(absolute(end, now_us)),
             where=as_where(where),

@@ -14,12 +14,22 @@ from weakref import WeakKeyDictionary
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_if_reachable
+from woodpecker.streaming.client.connection.calls import (
+    ask_coordinator,
+    ask_if_reachable,
+    ask_owner,
+)
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.locating import partitions_of
-from woodpecker.streaming.core.values import NO_STOP, EndForm, Start, StartForm, Stop
+from woodpecker.streaming.core.values import NO_STOP, EndForm, Position, Start, StartForm, Stop
 from woodpecker.streaming.requests import Channel as ChannelInfo
-from woodpecker.streaming.requests import Channels, Locate, ScopeSubscription
+from woodpecker.streaming.requests import (
+    Channels,
+    GetReadPoint,
+    Locate,
+    ReadPoint,
+    ScopeSubscription,
+)
 
 REFRESHES_AT_ONCE = 64
 # After a reconnection, only so many idle handles are checked before their next call.
@@ -80,6 +90,22 @@ class Layout:
         if self.is_stale:
             await self._refresh(waits=False)
         return self.partitions
+
+    @property
+    def timeout_s(self) -> float:
+        """How long the client retries a call."""
+        return self._env.timeout_ms / 1000
+
+    async def read_point(self, info: ChannelInfo) -> ReadPoint:
+        """Ask the leader of a partition how far it has acknowledged. Raises: as ``current``."""
+        pchannel = self._env.routing.holder(info.pchannel, info.vcid)
+        request = GetReadPoint(pchannel=pchannel, vcid=info.vcid)
+        return await ask_owner(self._env, pchannel, request, f"read point of channel {info.name!r}")
+
+    async def read_points(self) -> list[Position]:
+        """Return a read point of each partition that exists now. Raises: as ``current``."""
+        points = await in_waves(self.read_point, await self.current(), REFRESHES_AT_ONCE)
+        return [point.position for point in points]
 
     async def may_have_several(self) -> bool:
         """Return False only if the channel is known to have a single partition."""

@@ -31,14 +31,22 @@ class Tick(int):
     __slots__ = ()
 
 
-class TickSignal(NamedTuple):
+class _TickTuple(NamedTuple):
+    tick: int
+
+
+class TickSignal(_TickTuple):
     """A watermark: all messages up to this tick have been delivered. See ``Channel.consume``.
 
     Attributes:
         tick: Every later message has a tick above this one.
+        position: Where to resume in order to get exactly the messages after this signal. Unlike a
+            start at a tick, it raises ``OutOfRange`` if one of them was removed. It is None in a
+            signal that you created.
     """
 
-    tick: int
+    # It is no field of the tuple, which released programs unpack and compare.
+    position: Position | None = None
 
 
 class PropertyDict(dict[bytes, bytes]):

@@ -282,14 +282,16 @@ class AskProgress(_message.Message):
     def __init__(self) -> None: ...
 
 class Started(_message.Message):
-    __slots__ = ("consumer", "position", "tail")
+    __slots__ = ("consumer", "position", "tail", "may_have_gap")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     TAIL_FIELD_NUMBER: _ClassVar[int]
+    MAY_HAVE_GAP_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     position: _values_pb2.Position
     tail: _values_pb2.Position
-    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
+    may_have_gap: bool
+    def __init__(self, consumer: _Optional[int] = ..., position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., tail: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., may_have_gap: bool = ...) -> None: ...
 
 class Data(_message.Message):
     __slots__ = ("consumer", "seqs", "ticks", "messages", "indexes", "low", "term", "ephemeral", "cost_bytes", "packed", "offset")

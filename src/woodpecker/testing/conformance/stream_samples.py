@@ -144,6 +144,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
 CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
     frames.ConsumeReady(term=3),
     frames.Started(consumer=1, position=PLACE, tail=BARE),
+    frames.Started(consumer=1, position=PLACE, tail=BARE, may_have_gap=True),
     frames.Data(
         consumer=1,
         seqs=[7, 7],

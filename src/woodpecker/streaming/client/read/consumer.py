@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ from woodpecker.streaming.unpacking import spread
 
 LEAST_CREDIT_BYTES = 4 << 10
 FRAME_BYTES = 256  # what a frame costs that does not say
+
+_log = logging.getLogger("woodpecker.streaming")
 
 
 class Delivery(NamedTuple):
@@ -41,6 +44,7 @@ class Asked:
     stop: Stop
     where: Where
     ticks: bool
+    channel: str = ""  # the partition's name, for warnings
     frames: bool = False  # deliver stored messages as they came, without an object for each
 
 
@@ -109,6 +113,12 @@ class Consumer:
         self.tail = frame.tail
         if self._stop.form is EndForm.TAIL:  # the tail as it was the first time
             self._stop = stop_at(frame.tail)
+        if frame.may_have_gap:
+            _log.warning(
+                "channel %r: messages from tick %d on may have expired or been trimmed, so reading "
+                "starts at seq %d; resume at a position to get OutOfRange for a gap",
+                self._asked.channel, self._asked.start.value, frame.position.seq,
+            )  # fmt: skip
         if self.next is None:
             self._reach(frame.position)
 
@@ -155,7 +165,10 @@ class Consumer:
         """Nothing for this consumer below a place, or nothing up to a time."""
         if self.tail is None or self.tail < frame.position:
             self.tail = frame.position
-        signal = TickSignal(frame.tick) if self._asked.ticks else None
+        signal = None
+        if self._asked.ticks:
+            signal = TickSignal(frame.tick)
+            signal.position = max(frame.position, self.next or frame.position)
         self._reach(frame.position, signal)
 
     def _reach(self, place: Position, signal: TickSignal | None = None) -> None:

@@ -9,16 +9,17 @@ from dataclasses import replace
 from functools import partial
 from typing import Generic, Self, TypeVar, cast
 
-from woodpecker.errors import Closed
+from woodpecker.errors import Closed, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.closing import Closing
 from woodpecker.runtime.threads import post
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.layout import Layout
 from woodpecker.streaming.client.messages import Message, TickSignal, tell_partition
+from woodpecker.streaming.client.read.catching_up import Reached, catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.read.consumer import Asked, Consumer, Delivery
 from woodpecker.streaming.client.wakeup import Turns
-from woodpecker.streaming.core.values import NO_STOP, EndForm, Start, StartForm, Stop
+from woodpecker.streaming.core.values import NO_STOP, EndForm, Position, Start, StartForm, Stop
 
 Item = TypeVar("Item", bound=Message | TickSignal)
 
@@ -73,6 +74,14 @@ class Deliveries:
                 raise consumer.error
         return delivery
 
+    def ask_progress(self) -> None:
+        """Ask the leader to say at once how far it has looked for this consumer's messages."""
+        self._lane.ask_progress(self._asked.vcid)
+
+    async def catch_up(self, point: Position | None, timeout_s: float | None) -> None:
+        """Refuse, because only the readers that ``Channel`` returns track their progress."""
+        raise InvalidRequest("this reader cannot catch up: use one from Channel.consume")
+
     def close(self) -> None:
         """Take the consumer off. Idempotent."""
         self._is_closed = True
@@ -106,12 +115,19 @@ class ChannelDeliveries:
         self._parts: list[Deliveries] = []
         self._unfinished: set[int] = set()
         self._turns = Turns()
+        self._reached = Reached()
+        self._given: tuple[int, Position] | None = None  # the last delivery's partition and end
         self._has_grown = self._is_closed = False
         lanes.check()
         self._check_asked()
 
     async def next(self) -> Delivery | None:
         """See ``Deliveries``. Raises InvalidRequest if another task is waiting here."""
+        # A program that asks for more has finished with what it was given [C260].
+        if self._given is not None:
+            (number, place), self._given = self._given, None
+            if self._reached.reach(number, place):
+                self._ask_progress(number)
         if not self._parts and not self._is_closed:
             await self._start()
         ready = self._turns.ready
@@ -125,7 +141,13 @@ class ChannelDeliveries:
                 continue
             number = next(iter(ready))
             part = self._parts[number]
-            if (delivery := part.poll()) is not None:
+            try:
+                delivery = part.poll()
+            except WoodpeckerError as error:
+                self._reached.end(error)
+                raise
+            if delivery is not None:
+                self._given = number, delivery.place
                 ready.move_to_end(number)
                 tell_partition(delivery.messages, number, self._layout.first_number)
                 return delivery
@@ -134,9 +156,21 @@ class ChannelDeliveries:
                 self._unfinished.discard(number)
         raise Closed("this consumer is closed: open a new one")
 
+    async def catch_up(self, point: Position | None, timeout_s: float | None) -> None:
+        """See ``Consumption.catch_up``. Any task may call it."""
+        if self._asked.stop != NO_STOP:
+            raise InvalidRequest("a reader with an end cannot catch up: leave out end")
+        reach = partial(self._reached.wait, hurry=self._ask_progress)
+        await catch_up(self._layout, point, timeout_s, reach)
+
+    def _ask_progress(self, number: int) -> None:
+        if number < len(self._parts):
+            self._parts[number].ask_progress()
+
     def close(self) -> None:
         """Stop reading. A second call has no effect."""
         self._is_closed = True
+        self._reached.end(Closed("this consumer is closed: open a new one"))
         self._layout.followers.pop(self, None)
         for part in self._parts:
             part.close()
@@ -172,7 +206,7 @@ class ChannelDeliveries:
         number = len(self._parts)
         info = self._layout.partitions[number]
         lane = self._lanes.consume(info.pchannel, has_end=stop != NO_STOP)
-        asked = replace(self._asked, vcid=info.vcid, start=start, stop=stop)
+        asked = replace(self._asked, vcid=info.vcid, channel=info.name, start=start, stop=stop)
         part = Deliveries(lane, asked, self._credit_bytes)
         # The lane must not refer to this object, which releases its consumers when it is dropped.
         part.consumer.on_change = partial(self._turns.wake, number)
@@ -230,6 +264,26 @@ class Consumption(Closing, Generic[Item]):
             message = next(self._messages, None)
         return message
 
+    async def catch_up(
+        self, point: Position | None = None, *, timeout_s: float | None = None
+    ) -> None:
+        """Wait until the loop over this reader has handled every message before a read point.
+
+        Call it from another task. A message counts as handled when the loop asks for the next one.
+        An open Kafka transaction before the point delays the call until that transaction ends.
+
+        Args:
+            point: A result of ``Channel.read_point``, or ``position.after()`` of your own message.
+                Both need a single partition. With None, the call covers every message, in all
+                partitions, that was acknowledged before it.
+            timeout_s: How long to wait. The default is the client's ``timeout_s``.
+        Raises:
+            Unavailable: The time is up. The reader continues.
+            InvalidRequest: An argument is invalid, or the reader has an ``end``.
+            Closed: The reader was closed. If it has failed, the call raises its error.
+        """
+        await self._deliveries.catch_up(point, timeout_s)
+
     async def aclose(self) -> None:
         """Stop consuming and release the iterator's resources. A second call has no effect."""
         self._messages = iter(())
@@ -262,6 +316,12 @@ class BatchConsumption(Closing):
                 raise StopAsyncIteration
             if delivery.messages:
                 return delivery.messages
+
+    async def catch_up(
+        self, point: Position | None = None, *, timeout_s: float | None = None
+    ) -> None:
+        """Wait until the loop has handled all before a read point. See ``Consumption.catch_up``."""
+        await self._deliveries.catch_up(point, timeout_s)
 
     async def aclose(self) -> None:
         """Stop consuming and release the iterator's resources. A second call has no effect."""

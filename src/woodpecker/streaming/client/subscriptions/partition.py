@@ -72,6 +72,7 @@ class PartitionSubscription:
         self._wakeup = Wakeup()  # of the committer
         self._is_full = False  # delivery waits for acknowledgements
         self._waiting: list[tuple[Position, asyncio.Future[None]]] = []
+        self._asked_at: Position | None = None  # where it last asked the leader for its progress
         self._committer: asyncio.Task[None] | None = None
         self._error: WoodpeckerError | None = None
 
@@ -231,6 +232,10 @@ class PartitionSubscription:
         for place, future in self._waiting:
             if place < done and not future.done():
                 future.set_result(None)
+        if self._waiting and not acks.outstanding and done != self._asked_at:
+            # Only the leader knows that nothing lies between the last message and the awaited place.
+            self._asked_at = done
+            self._lane.ask_progress(self._info.vcid)
 
     # --- looking ---
 

@@ -24,6 +24,7 @@ from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import RETRY_MS, Layout
 from woodpecker.streaming.client.messages import Message, tell_partition
+from woodpecker.streaming.client.read.catching_up import catch_up
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane
 from woodpecker.streaming.client.subscriptions.partition import EARLIEST, PartitionSubscription
 from woodpecker.streaming.client.wakeup import Turns
@@ -292,6 +293,27 @@ class Subscription:
             Closed: The subscription is not open.
         """
         await self._only.wait_until(position)
+
+    async def catch_up(
+        self, point: Position | None = None, *, timeout_s: float | None = None
+    ) -> None:
+        """Wait until this consumer has acknowledged every message before a read point.
+
+        Another task must iterate and acknowledge meanwhile. The arguments and errors are those of
+        ``Consumption.catch_up``, so without ``point`` it covers all partitions.
+        """
+        await catch_up(self._layout, point, timeout_s, self._reach)
+
+    async def _reach(self, points: Sequence[Position]) -> None:
+        if not self._open_count:
+            raise Closed(f"subscription {self.name!r} is not open: {HOW_TO_OPEN}")
+        if self._open_count < len(points):
+            await self._follow()
+            if self._error is not None:
+                raise self._error
+        for part, point in zip(self._parts, points, strict=False):
+            # A read point excludes the message at its position, and ``wait_until`` includes it.
+            await part.wait_until(Position(point.seq, point.index - 1))
 
     @property
     def _only(self) -> PartitionSubscription:

@@ -14,7 +14,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, Position
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read.consumer import ServedConsumer
-from woodpecker.streaming.node.read.starts import begin_of
+from woodpecker.streaming.node.read.starts import begin_of, may_have_gap
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.ports import Stream
@@ -169,6 +169,7 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         wish, leader = place.wish, self._leader
         try:
             begin = await begin_of(leader, wish.vcid, wish.start)
+            has_gap = await may_have_gap(leader, wish.vcid, wish.start)
             if wish.stop.form is EndForm.TAIL:
                 # A replaced leader's tail would end the consumer too early.
                 await leader.prove()
@@ -190,7 +191,11 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         tail = leader.position
         if not consumer.has_stop:
             tail = max(leader.subscriptions.before_own_records(tail), begin.position)
-        self._outbox.put(frames.Started(consumer=wish.consumer, position=begin.position, tail=tail))
+        self._outbox.put(
+            frames.Started(
+                consumer=wish.consumer, position=begin.position, tail=tail, may_have_gap=has_gap
+            )
+        )
         place.seat = leader.listeners.join(consumer)
         if place.credit:
             consumer.add_credit(place.credit)

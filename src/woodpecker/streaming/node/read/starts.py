@@ -16,7 +16,7 @@ from woodpecker.streaming.core.read.start import ChannelStart, out_of_range
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position, Start, StartForm
 from woodpecker.streaming.core.write.admission import ceded, gone
-from woodpecker.streaming.node.read.locating import channel_seq_at, low_at
+from woodpecker.streaming.node.read.locating import channel_seq_at, low_at, seq_at
 from woodpecker.streaming.node.read.moving_starts import apply_age, exact_start
 from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.serving import Serving
@@ -102,6 +102,32 @@ async def begin_of(place: Serving, vcid: int, start: Start) -> Begin:
     first = read_from(replace(position, low=low), earliest=place.earliest)
     position = replace(position, low=min(low, position.seq), term=place.term)
     return Begin(position=position, read_from=first)
+
+
+async def may_have_gap(place: Serving, vcid: int, start: Start) -> bool:
+    """Return True if a reader resumes at a tick, unless it is certain to miss nothing [C261].
+
+    The ticks of removed messages are not stored, so only an older entry that is still in the
+    archive or the log can prove that they lie before the start.
+
+    Raises: as ``begin_of``.
+    """
+    if start.form is not StartForm.TICK:
+        return False
+    fold, channel = place.sequencer.fold, await channel_of(place, vcid)
+    kept = place.starts.sequenced(vcid)
+    has_first_offset = kept.is_exact and not kept.offset and vcid in fold.offsets
+    if has_first_offset or kept.removed_end <= Position(channel.seq + 1):
+        return False
+    slices = fold.archives.of(vcid).slices
+    try:
+        if slices and slices[0].first_tick < start.value:
+            seq = await channel_seq_at(place, vcid, start.value)
+        elif (seq := await seq_at(place, start.value)) <= place.earliest:
+            return True
+    except OutOfRange:
+        return True
+    return kept.is_missed_from(Position(seq))
 
 
 async def _start_for(place: Serving, vcid: int, position: Position) -> ChannelStart:

@@ -1,0 +1,97 @@
+"""Lets a task wait until a reader, which another task iterates, has reached a read point.
+
+[C260] A reader has reached a position once the program has finished with every delivery below it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from copy import copy
+
+from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.streaming.client.layout import Layout
+from woodpecker.streaming.core.values import Position
+
+TIMEOUT_MAX_S = 7 * 86_400
+
+
+async def catch_up(
+    layout: Layout,
+    point: Position | None,
+    timeout_s: float | None,
+    reach: Callable[[Sequence[Position]], Awaitable[None]],
+) -> None:
+    """Call ``reach`` with a point for each partition, which is its read point unless one is given.
+
+    Raises: InvalidRequest; Unavailable: the time is up; the errors of ``reach``.
+    """
+    if timeout_s is None:
+        timeout_s = layout.timeout_s
+    elif type(timeout_s) not in (int, float) or not 0 < timeout_s <= TIMEOUT_MAX_S:
+        raise InvalidRequest(f"timeout_s={timeout_s!r}: give seconds, up to {TIMEOUT_MAX_S:,}")
+    if point is not None and not isinstance(point, Position):
+        raise InvalidRequest(f"point={point!r}: give a read point, or position.after()")
+    waits_for = "no leader has given a read point"
+    try:
+        async with asyncio.timeout(timeout_s):
+            if point is None:
+                points = await layout.read_points()
+            else:
+                await layout.catch_up()
+                layout.require_one("a position")
+                points = [point]
+            waits_for = "check that another task or thread is reading, or raise timeout_s"
+            await reach(points)
+    except TimeoutError:
+        raise Unavailable(
+            f"the reader of channel {layout.first.name!r} has not caught up within {timeout_s:g} s: "
+            f"{waits_for}"
+        ) from None
+
+
+class Reached:
+    """How far a reader has come in each partition, and the tasks that wait for it."""
+
+    def __init__(self) -> None:
+        self._waiting = 0
+        self._reached: dict[int, Position] = {}
+        self._error: WoodpeckerError | None = None
+        self._changed = asyncio.Event()
+
+    def reach(self, partition: int, place: Position) -> bool:
+        """Note that all below ``place`` is finished. Return whether a task may wait for more."""
+        before, self._reached[partition] = self._reached.get(partition), place
+        if not self._waiting or before == place:
+            return False
+        self._changed.set()
+        return True
+
+    def end(self, error: WoodpeckerError) -> None:
+        """Fail all present and later waits, because the reader has ended."""
+        # The traceback of the original refers to the reader, which must be free to be dropped.
+        self._error = self._error or copy(error)
+        self._changed.set()
+
+    async def wait(self, points: Sequence[Position], hurry: Callable[[int], None]) -> None:
+        """Wait until each partition has reached its point.
+
+        Args:
+            hurry: asks the leader of a partition to report its progress now.
+        """
+        self._waiting += 1
+        try:
+            behind = [one for one in enumerate(points) if not self._has_reached(*one)]
+            for partition, _ in behind:
+                hurry(partition)
+            for partition, point in behind:
+                while not self._has_reached(partition, point):
+                    self._changed.clear()
+                    await self._changed.wait()
+        finally:
+            self._waiting -= 1
+
+    def _has_reached(self, partition: int, point: Position) -> bool:
+        if self._error is not None:
+            raise copy(self._error)
+        return partition in self._reached and self._reached[partition] >= point
