@@ -1,9 +1,8 @@
-"""``run(processes=N)`` with real processes that crash, hang and lose their worker."""
+"""``run(processes=N)`` with signals and broken pools. ``tests/portable`` has the crashes."""
 
 from __future__ import annotations
 
 import asyncio
-import json
 import multiprocessing
 import os
 import signal
@@ -13,67 +12,18 @@ from concurrent.futures import BrokenExecutor, ProcessPoolExecutor
 from contextlib import suppress
 
 import pytest
-from tests.processes import SRC, clean_env, running
+from tests.portable.test_workers import finish, start, wait_for_line
 from tests.unit.streaming.client.test_running_jobs import in_real_time, run_for
 from tests.unit.streaming.client.test_shared import fill, worker
 
 import woodpecker as wp
 
-WORKER = "tests.integration.programs.process_worker"
-AS_MACOS = SRC.parent / "tests/portable/as_macos"
 
-
-def start(folder, payloads, paths=(), **options):
-    argv = [sys.executable, "-m", WORKER, payloads, json.dumps(options)]
-    env = clean_env(PYTHONPATH=os.pathsep.join(map(str, (*paths, SRC, SRC.parent))))
-    return running(argv, cwd=folder, env=env, text=True, start_new_session=True)
-
-
-def finish(process):
-    """Return the jobs that began, and the summary. The pipe ends with the last descendant."""
-    *lines, summary = process.communicate(timeout=60)[0].splitlines()
-    assert process.returncode == 0
-    return [line.split()[:2] for line in lines], json.loads(summary)
-
-
-def wait_for_line(process, start):
-    assert any(line.startswith(start) for line in iter(process.stdout.readline, ""))
-
-
-@pytest.mark.parametrize("system", ["own", pytest.param("macos", marks=pytest.mark.slow)])
-def test_a_crash_costs_only_its_own_job_a_delivery(tmp_path, system):
-    payloads = "good crash good exit raise coroutine" + " good" * 20
-    with start(tmp_path, payloads, [AS_MACOS] * (system == "macos"), processes=2) as process:
-        began, summary = finish(process)
-    assert sorted(began) == sorted([what, "1"] for what in payloads.split())
-    reasons = {what: reason.split(": ", 1)[1] for what, reason in summary["dead"].items()}
-    assert reasons.pop("raise").endswith("Unpicklable: no currency")
-    assert reasons == {
-        "crash": "the job's process exited with code 137",
-        "exit": "the job's process exited with code 3",
-        "coroutine": "TimeoutError",
-    }
-
-
-def test_the_time_limit_kills_a_job_and_the_programs_that_it_has_started(tmp_path):
-    with start(tmp_path, "hang good", processes=1, timeout_s=1) as process:
-        began, summary = finish(process)
-    assert summary["dead"]["hang"].endswith("the job took longer than timeout_s=1")
-    assert ["good", "1"] in began
-
-
-@pytest.mark.parametrize("victim", ["worker", pytest.param("group", marks=pytest.mark.slow)])
-def test_nothing_outlives_a_killed_worker(tmp_path, victim):
+@pytest.mark.parametrize("name", ["SIGINT", pytest.param("SIGKILL", marks=pytest.mark.slow)])
+def test_a_signal_to_the_workers_group_kills_the_jobs(tmp_path, name):
     with start(tmp_path, "hang", processes=1) as process:
         wait_for_line(process, "asleep")
-        (os.kill if victim == "worker" else os.killpg)(process.pid, signal.SIGKILL)
-        assert process.communicate(timeout=60)[0] == ""
-
-
-def test_ctrl_c_kills_the_jobs(tmp_path):
-    with start(tmp_path, "hang", processes=1) as process:
-        wait_for_line(process, "asleep")
-        os.killpg(process.pid, signal.SIGINT)
+        os.killpg(process.pid, signal.Signals[name])
         assert process.communicate(timeout=60)[0] == ""
 
 
