@@ -16,7 +16,7 @@ from woodpecker.streaming import Standalone
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/channels.md"
-FIRST, *SNIPPETS, IN_THREADS = pages.blocks(PAGE, "python")
+FIRST, *SNIPPETS = pages.blocks(PAGE, "python")
 
 
 def test_the_first_program(shell: Shell) -> None:
@@ -43,14 +43,11 @@ def test_the_snippets_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert out[-1] == "['orders']"
 
 
-def test_without_asyncio(shell: Shell) -> None:
-    program = f"import woodpecker as wp\n{IN_THREADS}"
-    assert shell.run(program, (sys.executable,)) == "b'paid'\n"
-
-
 def test_the_commands(shell: Shell) -> None:
-    serve, *use = pages.blocks(PAGE, "sh")
-    shell.move_ports(7300, 1)
-    shell.serve(serve, bool)
-    lines = shell.run("\n".join(use)).splitlines()
+    (manage,) = pages.blocks(PAGE, "sh")
+    shell.env["WOODPECKER_STORE"] = str(shell.directory / "store")
+    shell.serve("woodpecker up --port 0 --kafka off", bool)
+    setup = "woodpecker channel create orders; woodpecker produce orders -m paid -m packed"
+    subscribe = "woodpecker subscribe orders mailer --max 2"
+    lines = shell.run(f"{setup}\n{subscribe}\n{manage}\n{subscribe}").splitlines()
     assert [line for line in lines if line in ("paid", "packed")] == ["paid", "packed"] * 2

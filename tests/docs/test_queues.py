@@ -66,12 +66,9 @@ async def test_batches(tmp_path, capsys):
     assert capsys.readouterr().out.split() == ["500", "100"]
 
 
-def test_without_asyncio(shell):
-    (program,) = pages.blocks(PAGE, "python", section="Without asyncio")
+def test_the_handler_is_the_one_that_the_tutorial_runs():
     (handler,) = pages.blocks(PAGE, "python", section="Stopping a worker")
-    assert handler in program
-    output = shell.run(f"import woodpecker as wp\n{program}", (sys.executable,))
-    assert output == "b'holiday.mp4' 480p\nb'holiday.mp4' 1080p\n"
+    assert any(handler in program for program in pages.blocks("docs/tutorial.md", "python"))
 
 
 def _administer(shell):
