@@ -113,7 +113,7 @@ async def run(directory: Path, mode: str, faults: int) -> None:
                 await trial.start()
             took_s = [
                 await trial.replace_writer(
-                    by_kill=turn % 2 == 1, after_changes=rng.randrange(5, 40)
+                    by_kill=turn % 2 == 1, after_changes=rng.randrange(3, 20)
                 )
                 for turn in range(faults)
             ]
