@@ -408,6 +408,21 @@ async def test_small_blocks_meet_zeros_and_zeros_never_meet_blocks(store, direct
     assert found[1500:] == [large, *(b"%d" % number for number in range(100))]
 
 
+async def test_a_few_small_blocks_among_large_ones_get_no_zeros(store, monkeypatch):
+    segment, asked = await FakeLog().open(store), []
+    for _ in range(30):
+        await segment.append(bytes(100_000))
+    monkeypatch.setattr(file_append.ZeroAhead, "ask", lambda _, at: asked.append(at))
+    for _ in range(20):
+        await segment.append(bytes(100_000))
+        await segment.append(b"small")
+    assert asked == []
+    for _ in range(400):
+        await segment.append(b"small")
+    assert asked
+    await segment.finish()
+
+
 async def test_zeros_that_come_late_are_not_written(tmp_path, monkeypatch):
     file = DataFile.open(tmp_path / "data", os.O_RDWR | os.O_CREAT)
     room = file_append.Preallocation(file, Threads("test", 1))

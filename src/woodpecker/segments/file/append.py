@@ -37,7 +37,8 @@ FIRST_ROOM_BYTES = 1 << 20  # ten thousand idle logs must not fill a disk
 MOST_ROOM_BYTES = 64 << 20
 FIRST_ZEROS_BYTES = 64 << 10
 MOST_ZEROS_BYTES = 1 << 20
-ZERO_FOR_BYTES = 256 << 10  # for larger blocks, zeroing costs more than it saves
+# Zeroing doubles what the disk has to write, which pays only if the average block is this small.
+ZERO_FOR_BYTES = 32 << 10
 
 _ZEROS = memoryview(mmap(-1, MOST_ZEROS_BYTES))
 
@@ -198,6 +199,7 @@ class Appender:
         self._hinted = start
         # The offsets from which the index, and the space ahead, need attention again.
         self._index_due_at = self._space_due_at = 0
+        self._mean_bytes = 0  # of the recent blocks
         self._is_plain = True  # true while no payload looks like a block
 
     def begin(self, start: Position) -> None:
@@ -285,7 +287,10 @@ class Appender:
             return
         # This step is small against what is kept ready ahead, which also grows with the file.
         self._space_due_at = offset + min(offset // 8, FIRST_ZEROS_BYTES)
-        if offset - self._last_offset <= ZERO_FOR_BYTES:
+        # A log with large blocks also has a few small ones, which must not start the zeroing.
+        size_bytes = min(offset - self._last_offset, 8 * ZERO_FOR_BYTES)
+        self._mean_bytes += (size_bytes - self._mean_bytes) // 16
+        if max(size_bytes // 8, self._mean_bytes) < ZERO_FOR_BYTES:
             self.zeros.ask(offset)
         self.room.ensure_soon(offset)
 
