@@ -28,7 +28,10 @@ HINT_EVERY_BYTES = 64 << 20
 HINT_EVERY_BLOCKS = 4096
 
 INLINE_MAX_BYTES = 64 << 10
-INLINE_MAX_MS = 0.5  # if the mean sync is slower than this, the event loop is never blocked
+INLINE_MAX_MS = 0.5  # if the mean sync is faster than this, the event loop may wait for each one
+# A slower one may block it only after a pause of the same length, and so for at most half the time.
+# That is for single messages, which cost less than the switch to a thread and back.
+INLINE_AFTER_PAUSE_MS = 1.5
 SLOW_SYNC_MS = 5.0  # one sync slower than this moves the following ones to a thread
 # They stay there for this multiple of its time, so slow syncs block the loop 5 % of the time.
 PAUSE_FACTOR = 20
@@ -221,19 +224,26 @@ class Pace:
     It is mutable.
     """
 
-    __slots__ = ("_max_ms", "_mean_ms", "_thread_until_ms")
+    __slots__ = ("_ended_ms", "_max_ms", "_mean_ms", "_thread_until_ms")
 
     def __init__(self, max_ms: float = INLINE_MAX_MS) -> None:
         self._max_ms = max_ms
         self._mean_ms = max_ms  # nothing is known yet: the first syncs go to a thread
+        self._ended_ms = float("inf")
         self._thread_until_ms = 0.0
 
     def took(self, sync_ms: float, now_ms: float) -> None:
         """Learn from one write and sync of a block of at most INLINE_MAX_BYTES."""
         self._mean_ms += _EWMA_WEIGHT * (sync_ms - self._mean_ms)
+        self._ended_ms = now_ms
         if sync_ms > SLOW_SYNC_MS:
             self._thread_until_ms = now_ms + sync_ms * PAUSE_FACTOR
 
-    def allows_inline(self, now_ms: float) -> bool:
+    def allows_inline(self, now_ms: float, size_bytes: int = INLINE_MAX_BYTES) -> bool:
         """Whether a small block may be written and synced in the event loop now."""
-        return self._mean_ms < self._max_ms and now_ms >= self._thread_until_ms
+        if now_ms < self._thread_until_ms:
+            return False
+        return self._mean_ms < self._max_ms or (
+            size_bytes <= UNIT_BYTES
+            and self._mean_ms < min(INLINE_AFTER_PAUSE_MS, now_ms - self._ended_ms)
+        )

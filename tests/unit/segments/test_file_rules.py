@@ -9,10 +9,12 @@ import pytest
 
 from woodpecker.core.file_rules import (
     ENDS,
+    INLINE_AFTER_PAUSE_MS,
     INLINE_MAX_MS,
     ORDER,
     PAUSE_FACTOR,
     SLOW_SYNC_MS,
+    UNIT_BYTES,
     Act,
     FileVerdict,
     Identity,
@@ -119,8 +121,17 @@ def test_the_loop_waits_for_fast_disks_only():
     assert not pace.allows_inline(10 + slow_ms * PAUSE_FACTOR - 1)
     assert pace.allows_inline(10 + slow_ms * PAUSE_FACTOR)
     for _ in range(50):
-        pace.took(INLINE_MAX_MS * 2, 2000)
-    assert not pace.allows_inline(10_000)
+        pace.took(INLINE_AFTER_PAUSE_MS * 1.1, 2000)
+    assert not pace.allows_inline(10_000, 1)
+
+
+def test_a_slower_disk_blocks_the_loop_for_at_most_half_the_time():
+    pace, sync_ms = Pace(), INLINE_MAX_MS * 2
+    for _ in range(100):
+        pace.took(sync_ms, 0)
+    assert not pace.allows_inline(sync_ms * 0.9, UNIT_BYTES)
+    assert pace.allows_inline(sync_ms * 1.1, UNIT_BYTES)
+    assert not pace.allows_inline(sync_ms * 1.1, UNIT_BYTES + 1)
 
 
 def test_a_node_waits_inline_for_slower_syncs_than_an_application_but_not_for_slow_ones():

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import os
+import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -24,6 +25,9 @@ KILLED = 143
 END_LIMIT_S = 30.0  # longer than all parts of a server take to end, each bounded
 # These apply only to a burst of new objects between two rounds of `collect_garbage`.
 GC_THRESHOLDS = (50_000, 20, 100_000)
+# A thread that has synced a block waits this long for the interpreter's lock while the event loop is
+# busy. Python's default of 5 ms is many times as long as the sync.
+SWITCH_INTERVAL_S = 0.0003
 
 Facts_co = TypeVar("Facts_co", covariant=True)
 Until = Callable[[Callable[[], None]], AbstractContextManager[asyncio.Event]]
@@ -53,6 +57,7 @@ def run_server(
     """
     _log_to_stderr()
     raise_open_files_limit()
+    sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.run(_serve(make, say_ready, until or stop_signals))
 

@@ -236,7 +236,7 @@ class FileWriter:
             # The lane can be idle while the result of its last block is still on its way here.
             and not self._jobs
             and self._lane.is_idle
-            and disk.pace.allows_inline(now_ms)
+            and disk.pace.allows_inline(now_ms, size)
         ):
             return self._append_inline(block, now_ms)
         job = _Job(block, self._loop.create_future(), now_ms + self._timeout_ms)
