@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from woodpecker.client.heartbeats import CallListener
+from woodpecker.client.written_index import WrittenIndexes
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.metadata.catalog import Catalog
@@ -97,6 +98,7 @@ class Environment:
     default_sealing: str = "auto"  # "rewrite" while older versions may be using the store [L36]
     is_closed: bool = False
     hub: Hub = field(default_factory=Hub)
+    written: WrittenIndexes = field(default_factory=WrittenIndexes)
     levels: Levels = field(init=False)
     senders: Senders = field(init=False)
     standby_calls: CallListener = field(init=False)

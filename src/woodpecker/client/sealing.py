@@ -5,7 +5,8 @@ killed at any point, because they all write identical bytes to the key.
 
 [L11] The manifest refers to an object only after all of it was read back. Blocks are deleted only
 after a read of the manifest shows that the segment is rewritten or trimmed. Waiting for a grace
-period would not prove that a second copy exists.
+period would not prove that a second copy exists. A file that is sealed in place is no second copy,
+and is read once or, with ``written_index.py``, not at all.
 
 [L12] The key of a sealed object contains the segment's end, so an object that was uploaded for
 another end is never adopted.
@@ -19,12 +20,14 @@ from itertools import accumulate
 from typing import Protocol
 
 from woodpecker.client.chain import ChainScan
-from woodpecker.client.checkpoints import last_closed, register_before, scan_blocks
+from woodpecker.client.checkpoints import last_closed, register_before
 from woodpecker.client.environment import Environment
 from woodpecker.client.indexing import WRITE_TRIES, write_index
-from woodpecker.client.sealed_objects import SealedCheck, check_sealed
+from woodpecker.client.sealed_objects import SealedCheck, check_sealed, read_tail
+from woodpecker.client.written_index import Described
 from woodpecker.codec import keys
 from woodpecker.codec.block import Block, Buffer
+from woodpecker.codec.checksum import Checksum
 from woodpecker.core.collect import Collector
 from woodpecker.core.commands import SealSegment
 from woodpecker.core.file_rules import padded
@@ -41,7 +44,7 @@ from woodpecker.host.memory import Loan
 from woodpecker.observability.names import Counter, Event, Histogram, Span
 from woodpecker.runtime.pace import Pace
 from woodpecker.runtime.retry import with_retries
-from woodpecker.segments.base import SegmentRef
+from woodpecker.segments.base import ScansFile, SegmentRef
 from woodpecker.segments.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead, ReadsAhead
 from woodpecker.segments.sealed import is_padded
@@ -218,9 +221,9 @@ async def write_sealed(
             return _check_register(manifest, await check(), before)
         except Corrupt:
             pass  # it is incomplete or damaged, so rewrite it from the blocks, which still exist
-    if not await _seal_in_place(env, manifest, segment, objects, before, pace):
+    if (linked := await _seal_in_place(env, manifest, segment, objects, before, pace)) is None:
         await _write(env, manifest, segment, before, ahead)
-    return _check_register(manifest, await check(), before)
+    return _check_register(manifest, linked or await check(), before)
 
 
 def sealed_key(manifest: Manifest, segment: Segment) -> str:
@@ -264,16 +267,53 @@ async def _seal_in_place(
     objects: ObjectStore,
     before: Register,
     pace: Pace,
-) -> bool:
+) -> SealedCheck | None:
+    """Make the segment's own file the sealed object, or return None if it has to be copied.
+
+    The blocks stay where they are, so only the added tail is read back [L11].
+    """
     key = sealed_key(manifest, segment)
     if not is_padded(segment, objects, key):
-        return False
-    scan = await scan_blocks(env, manifest, segment, pace)
-    sizes = [padded(header.size_bytes) for header in scan.headers]
-    *offsets, at = accumulate(sizes, initial=0)
+        return None
+    scan = ChainScan(manifest.log_id, segment, f"log {manifest.name!r} segment {segment.id}")
+    file = env.written.take(manifest.log_id, segment, before)
+    if (file := file or await _read_file(env, manifest, scan, before, pace)) is None:
+        return None
     ref = SegmentRef(log_id=manifest.log_id, segment=segment, name=manifest.name)
-    store = env.store_of(manifest, segment)
-    return await store.seal_in_place(ref, scan.tail(before, offsets, at), at, objects, key)
+    store, checksum = env.store_of(manifest, segment), file.checksum
+    if not await store.seal_in_place(ref, file.tail, checksum.size_bytes, objects, key):
+        return None
+    found = await read_tail(objects, key)
+    checksum.update(file.tail)
+    if bytes(found.data) != file.tail or found.size != checksum.size_bytes:
+        where = f"{objects.url}/{key}"
+        raise Corrupt(f"{where}: its index is not the one that was written", where=where)
+    sealed = Sealed(key=key, size=found.size, checksum=checksum.hex)
+    return SealedCheck(sealed=sealed, register=found.register, scan=scan)
+
+
+async def _read_file(
+    env: Environment, manifest: Manifest, scan: ChainScan, before: Register, pace: Pace
+) -> Described | None:
+    """Verify a segment's file. Return None if it is damaged, or cannot be read as a file."""
+    source, checksum = env.source(manifest, scan.segment), Checksum()
+
+    def take(block: Block, stored: memoryview) -> None:
+        scan.add(block)
+        checksum.update(stored)
+
+    try:
+        if not isinstance(source, ScansFile):
+            return None
+        await source.scan_file(take, pace)
+    except Corrupt:
+        # A copy repairs damaged padding, and reports damaged blocks.
+        return None
+    finally:
+        await source.close()
+    scan.finish()
+    *offsets, at = accumulate((padded(header.size_bytes) for header in scan.headers), initial=0)
+    return Described(tail=scan.tail(before, offsets, at), checksum=checksum)
 
 
 async def _write(

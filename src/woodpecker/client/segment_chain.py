@@ -14,6 +14,7 @@ from typing import Any
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
 from woodpecker.client.takeover import TakenOver
+from woodpecker.client.written_index import WrittenIndex
 from woodpecker.codec.block import PackedBlock, pack, pack_one
 from woodpecker.core.batcher import Draft
 from woodpecker.core.commands import CloseSegment, OpenSegment
@@ -23,6 +24,7 @@ from woodpecker.core.indexing import may_index
 from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, is_young, next_scale, should_prepare
+from woodpecker.core.space import SHORT_LIVED
 from woodpecker.errors import Corrupt, Fenced, NotFound
 from woodpecker.observability.names import Counter, Span
 from woodpecker.runtime.runtime import Runtime
@@ -48,6 +50,7 @@ class _Open:
     last_timestamp_us: int = 0
     has_facts: bool = False
     is_left: bool = False  # a roll was requested
+    index: WrittenIndex | None = None
     scale: int = 1  # it may hold this many times ``segment_max_bytes``
 
     @property
@@ -191,6 +194,10 @@ class SegmentChain:
         at.next_seq = header.end_seq
         at.last_timestamp_us = block.last_timestamp_us
         at.has_facts = at.has_facts or header.has_facts
+        if at.has_facts:
+            at.index = None
+        elif at.index is not None:
+            at.index.add(block)
         if at.segment.kind is Kind.OBJECT:
             age_ms = self._env.runtime.monotonic_ms() - at.opened_ms
             at.scale = next_scale(
@@ -367,6 +374,8 @@ class SegmentChain:
         assert at is not None
         end = await self._finish(at) if found is None else at.cut_to(found)
         self._open = self.current = None
+        if at.index is not None:
+            self._env.written.keep(self.owner.log_id, at.segment.id, at.index)
         if not opens_next:
             await self._close_cas(at, end, register, None)
             return
@@ -443,11 +452,18 @@ class SegmentChain:
             prev_digest=bytes.fromhex(segment.prev_digest),
             opened_ms=self._env.runtime.monotonic_ms(),
             next_seq=segment.base_seq,
+            index=WrittenIndex() if self._may_be_sealed_unread(segment) else None,
         )
         self.current = writer
         writer.on_roll = self.on_roll
         writer.begin(segment)
         self._env.hub.moved(self.owner.log_id)
+
+    def _may_be_sealed_unread(self, segment: Segment) -> bool:
+        manifest = self._manifest
+        if SHORT_LIVED not in manifest.attributes or segment.kind is not Kind.FILE:
+            return False
+        return self._env.objects_of(manifest, segment).local_path(self.owner.log_id) is not None
 
     async def _forget_ahead(self) -> None:
         ahead, self._ahead = self._ahead, None

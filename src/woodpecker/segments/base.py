@@ -24,6 +24,7 @@ from woodpecker.codec.block import Block, PackedBlock
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import End, Manifest, Place, Segment
 from woodpecker.core.register import BlockFacts
+from woodpecker.runtime.pace import Pace
 from woodpecker.storage.base import ObjectStore
 
 
@@ -189,6 +190,18 @@ class PolledSource(Protocol):
 
     async def poll(self) -> Next:
         """Find out with one request what follows the last block seen. Raises: Unavailable."""
+
+
+@runtime_checkable
+class ScansFile(Protocol):
+    """A source whose segment is one file, which can therefore be sealed in place."""
+
+    async def scan_file(self, take: Callable[[Block, memoryview], None], pace: Pace) -> None:
+        """Read a CLOSED segment from the disk, and verify its blocks and their padding.
+
+        ``take`` gets each block and its bytes with the padding. It runs in a thread, and must not
+        keep them. Raises: NotFound, Corrupt, Unavailable.
+        """
 
 
 class SegmentStore(Protocol):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import shutil
 import signal
@@ -19,8 +20,11 @@ from woodpecker.client.collect import collect_log
 from woodpecker.client.import_file import import_log
 from woodpecker.client.sealing import first_to_seal, seal_log
 from woodpecker.client.verify import verify_log
+from woodpecker.client.written_index import WrittenIndex
 from woodpecker.core.retention import has_unsealed
+from woodpecker.core.space import SHORT_LIVED
 from woodpecker.errors import Corrupt
+from woodpecker.segments.file.reader import FileSource
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 SMALL = 64 << 10
@@ -62,6 +66,70 @@ async def test_damage_is_found_before_an_object_is_there(tmp_path: Path) -> None
             await seal_log(client.environment, "orders")
         assert not list(tmp_path.rglob("sealed/*"))
         assert path.stat().st_nlink == 1
+
+
+async def test_sealing_in_place_reads_the_blocks_once(tmp_path: Path, monkeypatch) -> None:
+    async with wp.connect(tmp_path, background=False) as client:
+        log = await client.create_log("orders", mode="file")
+        async with await log.open_writer() as writer:
+            for seq in range(40):
+                await writer.append(payload(seq) * 50)
+        (path,) = tmp_path.rglob("*.seg")
+        inode, sizes = path.stat().st_ino, []
+        preadv, pread = os.preadv, os.pread
+        monkeypatch.setattr(os, "preadv", lambda *args: sizes.append(preadv(*args)) or sizes[-1])
+        monkeypatch.setattr(os, "pread", lambda *args: sizes.append(args[1]) or pread(*args))
+        assert await seal_log(client.environment, "orders") == 1
+        (sealed,) = tmp_path.rglob("sealed/*")
+        assert sealed.stat().st_ino == inode
+        assert 1 <= sum(sizes) / sealed.stat().st_size < 1.1
+        await verify_log(client.environment, "orders", log.log_id)
+
+
+@pytest.mark.parametrize("change", ["none", "a named producer", "an index of other blocks"])
+async def test_a_short_lived_log_is_sealed_from_its_writers_memory(tmp_path, monkeypatch, change):
+    async with wp.connect(tmp_path, background=False) as client:
+        env, scans, scan_file = client.environment, [], FileSource.scan_file
+        monkeypatch.setattr(FileSource, "scan_file", lambda *a: scans.append(1) or scan_file(*a))
+        log = await client.create_log("orders", mode="file", attributes={SHORT_LIVED: "yes"})
+        async with await log.open_writer() as writer:
+            for seq in range(20):
+                await writer.append_many([payload(seq) * seq] * 3)
+            if change == "a named producer":
+                await writer.grant_producer("billing")
+            elif change == "an index of other blocks":
+                monkeypatch.setattr(WrittenIndex, "add", lambda *_: None)
+                await writer.append(b"unseen")
+        assert await seal_log(env, "orders") == 1
+        assert len(scans) == (change != "none")
+        # This compares the index and the manifest's checksum with the blocks on the disk.
+        await verify_log(env, "orders", log.log_id)
+
+
+async def test_a_segment_that_was_sealed_unread_equals_a_copy(tmp_path: Path) -> None:
+    async with wp.connect(tmp_path / "a", background=False) as client:
+        log = await client.create_log("orders", mode="file", attributes={SHORT_LIVED: "yes"})
+        async with await log.open_writer() as writer:
+            for seq in range(20):
+                await writer.append_many([payload(seq) * seq] * 3)
+        shutil.copytree(tmp_path / "a", tmp_path / "b")
+        await seal_log(client.environment, "orders")
+    async with wp.connect(tmp_path / "b", background=False) as client:
+        await seal_log(client.environment, "orders")
+    ours, copied = (next((tmp_path / place).rglob("sealed/*")) for place in "ab")
+    assert ours.read_bytes() == copied.read_bytes()
+
+
+async def test_damaged_padding_does_not_reach_the_sealed_object(tmp_path: Path) -> None:
+    async with wp.connect(tmp_path, background=False) as client:
+        log = await client.create_log("orders", mode="file")
+        async with await log.open_writer() as writer:
+            await writer.append(payload(0))
+        (path,) = tmp_path.rglob("*.seg")
+        path.write_bytes(path.read_bytes()[:-1] + b"x")
+        assert await seal_log(client.environment, "orders") == 1
+        await verify_log(client.environment, "orders", log.log_id)
+        assert [entry.payload async for entry in log.read()] == [payload(0)]
 
 
 async def test_sealed_in_place_or_by_copy_the_object_has_the_same_bytes(tmp_path: Path) -> None:

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import os
+from collections import deque
 from collections.abc import AsyncIterator, Callable
+from itertools import islice
 from pathlib import Path
 from typing import TypeVar
 
 from woodpecker.codec.block import Block, BlockHeader
 from woodpecker.core.file_rules import Position, padded
 from woodpecker.core.ids import State
-from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable
+from woodpecker.errors import Closed, NotFound, Unavailable
 from woodpecker.host.direct_file import DataFile
+from woodpecker.runtime.pace import Pace
 from woodpecker.runtime.threads import Lane
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.file.index import Index
@@ -28,6 +31,9 @@ from woodpecker.segments.file.wake import Wakes
 from woodpecker.segments.file.walk import Bound, Walk
 
 T = TypeVar("T")
+
+# Checking blocks holds the interpreter lock, so a step over many small ones would delay appends.
+_BLOCKS_A_STEP = 32
 
 
 class FileSource:
@@ -123,16 +129,26 @@ class FileSource:
         return end if found is None else found
 
     async def check_rest(self) -> None:
-        await self._start(self._check_padding)
+        await self._start(lambda: deque(self._walk().whole(self._first, self._bound()), maxlen=0))
 
-    def _check_padding(self) -> None:
-        place = self._first
-        for header, view in self._walk().verified(self._first, self._bound()):
-            dirty = bytes(view[header.size_bytes :]).lstrip(b"\0")
-            if dirty:
-                where = f"{self._data_path}@{place.offset + len(view) - len(dirty)}"
-                raise Corrupt(f"{where}: padding between blocks is not zero", where=where)
-            place = place.after(header)
+    async def scan_file(self, take: Callable[[Block, memoryview], None], pace: Pace) -> None:
+        """See ``ScansFile``."""
+        size_bytes = pace.step_bytes
+        blocks = await self._start(
+            lambda: self._walk().whole(self._first, self._bound(), size_bytes)
+        )
+
+        def step() -> int:
+            done_bytes = 0
+            for block, stored in islice(blocks, _BLOCKS_A_STEP):
+                take(block, stored)
+                done_bytes += len(stored)
+                if done_bytes >= size_bytes:
+                    break
+            return done_bytes
+
+        while await self._start(step):
+            await pace.did(size_bytes)
 
     async def close(self) -> None:
         if not self._is_closed:

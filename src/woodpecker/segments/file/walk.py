@@ -65,20 +65,27 @@ class Walk:
         self._index.note(place, header.base_timestamp_us)
         return header
 
-    def verified(self, start: Position, bound: Bound) -> Iterator[tuple[BlockHeader, memoryview]]:
-        """Yield each verified block from ``start`` on, with its padding.
+    def whole(
+        self, start: Position, bound: Bound, ahead_bytes: int = BUFFER_BYTES
+    ) -> Iterator[tuple[Block, memoryview]]:
+        """Yield each block from ``start`` on, and its bytes with the padding. Both are verified.
 
-        A view is valid only until the next one is yielded.
+        They are valid only until the next block is yielded.
 
         Raises: OSError, Corrupt.
         """
-        window = Window(self._file)
+        window = Window(self._file, ahead_bytes=ahead_bytes)
         place = start
         while bound.allows(place):
             header = self.check(place, window.view(place.offset, UNIT_BYTES))
             view = window.view(place.offset, padded(header.size_bytes))
-            self._block(place, header, view[: header.size_bytes])
-            yield header, view
+            block = self._block(place, header, view[: header.size_bytes])
+            padding = bytes(view[header.size_bytes :])
+            if padding != bytes(len(padding)):
+                at = place.offset + len(view) - len(padding.lstrip(b"\0"))
+                where = f"{self._file.path}@{at}"
+                raise Corrupt(f"{where}: padding between blocks is not zero", where=where)
+            yield block, view
             place = place.after(header)
 
     def read(
