@@ -69,7 +69,7 @@ class StreamSettings:
     metrics_limit: int = 500  # names with a series of their own, per metric; 0 turns them off
     metrics_interval_ms: int = 5_000  # between measurements of topics and lag
     archive_interval_ms: int = 60_000  # between rounds, and between checks of age and size
-    archive_min_age_ms: int = 60_000  # younger messages are not copied
+    archive_min_age_ms: int = 60_000  # younger messages are copied only to spare a read
     archive_object_bytes: int = 32 * MIB
     archive_slice_bytes: int = 16 * MIB
     archive_block_bytes: int = 256 << 10

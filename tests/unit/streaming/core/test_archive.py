@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec import structs
 from tests.unit.streaming.core.kit import Pchannel
 
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint, encode_checkpoint
 from woodpecker.streaming.codec.column import decode_column, encode_column
+from woodpecker.streaming.core.archive import merging
 from woodpecker.streaming.core.archive import rules as archive
 from woodpecker.streaming.core.archive.records import (
     DEFAULT_POLICY,
@@ -20,6 +22,7 @@ from woodpecker.streaming.core.archive.records import (
 )
 from woodpecker.streaming.core.batch_meta import Cut, Delete, StreamColumn, Trim
 from woodpecker.streaming.node.sequencer import COLUMN_MAX_BYTES
+from woodpecker.streaming.settings import DEFAULTS
 
 
 def slice_of(meta, token, at=0):
@@ -140,3 +143,24 @@ def test_the_largest_changes_are_split_into_records_that_fit_a_column():
 def test_an_object_name_gives_its_leader_and_token_back():
     assert archive.parse_name(archive.name_of(ArchiveObject(255, 12, 0, 1))) == (12, 255)
     assert archive.parse_name("archive/other") is None
+
+
+@pytest.mark.parametrize(
+    ("compact", "size_bytes", "count", "is_merged"),
+    [
+        (False, 1 << 20, 8, True),
+        (True, 1 << 20, 8, False),
+        (True, 100, 8, True),
+        (True, 1 << 20, merging.MOST + 1, True),
+    ],
+)
+def test_a_few_large_slices_are_left_to_the_next_compaction(compact, size_bytes, count, is_merged):
+    log = Pchannel(features=3)
+    log.create(1)
+    log.control(SetPolicy(policy=Policy(compact=compact)), vcid=1)
+    for token in range(1, count + 1):
+        meta = log.send(log.asked(count=1))
+        one = structs.replace(slice_of(meta, token), size_bytes=size_bytes)
+        objects = (ArchiveObject(token, 1, 0, size_bytes),)
+        log.control(ChangeArchives(objects=objects, extensions=(extension(log, meta, one),)))
+    assert any(merging.merges_of(log.fold, 1, DEFAULTS)) == is_merged

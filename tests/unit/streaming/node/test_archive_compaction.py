@@ -213,14 +213,14 @@ async def test_small_channels_share_one_object_and_a_clean_one_is_not_written_ag
 async def test_a_change_while_the_object_is_written_is_respected(monkeypatch, meanwhile):
     write = ArchiveStore.write
 
-    async def change_first(store, new):
+    async def change_first(store, new, pace):
         monkeypatch.undo()
         if meanwhile == "policy":
             await topic.set_policy(compact=False)
         else:
             trim = Trim(before=topic.archive.slices[0].end_seq)
             topic.member.leader.sequencer.write_entry(trim, vcid=VCID)
-        await write(store, new)
+        await write(store, new, pace)
 
     async with a_topic() as topic:
         await topic.cluster.create(topic.member, OTHER)
@@ -261,10 +261,10 @@ async def test_a_compacted_channel_always_replays_to_the_same_dictionary(seed, m
     rng, sent, write = random.Random(seed), [], ArchiveStore.write
     is_paused = False
 
-    async def write_slowly(store, new):
+    async def write_slowly(store, new, pace):
         # Compactions then span several steps, and leaders change between their replacements.
         await asyncio.sleep(rng.random() / 2)
-        await write(store, new)
+        await write(store, new, pace)
         # A consumer that takes longer than delete.retention.ms may miss a tombstone.
         await until(lambda: not is_paused)
 

@@ -16,7 +16,7 @@ from tests.unit.streaming.node.kit import (
     produce,
     until,
 )
-from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, entries_of
+from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, entries_of, write_object
 from tests.unit.streaming.node.test_kafka import new_batch, opened
 
 from woodpecker.codec.kafka_records import CONTROL, OpenBatch, Record, pack, read_head, unpack
@@ -309,7 +309,7 @@ async def rewrite(member, change):
         writer.add(entry)
     with leader.archive.new_object() as new:
         replacement = Replacement(VCID, tuple(one.place for one in old), (new.add(writer),))
-        await leader.archive.write(new)
+        await write_object(member, new)
         assert leader.archive.replace([replacement], [new], {VCID: fold.policies.of(VCID)})
     await leader.log.objects.delete(*names)
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from itertools import pairwise
 
 import pytest
 from tests.unit.streaming.node.kit import VCID, a_cluster, consume, one_node, produce, until
 
+from woodpecker.errors import Corrupt
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.archive.expiry import stored_bytes
@@ -15,7 +17,8 @@ from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
 from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.node.archive import copying
+from woodpecker.streaming.node.archive import copying, store
+from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.testing.virtual import on_virtual_time
@@ -33,6 +36,13 @@ async def shared_log(**settings):
 
 async def copied(member):
     await until(lambda: not member.leader.sequencer.fold.uncopied)
+
+
+async def write_object(member, new):
+    leader = member.leader
+    budget = leader.context.archive_budget
+    pace = ArchivePace(leader.runtime, budget, budget.tidying_share, is_busy=bool, is_late=bool)
+    await leader.archive.write(new, pace)
 
 
 async def entries_of(member, vcid=VCID):
@@ -117,6 +127,68 @@ async def test_young_messages_wait_and_an_idle_archive_makes_no_request():
         before = len(member.site.on_objects.requests)
         await asyncio.sleep(200)
         assert len(member.site.on_objects.requests) == before
+
+
+async def rounds_under_load(monkeypatch, *, tail_bytes, seconds):
+    """Send 10 kB a second with the default times. Return when objects were written, and the reads."""
+    reads, read_batches, times = [], Lineage.read_batches, []
+    monkeypatch.setattr(
+        Lineage, "read_batches", lambda *args: reads.append(1) or read_batches(*args)
+    )
+    sizes = {"archive_object_bytes": 40_000, "archive_block_bytes": 256 << 10}
+    usual = {"archive_interval_ms": 60_000, "archive_min_age_ms": 60_000}
+    async with shared_log(tail_bytes=tail_bytes, **sizes, **usual) as (_, member, producing):
+        archive, written_bytes = member.leader.archive, 0
+        for second in range(seconds):
+            await asyncio.gather(producing.put(bytes(10_000)), asyncio.sleep(1))
+            if archive.written_bytes > written_bytes:
+                written_bytes = archive.written_bytes
+                times.append(second)
+        await copied_at_last(member)
+        assert [offset for offset, _ in await archived(member)] == list(range(seconds))
+    return times, len(reads)
+
+
+async def copied_at_last(member):
+    await until(lambda: not member.leader.sequencer.fold.uncopied, within_s=200)
+
+
+@pytest.mark.parametrize(
+    ("tail_bytes", "first_s", "is_read_again"),
+    [
+        (400_000, range(20, 40), False),
+        (5_000_000, range(55, 70), False),
+        (50_000, range(55, 70), True),
+    ],
+    ids=["before it leaves memory", "when it is old enough", "a flood"],
+)
+@on_virtual_time
+async def test_a_busy_log_is_copied_evenly(monkeypatch, tail_bytes, first_s, is_read_again):
+    times, reads = await rounds_under_load(monkeypatch, tail_bytes=tail_bytes, seconds=140)
+    assert times[0] in first_s
+    assert max(later - earlier for earlier, later in pairwise([*times, 140])) <= 10
+    assert bool(reads) == is_read_again
+
+
+@pytest.mark.parametrize("at", [0, store.STEP_BYTES, 2 * store.STEP_BYTES + 9])
+@on_virtual_time
+async def test_every_step_of_an_object_is_compared_when_it_is_read_back(monkeypatch, at):
+    async with shared_log() as (_, member, _):
+        objects = member.leader.archive._objects
+        put = objects.put
+
+        async def put_damaged(name, data, **options):
+            damaged = bytearray(data)
+            damaged[at] ^= 1
+            await put(name, damaged, **options)
+
+        monkeypatch.setattr(objects, "put", put_damaged)
+        with member.leader.archive.new_object() as new:
+            new.parts += [bytes(10), bytes(2 * store.STEP_BYTES)]
+            new.size_bytes = 10 + 2 * store.STEP_BYTES
+            with pytest.raises(Corrupt, match="its bytes"):
+                await write_object(member, new)
+        assert new.stored is None
 
 
 @on_virtual_time

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.unit.streaming.node.kit import LOG, VCID, P, consume, one_node, produce, until
-from tests.unit.streaming.node.test_archive_rounds import archived
+from tests.unit.streaming.node.test_archive_rounds import archived, write_object
 
 from woodpecker.client.retention import drop_trimmed
 from woodpecker.client.sealing import seal_log
@@ -191,7 +191,7 @@ async def test_an_object_that_a_record_may_still_name_is_not_deleted():
         with store.new_object() as new:
             new.parts.append(b"slices")
             new.size_bytes = 6
-            await store.write(new)
+            await write_object(member, new)
             await asyncio.sleep(SETTLE_S)
             assert len(await objects_of(cluster)) == 1
         await asyncio.sleep(SETTLE_S)

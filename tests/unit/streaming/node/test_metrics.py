@@ -114,7 +114,7 @@ async def test_the_archive_shows_its_backlog_its_size_and_what_it_frees() -> Non
 
         write = member.leader.archive.write
 
-        async def refuse(_: object) -> None:
+        async def refuse(*_: object) -> None:
             raise Unavailable("the bucket is full")
 
         member.leader.archive.write = refuse

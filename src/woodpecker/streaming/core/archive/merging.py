@@ -14,7 +14,8 @@ GROWTH = 6  # a merged slice is at least this many times as large as each of its
 # A channel's start moves by whole slices, so a slice holds at most this fraction of its retention.
 RETENTION_PARTS = 8
 LEAST_SLICE_BYTES = 4 << 10
-MANY_SLICES = 200_000  # a log with more has fewer rounds
+# Slices of this size can be read at full speed.
+READABLE_BYTES = 512 << 10
 # Colder storage classes bill an object for at least this long.
 LONG_LIVED_S = 30 * 86_400
 
@@ -33,6 +34,9 @@ def merges_of(fold: Fold, vcid: int, settings: StreamSettings) -> Iterator[tuple
     archive, (age_s, _) = fold.archives.of(vcid), limits_of(fold, vcid)
     most_bytes = slice_bytes_of(fold, vcid, settings)
     most_us = 1 << 62 if age_s is None else age_s * 1_000_000 // RETENTION_PARTS
+    # The next compaction may drop these slices, so merging a few large ones is not worth a write.
+    if fold.policies.of(vcid).compact and len(archive.slices) <= MOST:
+        most_bytes = min(most_bytes, GROWTH * READABLE_BYTES)
     # A compaction would read a slice that is partly clean as if all of it were dirty.
     border = archive.at_offset(archive.clean_offset)
     for slices in (archive.slices[:border], archive.slices[border:]):
@@ -103,9 +107,3 @@ def sharing_objects(fold: Fold, sizes: Mapping[int, int], apart_bytes: int) -> l
         else:
             rest += vcids
     return [*groups, rest] if rest else groups
-
-
-def round_interval_ms(fold: Fold, settings: StreamSettings) -> float:
-    """Return the time between rounds, which grows if the log lists very many slices."""
-    slices = sum(len(one.slices) for one in fold.archives.values())
-    return settings.archive_interval_ms * max(1.0, slices / MANY_SLICES)

@@ -49,7 +49,7 @@ class Compactor:
                 if sum(job.size_bytes for job in jobs) <= most_bytes:
                     slices = (one for job in jobs for one in job.due.to_read)
                     loaded = await leader.archive.read_many(slices)
-                with _Output(leader) as output:
+                with _Output(leader, self._pace) as output:
                     for job in jobs:
                         await self._compact(job, loaded, output)
                     await output.flush()
@@ -98,8 +98,9 @@ class _Pending:
 class _Output(ExitStack):
     """Collects the results of compactions in an object, and records them channel by channel."""
 
-    def __init__(self, leader: PchannelLeader) -> None:
+    def __init__(self, leader: PchannelLeader, pace: ArchivePace) -> None:
         super().__init__()
+        self._pace = pace
         self.is_full = False
         self._leader = leader
         self._new = self.enter_context(leader.archive.new_object())
@@ -124,7 +125,7 @@ class _Output(ExitStack):
     async def flush(self) -> set[int]:
         """Write the object, sequence the replacements, and return the vcids that were refused."""
         store, pending = self._leader.archive, self._pending
-        await store.write(self._new)
+        await store.write(self._new, self._pace)
         # Only listed slices are named, so the policy alone decides, and it admits either all of a
         # channel's replacements or none [C62].
         changes = [one for vcid in pending for one in self._replacements(vcid)]

@@ -21,7 +21,7 @@ from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
 from woodpecker.streaming.node.read.outgoing_batches import whole_of
 from woodpecker.streaming.node.read.tail import Tail
 
-BATCHES_A_STEP, BYTES_A_STEP = 50, 512 << 10
+BATCHES_A_STEP, BYTES_A_STEP = 20, 256 << 10
 
 
 def copy_limit(leader: PchannelLeader, vcid: int) -> int:

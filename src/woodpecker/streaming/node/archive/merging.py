@@ -104,7 +104,7 @@ class Merger:
                 if not missing:
                     changes += await self._replacement(job, found, new)
             found.clear()
-            await store.write(new)
+            await store.write(new, self._pace)
             store.replace(changes, [new], policies)
 
     async def _replacement(

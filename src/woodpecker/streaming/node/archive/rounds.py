@@ -303,7 +303,7 @@ class Round:
             while channel.writers:
                 channel.slices += (new.add(channel.writers.pop(0)),)
                 await self._pace.rest()
-        await self._leader.archive.write(new)
+        await self._leader.archive.write(new, self._pace)
 
     def _record(
         self, channels: list[_Channel], end: tuple[int, int], objects: list[NewObject]

@@ -45,13 +45,14 @@ from woodpecker.streaming.core.archive.records import (
 from woodpecker.streaming.core.features import EXACT_STARTS
 from woodpecker.streaming.node.archive.damage import DamagedSlices
 from woodpecker.streaming.node.archive.figures import ArchiveFigures
+from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.streaming.settings import StreamSettings
 
 READ_BYTES = 4 << 20  # background work reads this much with one request
 READS_AT_ONCE = 4
-JOIN_BYTES = 256 << 10
+STEP_BYTES = 256 << 10
 GAP_BYTES = 4 << 10  # slices that are this close are read with one request
 
 T = TypeVar("T")
@@ -228,14 +229,14 @@ class ArchiveStore:
         finally:
             self.pending.discard(new.token)
 
-    async def write(self, new: NewObject) -> None:
+    async def write(self, new: NewObject, pace: ArchivePace) -> None:
         """Write an object to the log's current storage and read it back [C52], unless it is empty.
 
         Raises: NotWritten, Unavailable, OutcomeUnknown; Corrupt if other bytes come back.
         """
         if not new.parts:
             return
-        data = await self._joined(new)
+        data, digests = await _joined(new, pace)
         storage = await self._objects.current_storage()
         check_headroom(self._objects, storage, len(data))
         stored = ArchiveObject(new.token, self.leader_tick, storage, len(data))
@@ -247,28 +248,18 @@ class ArchiveStore:
 
         async def read_back(at: int) -> None:
             back = await self._objects.read(name, start=at, length=READ_BYTES, storage=storage)
-            # Comparing memoryviews goes byte by byte, and takes far longer than two digests.
-            if digest_of(back) != digest_of(data[at : at + READ_BYTES]):
-                where = f"log {self._name!r} object {name}"
-                raise Corrupt(f"{where}: its bytes are not those that were written", where=where)
+            for step in range(0, min(READ_BYTES, len(data) - at), STEP_BYTES):
+                pace.start()
+                found = digest_of(memoryview(back)[step : step + STEP_BYTES])
+                if found != digests[(at + step) // STEP_BYTES]:
+                    where = f"log {self._name!r} object {name}"
+                    raise Corrupt(
+                        f"{where}: its bytes are not those that were written", where=where
+                    )
+                await pace.rest()
 
         await self._several_at_once(read_back, range(0, len(data), READ_BYTES))
         new.stored = stored
-
-    async def _joined(self, new: NewObject) -> memoryview:
-        """Join the parts of an object in steps, because touching new memory is slow.
-
-        Unlike a bytearray, a mapping is not touched when it is made, and leaves no hole in the heap.
-        """
-        data, stepped = mmap.mmap(-1, new.size_bytes, access=mmap.ACCESS_COPY), 0
-        while new.parts:
-            part = memoryview(new.parts.popleft())
-            for at in range(0, len(part), JOIN_BYTES):
-                data.write(part[at : at + JOIN_BYTES])
-                if data.tell() - stepped >= JOIN_BYTES:
-                    stepped = data.tell()
-                    await self._runtime.sleep_ms(0)
-        return memoryview(data).toreadonly()
 
     def extend(self, changes: Iterable[Extension], new: Iterable[NewObject]) -> list[Extension]:
         """Sequence the extensions that are admitted, at most one for each channel, and return them.
@@ -304,3 +295,23 @@ class ArchiveStore:
         assert self.pending.issuperset(objects)
         for record in archive.records_of(changes, objects):
             self._sequencer.write_entry(record)
+
+
+async def _joined(new: NewObject, pace: ArchivePace) -> tuple[memoryview, list[str]]:
+    """Join the parts of an object in steps, and return it with the digest of each step.
+
+    Unlike a bytearray, a mapping is not touched when it is made, and leaves no hole in the heap.
+    """
+    mapping = mmap.mmap(-1, new.size_bytes, access=mmap.ACCESS_COPY)
+    data, digests = memoryview(mapping), []
+    pace.start()
+    for at in range(0, new.size_bytes, STEP_BYTES):
+        end = min(at + STEP_BYTES, new.size_bytes)
+        while room_bytes := end - mapping.tell():
+            part = memoryview(new.parts.popleft())
+            mapping.write(part[:room_bytes])
+            if len(part) > room_bytes:
+                new.parts.appendleft(part[room_bytes:])
+        digests.append(digest_of(data[at:end]))
+        await pace.rest()
+    return data.toreadonly(), digests

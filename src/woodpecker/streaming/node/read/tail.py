@@ -10,6 +10,7 @@ from typing import Protocol
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge
+from woodpecker.streaming.core.archive.timing import Buffered
 from woodpecker.streaming.core.read.tail_buffer import Slot, TailBuffer
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
 
@@ -112,6 +113,12 @@ class Tail:
     def size_bytes(self) -> int:
         """The number of bytes that the buffer holds."""
         return self._buffer.size_bytes
+
+    def describe(self, end: int) -> Buffered:
+        """Say what the buffer holds, given the acknowledged end of its log."""
+        free_bytes = max(0, self._budget.limit_bytes - self._budget.size_bytes)
+        seqs = range(self._buffer.first, end)
+        return Buffered(seqs=seqs, size_bytes=self.size_bytes, free_bytes=free_bytes)
 
     def append(self, piece: LogBatch) -> Slot[Content]:
         """Append the next acknowledged batch and return its slot. Call ``report`` afterwards."""
