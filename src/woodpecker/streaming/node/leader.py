@@ -286,6 +286,8 @@ class PchannelLeader:
 
     def stop_admitting(self, why: str) -> None:
         """Refuse all further requests with MOVED."""
+        if self.refusal is None:
+            self.queues.write_progress()
         self._closing = self._closing or moved(why)
         self.queues.end(self._closing)
 

@@ -16,6 +16,7 @@ from tests.unit.streaming.node.queue_kit import (
     row_of,
 )
 
+from woodpecker.client.writer import pacer_of
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.batch_meta import Delete
@@ -25,6 +26,7 @@ from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.streaming.node.queues import registry
+from woodpecker.streaming.node.queues.progress import GATHER_MS
 from woodpecker.streaming.node.queues.queue import UNLIMITED
 from woodpecker.streaming.node.queues.source import resolve_start
 from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
@@ -50,6 +52,47 @@ async def test_workers_share_the_messages_and_their_acknowledgements_share_a_rec
             *(one.ack(job) for one, some in zip(workers, jobs, strict=True) for job in some)
         )
         assert (member.leader.sequencer.acked, row_of(member).first) == (before + 1, 20)
+
+
+def ack_without_waiting(working, job):
+    working.worker.settle(ACK, [(job.offset, job.offset + 1)], generation=job.generation)
+
+
+@on_virtual_time
+async def test_acknowledgements_that_nobody_waits_for_share_the_blocks_of_messages():
+    async with a_channel() as (_, member, producing):
+        working, pacer = Working(await open_queue(member)), pacer_of(member.leader.writer)
+        before = pacer.blocks
+        for _ in range(100):
+            await producing.put(b"job")
+            await asyncio.sleep(0.002)
+            ack_without_waiting(working, working.jobs.pop())
+            await asyncio.sleep(0.002)
+        assert pacer.blocks - before == 100
+        assert row_of(member).first > 80
+        await asyncio.sleep(2 * GATHER_MS / 1000)
+        assert row_of(member).first == 100
+
+
+@on_virtual_time
+async def test_the_next_message_of_a_key_does_not_wait_for_gathering():
+    async with a_channel() as (_, member, producing):
+        working = Working(await open_queue(member, is_ordered=True))
+        await producing.put(b"a", b"b", keys=[b"k", b"k"])
+        ack_without_waiting(working, *await working.next(1))
+        await asyncio.sleep(GATHER_MS / 2000)
+        assert [job.payload for job in working.jobs] == [b"b"]
+
+
+@on_virtual_time
+async def test_a_leader_that_leaves_writes_the_acknowledgements_that_it_has_gathered():
+    async with a_channel() as (cluster, member, producing):
+        working = Working(await open_queue(member))
+        await producing.put(b"a")
+        ack_without_waiting(working, *await working.next(1))
+        await asyncio.sleep(0.001)
+        await cluster.release(member)
+        assert row_of(await next_leader(cluster)).first == 1
 
 
 @on_virtual_time

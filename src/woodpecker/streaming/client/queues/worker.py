@@ -28,7 +28,9 @@ from woodpecker.streaming.work_frames import (
 
 # These only change locks, which the leader keeps in memory, so nobody waits for them.
 _UNSTORED = (Disposition.EXTEND, Disposition.RELEASE)
-CONFIRM_MS = 50.0  # a busy worker asks this often whether its acknowledgements are durable
+# A busy worker asks this often whether its acknowledgements are durable. That costs the leader a
+# sync, and it stores them within moments anyway.
+CONFIRM_MS = 1_000.0
 
 _changed_settle = mover(Settle)
 

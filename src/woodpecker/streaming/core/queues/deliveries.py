@@ -398,6 +398,13 @@ class Deliveries:
         """Whether there is anything to write."""
         return bool(self._finished or self._returned or self._rejected or self._dead)
 
+    @property
+    def may_delay_progress(self) -> bool:
+        """Whether there are only acknowledgements to write, and no message waits for them [C88]."""
+        return bool(self._finished) and not (
+            self._returned or self._rejected or self._dead or self.keys is not None
+        )
+
     def progress(self, vcid: int, name: str) -> QueueProgress:
         """Return all that has happened since the last call, as one record [C85]."""
         record = QueueProgress(

@@ -2,12 +2,15 @@
 
 [C85] One write of a queue is in flight at a time. All that its workers say meanwhile is gathered
 into the next, so a busy queue costs one record per write of the log, and an idle one costs none.
+Acknowledgements that nothing waits for are gathered for longer, and share a block with messages.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 from woodpecker.runtime.tasks import TaskSet
@@ -17,6 +20,8 @@ from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.sequencer import Answer
 
 RETRY_MS = 500  # while the log has no space
+# Acknowledgements are gathered for this long, and then wait as long again for somebody else's write.
+GATHER_MS = 25
 
 
 class ProgressWriter:
@@ -37,7 +42,7 @@ class ProgressWriter:
         self._on_written = on_written
         self._unwritten: deque[QueueProgress] = deque()
         self._waiting: list[Answer] = []
-        self._is_busy = False
+        self._is_busy = self._is_gathering = self._is_closed = False
 
     @property
     def is_idle(self) -> bool:
@@ -47,6 +52,23 @@ class ProgressWriter:
     def wait(self, answer: Answer) -> None:
         """Call ``answer`` after the next write."""
         self._waiting.append(answer)
+
+    def write_soon(self) -> None:
+        """Write at once if somebody waits, and otherwise within twice ``GATHER_MS``."""
+        if self._waiting or self._unwritten:
+            self.write()
+        elif not self._is_gathering:
+            self._is_gathering = True
+            self._tasks.spawn(self._gather(), f"acknowledgements in {self._leader.name}")
+
+    async def _gather(self) -> None:
+        await self._leader.runtime.sleep_ms(GATHER_MS)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(GATHER_MS / 1000):
+                await self._leader.sequencer.next_write()
+        self._is_gathering = False
+        if not self._is_closed:
+            self.write()
 
     def write(self) -> None:
         """Write all that has happened, unless a write is in flight."""
@@ -87,7 +109,7 @@ class ProgressWriter:
 
     def close(self, refusal: Refusal) -> None:
         """Refuse those who wait for the next write, after the answers of the one in flight."""
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting, self._is_closed = self._waiting, [], True
         self._unwritten.clear()
 
         def refuse(_: Refusal | None) -> None:

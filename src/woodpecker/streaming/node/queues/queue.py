@@ -323,7 +323,14 @@ class Queue:
                 self._payloads.charge()
             self._count(self.state.unfinished)
             self._set_timer()
-            self._writer.write()
+            if self.state.may_delay_progress:
+                self._writer.write_soon()
+            else:
+                self._writer.write()
+
+    def write_progress(self) -> None:
+        """Write what has happened without waiting for more."""
+        self._writer.write()
 
     def end(self, why: Refusal) -> None:
         """Stop for good, and tell the workers. Their locks are forgotten, not returned."""
@@ -379,13 +386,11 @@ class Queue:
             self._payloads = Payloads(
                 self._leader, self.vcid, state, around.budget, around.tasks, self._was_read
             )
+        end = self._stable_end()
+        if not (state.ready or state.alone or state.next_unread < end):
+            return
         handouts = dispatch(
-            state,
-            self._payloads,
-            self._workers,
-            end=self._stable_end(),
-            room=self.room,
-            now_ms=self.now_ms(),
+            state, self._payloads, self._workers, end=end, room=self.room, now_ms=self.now_ms()
         )
         for worker, given in handouts.items():
             # The callback of another worker on the same connection may have detached this one.

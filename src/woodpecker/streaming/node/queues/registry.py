@@ -156,6 +156,11 @@ class Queues:
         await leader.settled()
         return is_there
 
+    def write_progress(self) -> None:
+        """Write the acknowledgements that are still being gathered, before the leader stops."""
+        for queue in list(self._running.values()):
+            queue.write_progress()
+
     def end(self, why: Refusal) -> None:
         """End all queues, because the leader serves no longer."""
         self._ended = self._ended or why
