@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from struct import Struct
 from typing import cast
@@ -23,32 +24,42 @@ IDLE_S = 5
 PROBE_S = 5
 DEAD_MS = 60_000  # also applies to a peer that is alive but reads nothing
 
+Take = Callable[[memoryview], bool]
+"""Handles a frame without waiting, or returns False to leave it to the reading task."""
+
 
 class Direct(asyncio.BufferedProtocol):
     """One task may read while another writes. Both get a ConnectionError if the connection is lost."""
 
     def __init__(self) -> None:
         self.lost = asyncio.Event()
+        self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._buffer = memoryview(bytearray(LEAST_BYTES))
         self._start = self._end = 0  # the bytes that have arrived but are not read yet
         self._wanted = 0
         self._unsent = b""
+        self._take_at_once: Take | None = None
         self._is_deaf = self._is_between_frames = False
         self._shrinking: asyncio.TimerHandle | None = None
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
 
-    async def read(self, max_bytes: int) -> memoryview:
-        """Return the next frame, which is valid until the next call."""
+    async def read(self, max_bytes: int, take: Take | None = None) -> memoryview:
+        """Return the next frame, which is valid until the next call.
+
+        Args:
+            take: is offered the small frames that arrive while this waits, which spares waking it.
+        """
         # One timer serves many frames, because a timer costs as much as a small frame.
         if self._shrinking is None and len(self._buffer) > LEAST_BYTES:
-            self._shrinking = asyncio.get_running_loop().call_later(IDLE_S, self._shrink)
+            self._shrinking = self._loop.call_later(IDLE_S, self._shrink)
         self._is_between_frames = True
+        self._take_at_once = take if max_bytes >= LEAST_BYTES else None
         try:
             (size_bytes,) = _LENGTH.unpack(await self._take(_LENGTH.size))
         finally:
-            self._is_between_frames = False
+            self._is_between_frames, self._take_at_once = False, None
         if size_bytes > max_bytes:
             self.abort()
             raise ConnectionError(f"a frame of {size_bytes} bytes; the limit is {max_bytes}")
@@ -70,6 +81,22 @@ class Direct(asyncio.BufferedProtocol):
             self._unsent = head + frame
         else:
             transport.write(head + frame)
+
+    def write_soon(self, frame: bytes) -> bool:
+        """Send a small frame with the others of this turn of the event loop, or return False."""
+        is_open = self._writable.is_set() and not self.lost.is_set()
+        if not is_open or len(self._unsent) + len(frame) > HELD_BYTES:
+            return False
+        if not self._unsent:
+            self._loop.call_soon(self._flush)
+        self._unsent += _LENGTH.pack(len(frame)) + frame
+        return True
+
+    def _flush(self) -> None:
+        unsent, self._unsent, transport = self._unsent, b"", self._transport
+        # The reading task reports a connection that is lost.
+        if unsent and transport is not None and not transport.is_closing():
+            transport.write(unsent)
 
     def stop_listening(self) -> None:
         """Discard all further input, because the peer's close is noticed only after its data."""
@@ -137,11 +164,24 @@ class Direct(asyncio.BufferedProtocol):
         if self._is_deaf:
             return
         self._end += nbytes
+        if self._take_at_once is not None:
+            self._offer_frames(self._take_at_once)
         is_full = self._end == len(self._buffer)
         if is_full and self._transport is not None:
             self._transport.pause_reading()
         if is_full or self._end - self._start >= self._wanted:
             self._readable.set()
+
+    def _offer_frames(self, take: Take) -> None:
+        while (begin := self._start + _LENGTH.size) <= self._end:
+            (size_bytes,) = _LENGTH.unpack_from(self._buffer, self._start)
+            end = begin + size_bytes
+            is_small = 0 < size_bytes <= LEAST_BYTES and end <= self._end
+            if not (is_small and take(self._buffer[begin:end])):
+                return
+            self._start = end
+        if self._start == self._end:
+            self._start = self._end = 0
 
     def pause_writing(self) -> None:
         self._writable.clear()

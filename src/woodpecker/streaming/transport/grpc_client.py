@@ -7,7 +7,7 @@ import logging
 from collections.abc import Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import grpc
 import grpc.aio
@@ -29,12 +29,11 @@ from woodpecker.streaming.transport import direct_port, grpc_route
 from woodpecker.streaming.transport.grpc_access import client_credentials
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY, StreamMethod, invalid
 from woodpecker.streaming.transport.grpc_identity import Identity
+from woodpecker.streaming.transport.grpc_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import cause_of, refusal_of
-from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import StreamKind, ended
 
-CAPACITY = 2  # frames that wait beside gRPC's own buffers
 NO_METHOD = "/woodpecker.streaming/None"  # no server has this method, so a call that gets through does no harm
 CUT = "Socket closed"  # gRPC's error if a client without TLS reaches a server with TLS
 PROBE_TIMEOUT_S = 1.0
@@ -288,19 +287,15 @@ async def _why_not(channel: grpc.aio.Channel) -> str:
 
 
 class GrpcStream:
-    """The client's end of a stream.
-
-    gRPC ends the whole call if one of its reads or writes is cancelled. The stream's own tasks
-    therefore read and write, and callers exchange frames with them through pipes.
-    """
+    """The client's end of a stream."""
 
     def __init__(self, dialer: GrpcDialer, method: StreamMethod, address: str, what: str) -> None:
         self.what = what
-        self._method = method
         self._address = address
         self._identity = dialer.identity
-        self._out: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
-        self._into: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
+        down, parse = method.down, cast("Any", method.down.message.FromString)
+        self._pipes = FramePipes(what, method.up.encode, lambda data: down.decode(parse(data)))
+        self._out, self._into = self._pipes.out, self._pipes.into
         self._call: Any = None
         try:
             channel = dialer.channel(address)
@@ -318,7 +313,7 @@ class GrpcStream:
         dialer.run(self, self._read(), self._write(), self._go_direct(dialer))
 
     async def send(self, frame: Any) -> None:
-        await self._out.put(frame)
+        await self._pipes.send(frame)
 
     async def receive(self) -> Any:
         return await self._into.take()
@@ -341,10 +336,7 @@ class GrpcStream:
 
     async def _write(self) -> None:
         try:
-            while (frame := await self._out.take()) is not None:
-                await self._route.write(
-                    self._method.up.encode(frame), has_more=self._out.has_frames
-                )
+            await self._pipes.write_all(self._route)
             await self._route.end_writing()
             await self._call.done_writing()
         except (Refused, grpc.aio.AioRpcError, asyncio.InvalidStateError, ConnectionError):
@@ -363,11 +355,7 @@ class GrpcStream:
 
     async def _read(self) -> None:
         try:
-            down = self._method.down
-            while (data := await self._route.read()) is not None:
-                frame = down.decode(down.message.FromString(data))  # type: ignore[arg-type]  # any buffer
-                if frame is not None:
-                    await self._into.put(frame)
+            await self._pipes.read_all(self._route, await self._route.read())
             self._into.close()
         except grpc.aio.AioRpcError as error:
             self._into.close(Refused(self._refusal(error)))

@@ -65,6 +65,8 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
     "RefusalClass": (ErrorCode, ErrorCode.UNKNOWN),  # for a code from a newer server
 }
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
+RUN_FROM_COUNT = 32
+_FIRST_BYTES = [bytes((128 | low,)) for low in range(128)]
 _MISSING = object()
 
 TAG_BITS = 3
@@ -80,6 +82,21 @@ def varint(value: int) -> bytes:
         value >>= 7
     found.append(value)
     return bytes(found)
+
+
+def varints(numbers: range) -> bytes:
+    """Encode many consecutive numbers, or return b"" where that is not worth it or not possible.
+
+    Runs of 128 differ only in their first bytes. Giving protobuf the numbers takes ten times as long.
+    """
+    first, end = numbers.start, numbers.stop
+    if numbers.step != 1 or not 128 <= first <= end - RUN_FROM_COUNT or end > 1 << 63:
+        return b""
+    runs: list[bytes] = []
+    for high in range(first >> 7, ((end - 1) >> 7) + 1):
+        rest, base = varint(high), high << 7
+        runs += rest.join(_FIRST_BYTES[max(0, first - base) : end - base]), rest
+    return b"".join(runs)
 
 
 def head_of(number: int, size_bytes: int) -> bytes:
@@ -212,7 +229,7 @@ def _field(field: FieldDescriptor, default: Any) -> tuple[Put, Get]:
         shape = shape_of(field.message_type)
         return _repeated_message(name, shape) if _is_many(field) else _message(name, shape, default)
     if _is_many(field):
-        return _column(name)
+        return _column(field)
     if field.enum_type is not None:
         return _enum(name, field.enum_type)
     return _optional(name, default) if field.has_presence else _scalar(name)
@@ -295,9 +312,13 @@ def _repeated_message(name: str, shape: Shape) -> tuple[Put, Get]:
     return put, lambda message: tuple(map(read, getattr(message, name)))
 
 
-def _column(name: str) -> tuple[Put, Get]:
+def _column(field: FieldDescriptor) -> tuple[Put, Get]:
+    name, is_int64 = field.name, field.type == FieldDescriptor.TYPE_INT64
+
     def put(message: Any, value: Any) -> None:
-        if value:
+        if is_int64 and type(value) is range and (packed := varints(value)):
+            message.MergeFromString(head_of(field.number, len(packed)) + packed)
+        elif value:
             getattr(message, name).extend(value)
 
     # Slicing a repeated field is much faster than iterating it, which ends with an exception.

@@ -19,7 +19,7 @@ from typing import Any
 
 import grpc.aio
 
-from woodpecker.streaming.transport.direct import Direct
+from woodpecker.streaming.transport.direct import Direct, Take
 from woodpecker.streaming.transport.grpc_settings import GrpcSettings
 
 HEADER = "wp-direct"
@@ -63,11 +63,19 @@ class GrpcRoute:
         if self._is_cut:
             direct.abort()
 
-    async def read(self) -> bytes | memoryview | None:
-        """Return the next frame, which is valid until the next call, or None at the stream's end."""
+    @property
+    def writes(self) -> Direct | None:
+        """The direct connection, once frames are sent on it."""
+        return self._writes
+
+    async def read(self, take: Take | None = None) -> bytes | memoryview | None:
+        """Return the next frame, which is valid until the next call, or None at the stream's end.
+
+        See ``Direct.read`` for ``take``.
+        """
         while True:
             if self._reads is not None:
-                if frame := await self._reads.read(self._settings.max_frame_bytes):
+                if frame := await self._reads.read(self._settings.max_frame_bytes, take):
                     return frame
                 if self._is_client:
                     self._reads.abort()  # the server waits for that

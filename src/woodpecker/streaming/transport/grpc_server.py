@@ -40,13 +40,12 @@ from woodpecker.streaming.transport.grpc_frames import (
     UnaryMethod,
 )
 from woodpecker.streaming.transport.grpc_identity import decode_caller
+from woodpecker.streaming.transport.grpc_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import status_of
-from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import Services, StreamKind, ended, failed
 
-CAPACITY = 2  # frames that wait beside gRPC's own buffers
 # gRPC reports a cancelled call first as closed by its client, and a moment later as cancelled.
 CLOSE_PAUSE_MS = 50
 GOODBYE_S = 0.5  # the time to notify clients of a shutdown, without which gRPC logs errors
@@ -227,15 +226,15 @@ class _ServerEnd:
 
     def __init__(self, route: GrpcRoute, method: StreamMethod, what: str, first_ms: int) -> None:
         self.principal: Principal = PRINCIPAL.get()
-        self._method = method
         self._route = route
         self._what = what
         self._first_ms = first_ms
-        self._out: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
-        self._into: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
+        up = method.up
+        self._pipes = FramePipes(what, method.down.encode, lambda data: up.decode(up.parse(data)))
+        self._out, self._into = self._pipes.out, self._pipes.into
 
     async def send(self, frame: Any) -> None:
-        await self._out.put(frame)
+        await self._pipes.send(frame)
 
     async def receive(self) -> Any:
         return await self._into.take()
@@ -256,13 +255,7 @@ class _ServerEnd:
     async def read(self, runtime: Runtime) -> None:
         """Pass the client's frames on to the service."""
         try:
-            up = self._method.up
-            data = await self._first()
-            while data is not None:
-                frame = up.decode(up.parse(data))
-                if frame is not None:
-                    await self._into.put(frame)
-                data = await self._route.read()
+            await self._pipes.read_all(self._route, await self._first())
             await runtime.sleep_ms(CLOSE_PAUSE_MS)
             self._into.close()
         except Refused as error:
@@ -283,10 +276,7 @@ class _ServerEnd:
     async def write(self) -> None:
         """Send the service's frames until it ends. Raises: Refused: it ended with an error."""
         try:
-            while (frame := await self._out.take()) is not None:
-                await self._route.write(
-                    self._method.down.encode(frame), has_more=self._out.has_frames
-                )
+            await self._pipes.write_all(self._route)
         except ConnectionError:
             raise ended(self._what) from None
         except Refused:

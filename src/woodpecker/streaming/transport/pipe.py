@@ -28,6 +28,7 @@ class Pipe(Generic[Frame]):
         self._frames: deque[Frame] = deque()
         self._waiting: list[asyncio.Future[None]] = []
         self._turn = asyncio.Lock()  # frames of several senders go in the order in which they came
+        self._senders = 0  # those that have to wait
         self._is_cut = False
         self._takes_more = True
         self._reason: Refused | None = None
@@ -38,15 +39,39 @@ class Pipe(Generic[Frame]):
         """Whether a frame is waiting to be taken."""
         return bool(self._frames)
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether the receiver has handled all frames, and waits for the next one."""
+        return bool(self._waiting) and self._takes_more and not (self._frames or self._senders)
+
+    @property
+    def has_room(self) -> bool:
+        """Whether a frame can be added without waiting."""
+        return self._takes_more and not self._senders and len(self._frames) < self._capacity
+
+    def offer(self, frame: Frame) -> bool:
+        """Add a frame if that needs no waiting, and return whether it was added."""
+        if not self.has_room:
+            return False
+        self._append(frame)
+        self.wake()
+        return True
+
     async def put(self, frame: Frame) -> None:
         """Add a frame once there is room. Raises: Refused(UNKNOWN): closed, refused or cut."""
-        async with self._turn:
-            while self._takes_more and len(self._frames) >= self._capacity:
-                await self._change(None)
-            if not self._takes_more:
-                raise self._ended()
-            self._append(frame)
-            self.wake()
+        if self.offer(frame):
+            return
+        self._senders += 1
+        try:
+            async with self._turn:
+                while self._takes_more and len(self._frames) >= self._capacity:
+                    await self._change(None)
+                if not self._takes_more:
+                    raise self._ended()
+                self._append(frame)
+                self.wake()
+        finally:
+            self._senders -= 1
 
     async def take(self) -> Frame | None:
         """Return the next frame, or None after the last one.
@@ -59,7 +84,8 @@ class Pipe(Generic[Frame]):
                 await self._change(wait_s)
             elif self._frames:
                 frame = self._pop()
-                self.wake()
+                if self._waiting:
+                    self.wake()
                 return frame
             elif self._reason is not None:
                 raise self._reason

@@ -93,6 +93,35 @@ def test_frames_keep_their_order_across_the_move_and_the_refusal_comes_last(tmp_
     run(main())
 
 
+async def test_small_frames_wake_neither_the_reading_nor_the_writing_task(monkeypatch):
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        await exchange(stream, 1)
+        await asyncio.sleep(0)
+        with monkeypatch.context() as patch:
+            for name in ("read", "write"):
+                patch.setattr(direct.Direct, name, None)
+            for size_bytes in range(20):
+                await exchange(stream, size_bytes)
+
+
+async def test_frames_of_all_sizes_keep_their_order_in_bursts():
+    rng = random.Random(0)
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        for _ in range(40):
+            sizes = rng.choices((0, 5, 900, 4090, 16_380, 70_000), k=rng.choice((1, 3, 30)))
+            await exchange(stream, *sizes)
+
+
+async def test_a_small_frame_that_is_malformed_ends_the_stream_with_a_reason():
+    async with opened() as (_, _, stream):
+        await until_direct(stream)
+        await exchange(stream, 1)
+        await stream._route.writes.write(b"\xff\xff")
+        assert (await refused(stream.receive())).refusal.kind is ErrorCode.INVALID
+
+
 @pytest.mark.integration
 async def test_a_late_reader_whose_process_has_forked_gets_the_end_whole():
     async with opened() as (_, _, stream):

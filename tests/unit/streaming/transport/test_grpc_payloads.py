@@ -35,3 +35,14 @@ def test_a_batch_reads_as_it_was(sizes, monkeypatch) -> None:
         assert codec.decode(message) == frame
         # each field stands once: parsers that do not merge what stands twice read it too
         assert len(message.SerializeToString()) == len(wire)
+
+
+@pytest.mark.parametrize("first", [-5, 0, 127, 128, 16_300, (1 << 51) - 70, (1 << 63) - 300])
+@pytest.mark.parametrize("count", [1, 31, 32, 128, 129, 300])
+def test_consecutive_numbers_have_the_bytes_that_protobuf_gives_them(first, count):
+    def encoded(column):
+        messages = frames.Messages(payloads=[b""] * count)
+        frame = frames.Data(consumer=1, seqs=column, ticks=column, messages=messages)
+        return STREAMS[StreamKind.CONSUME].down.encode(frame)
+
+    assert encoded(range(first, first + count)) == encoded(list(range(first, first + count)))
