@@ -11,9 +11,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from woodpecker.bench import append, loads, read
 from woodpecker.bench.append import Say
+from woodpecker.bench.disk_use import bytes_of_a_byte, syncs_of_a_job
 from woodpecker.bench.distant.catch_up import delivered_share
 from woodpecker.bench.distant.flood import share_of_bare_puts, write_and_seal
 from woodpecker.bench.distant.kafka import small_batches
@@ -171,6 +174,23 @@ async def _produce(_base: str, plan: Plan, say: Say) -> Scores:
     return _named("Kafka produce", {"CPU time": 100 * ratio})
 
 
+async def _jobs(base: str, _plan: Plan, say: Say) -> Scores:
+    """Compare with one sync for each job."""
+    say("the syncs of a job")
+    with TemporaryDirectory(dir=base) as directory:
+        return _named("single jobs", {"syncs": 1 / await syncs_of_a_job(Path(directory))})
+
+
+async def _disk_bytes(base: str, _plan: Plan, say: Say) -> Scores:
+    """Compare with writing each byte to the log and to the archive, and reading it once."""
+    say("the disk bytes of a busy service")
+    with TemporaryDirectory(dir=base) as directory:
+        written, read = await bytes_of_a_byte(Path(directory))
+    return _named(
+        "busy service", {"bytes written": 2 / max(2, written), "bytes read": 1 / max(1, read)}
+    )
+
+
 PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _file,
     _object,
@@ -181,6 +201,8 @@ PARTS: tuple[Callable[[str, Plan, Say], Awaitable[Scores]], ...] = (
     _bill,
     _topics,
     _produce,
+    _jobs,
+    _disk_bytes,
 )
 
 

@@ -30,6 +30,7 @@ PARTS = (
     "channel",
     "keyed",
     "neighbour",
+    "neighbour_quorum",
     "distant",
     "full_link",
     "distant_kafka",
@@ -46,6 +47,7 @@ PARTS = (
     "subscribers",
     "workers",
     "queues",
+    "jobs",
     "start",
     "fixture",
     "topics",
@@ -54,7 +56,10 @@ PARTS = (
     "mirror",
 )
 # Names for ``--only`` that stand for several parts.
-GROUPS = {"scale": ("topics", "many_topics", "partitions", "full_link", "neighbour", "queues")}
+GROUPS = {
+    "scale": ("topics", "many_topics", "partitions", "full_link", "neighbour", "queues"),
+    "steady": ("neighbour", "neighbour_quorum", "jobs", "channel", "many_topics"),
+}
 RESULT = "result.json"
 
 

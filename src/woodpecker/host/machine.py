@@ -42,6 +42,16 @@ def user_and_kernel_seconds(pid: int) -> tuple[float, float]:
     return int(fields[11]) / ticks, int(fields[12]) / ticks
 
 
+def disk_bytes_of(pid: int) -> tuple[int, int]:
+    """Return what a process has written to disks and read from them, or zeros if that is unknown."""
+    try:
+        lines = (_PROC / str(pid) / "io").read_text().splitlines()
+    except OSError:
+        return 0, 0
+    counts = dict(line.split(": ") for line in lines)
+    return int(counts["write_bytes"]), int(counts["read_bytes"])
+
+
 def usable_cores(root: Path = Path("/")) -> int:
     """Return how many cores this process may keep busy, given its affinity and its container."""
     cores = (

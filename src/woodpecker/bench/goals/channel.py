@@ -10,7 +10,7 @@ from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
 from woodpecker.bench.target import open_target
 
-BATCHES = Goal("channel, 1 KiB, in batches", None)
+BATCHES = Goal("channel, 1 KiB, in batches", 0.5)
 LATENCY = Goal("channel, 1 KiB sent one by one at half its capacity, p99", None, " ms")
 
 

@@ -19,6 +19,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.host.machine import now, peak_rss_mb
 
 RESTART = Goal("from a restart after `kill -9` until each has taken a message", 30, " s")
+REQUESTS = Goal("the requests of that restart", 434, " requests")
 MEMORY = Goal("the server's peak memory until then", 1024, " MiB")
 
 TOPICS = 10_000
@@ -46,6 +47,7 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
         seconds, traffic = now() - begin, await server.bucket.traffic() - before
         found += [
             Found(goal=RESTART, value=seconds, ours=f"{traffic.requests.total():,} requests"),
+            Found(goal=REQUESTS, value=traffic.requests.total()),
             Found(goal=MEMORY, value=peak_rss_mb(server.pid) * 1e6 / (1 << 20)),
         ]
         say("consumer groups and tools")

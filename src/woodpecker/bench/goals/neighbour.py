@@ -1,172 +1,63 @@
-"""The latency of a quiet topic whose neighbours are busy, beside a Kafka that syncs every batch.
-
-Each server is measured alone and in one stretch, because its background work would disturb the
-other. With the default plan the stretch takes four minutes, so that the cache fills, segments roll,
-and archiving and compaction begin.
-"""
+"""The latency of a quiet topic whose neighbours are busy, beside a Kafka that syncs every batch."""
 
 from __future__ import annotations
 
-import asyncio
-import multiprocessing
-import os
-import socket
-import time
-from collections.abc import Callable, Iterator, Mapping
-from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass
-from itertools import count, islice
 from pathlib import Path
+from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Any
 
 from woodpecker.bench.append import Say
-from woodpecker.bench.figures import latency_figures
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.kafka import woodpecker_server
 from woodpecker.bench.pairs import Plan
-from woodpecker.bench.peers.base import client_library
-from woodpecker.bench.peers.kafka import SYNCED, make_topic
+from woodpecker.bench.peers.kafka import SYNCED
 from woodpecker.bench.peers.kafka_server import kafka_server
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.bench.processes import end_with_parent
-from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
-from woodpecker.kafka.wire.frames import SIZE
+from woodpecker.bench.quiet_topic import Latencies, first_minute_row, median_ms, probe_under_load
+from woodpecker.host.machine import disk_bytes_of
 
-QUIET = "a quiet topic beside 10 MB/s, of which a fifth is compacted"
+MEGABYTES_S = 10
+QUIET = f"a quiet topic beside {MEGABYTES_S} MB/s, of which a fifth is compacted"
 MEDIAN = Goal(f"{QUIET}, p50", None, "x")
 TAIL = Goal(f"{QUIET}, p99", 2, "x")
 VERSIONS = Goal("an ApiVersions request under the same load, p99.9", 15, " ms")
-
-# In multiples of the plan's slice. Kafka's JVM is still compiling during the warm-up.
-MEASURED, WARM_UP = 300, 20
-SIZE_BYTES, BUSY_RATE, PROBE_RATE = 1000, 10_000, 100
-# The rates share no factor, so that the probes do not always meet the same phase of the load.
-BURST_RATE, VERSIONS_RATE = 97, 101
-PARTITIONS, KEYS, COMPACTED_EVERY = 4, 100_000, 5
-COMPACT = {"cleanup.policy": "compact"}
-TIMEOUT_S = 30
-# ApiVersions in version 0, without a client id.
-API_VERSIONS = bytes.fromhex("0000000a 0012 0000 00000001 ffff")
-
-
-@dataclass(frozen=True, slots=True)
-class Latencies:
-    """The seconds that each probe took after the warm-up, in the order of sending."""
-
-    produce: list[float]
-    versions: list[float]
+WRITTEN = Goal("disk bytes written for each byte of that load", 2.1, "x")
+READ = Goal("disk bytes read for each byte of that load", 1.1, "x")
 
 
 async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
-    """Measure Kafka and then Woodpecker. Raises: NotHere: Java or librdkafka is missing."""
-    with TemporaryDirectory(dir=base) as directory:
-        say("Kafka")
-        async with kafka_server(Path(directory), cache_directory()) as (address, _):
-            kafka = await probe_under_load(address, SYNCED, plan)
-    with TemporaryDirectory(dir=base) as directory:
-        say("Woodpecker")
-        async with woodpecker_server(Path(directory)) as (address, _):
-            return rows_of(await probe_under_load(address, {}, plan), kafka)
+    """Measure Kafka and Woodpecker in turn. Raises: NotHere: Java or librdkafka is missing."""
+    kafka, ours, written, read = list[Latencies](), list[Latencies](), list[float](), list[float]()
+    for _ in range(plan.pairs):
+        with TemporaryDirectory(dir=base) as directory:
+            say("Kafka")
+            async with kafka_server(Path(directory), cache_directory()) as (address, _):
+                kafka.append(await probe_under_load(address, SYNCED, plan, MEGABYTES_S))
+        with TemporaryDirectory(dir=base) as directory:
+            say("Woodpecker")
+            async with woodpecker_server(Path(directory)) as (address, pid):
+                ours.append(await probe_under_load(address, {}, plan, MEGABYTES_S))
+                for shares, size_bytes in zip((written, read), disk_bytes_of(pid), strict=True):
+                    shares.append(size_bytes / ours[-1].sent_bytes)
+    return [
+        _beside_kafka(MEDIAN, "p50_ms", ours, kafka),
+        _beside_kafka(TAIL, "p99_ms", ours, kafka),
+        first_minute_row(QUIET, ours),
+        Found(
+            goal=VERSIONS,
+            value=median_ms((run.versions for run in ours), "p999_ms"),
+            limit=f"Kafka, synced: {median_ms((run.versions for run in kafka), 'p999_ms'):.1f} ms",
+        ),
+        Found(goal=WRITTEN, value=median(written)),
+        Found(goal=READ, value=median(read)),
+    ]
 
 
-def rows_of(ours: Latencies, kafka: Latencies) -> list[Found]:
-    """Compare the probes of the two servers."""
-    rows = []
-    for goal, figure in ((MEDIAN, "p50_ms"), (TAIL, "p99_ms")):
-        our_ms, kafka_ms = (latency_figures(one.produce)[figure] for one in (ours, kafka))
-        limit = f"Kafka, synced: {kafka_ms:.1f} ms"
-        rows.append(Found(goal=goal, value=our_ms / kafka_ms, ours=f"{our_ms:.1f} ms", limit=limit))
-    our_ms, kafka_ms = (latency_figures(one.versions)["p999_ms"] for one in (ours, kafka))
-    return [*rows, Found(goal=VERSIONS, value=our_ms, limit=f"Kafka, synced: {kafka_ms:.1f} ms")]
-
-
-async def probe_under_load(address: str, config: Mapping[str, str], plan: Plan) -> Latencies:
-    """Run the load and the two probes, each in a process of its own, on new topics."""
-    plain = await asyncio.to_thread(make_topic, address, {**config}, PARTITIONS)
-    compacted = await asyncio.to_thread(make_topic, address, {**config, **COMPACT}, PARTITIONS)
-    quiet = await asyncio.to_thread(make_topic, address, {**config})
-    seconds, warm_up_s = (WARM_UP + MEASURED) * plan.seconds, WARM_UP * plan.seconds
-    loop, context = asyncio.get_running_loop(), multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(3, context, end_with_parent) as pool:
-        produce, versions, _ = await asyncio.gather(
-            loop.run_in_executor(pool, _probe_topic, address, quiet, seconds),
-            loop.run_in_executor(pool, _probe_versions, address, seconds),
-            loop.run_in_executor(pool, _keep_busy, address, plain, compacted, seconds),
-        )
-    return Latencies(
-        produce[int(warm_up_s * PROBE_RATE) :], versions[int(warm_up_s * VERSIONS_RATE) :]
+def _beside_kafka(goal: Goal, figure: str, ours: list[Latencies], kafka: list[Latencies]) -> Found:
+    our_ms, kafka_ms = (median_ms((run.produce for run in runs), figure) for runs in (ours, kafka))
+    each = ", ".join(
+        f"{median_ms([one.produce], figure):.1f} against {median_ms([other.produce], figure):.1f}"
+        for one, other in zip(ours, kafka, strict=True)
     )
-
-
-def _ticks(rate: int, seconds: float, wait: Callable[[float], object]) -> Iterator[float]:
-    """Yield at a fixed rate the time from which a latency counts.
-
-    Waiting for an earlier request counts as latency, but a late timer does not.
-    """
-    begun = now()
-    for number in range(max(1, round(rate * seconds))):
-        due, free = begun + number / rate, now()
-        while (early := due - now()) > 0:
-            wait(early)
-        yield due if due < free else now()
-
-
-class _Producer:
-    """A librdkafka producer that keeps the latencies of its delivery reports."""
-
-    def __init__(self, address: str, options: Mapping[str, object]) -> None:
-        library = client_library("confluent_kafka", "confluent-kafka")
-        common = {"bootstrap.servers": address, "log_level": 0, "on_delivery": self._note}
-        self.client = library.Producer({**common, **options})
-        self._latencies: list[float] = []
-        self._errors: list[object] = []
-
-    def wait(self, seconds: float) -> None:
-        """Take delivery reports. librdkafka would not wait at all for less than a millisecond."""
-        self.client.poll(max(seconds, 0.001))
-
-    def finish(self) -> list[float]:
-        """Return the latencies. Raises: Unavailable: a message was not acknowledged."""
-        if self.client.flush(TIMEOUT_S) or self._errors:
-            raise Unavailable(f"some messages were not acknowledged: {self._errors[:1]}")
-        return self._latencies
-
-    def _note(self, error: object, message: Any) -> None:  # noqa: ANN401  the library has no types
-        if error is None:
-            self._latencies.append(message.latency())
-        else:
-            self._errors.append(error)
-
-
-def _keep_busy(address: str, plain: str, compacted: str, seconds: float) -> None:
-    producer = _Producer(address, {"delivery.report.only.error": True})
-    payload, numbers = os.urandom(SIZE_BYTES), count()
-    for _ in _ticks(BURST_RATE, seconds, producer.wait):
-        for number in islice(numbers, BUSY_RATE // BURST_RATE):
-            key, rest = divmod(number, COMPACTED_EVERY)
-            try:
-                producer.client.produce(plain if rest else compacted, payload, b"%d" % (key % KEYS))
-            except BufferError:
-                raise Unavailable(f"the server at {address} cannot take 10 MB/s") from None
-    producer.finish()
-
-
-def _probe_topic(address: str, topic: str, seconds: float) -> list[float]:
-    producer, payload = _Producer(address, {"linger.ms": 0}), os.urandom(SIZE_BYTES)
-    for _ in _ticks(PROBE_RATE, seconds, producer.wait):
-        producer.client.produce(topic, payload)
-    return producer.finish()
-
-
-def _probe_versions(address: str, seconds: float) -> list[float]:
-    """Time a request that needs no disk, and so waits only for the server's event loop."""
-    host, _, port = address.rpartition(":")
-    latencies = []
-    with socket.create_connection((host, int(port)), TIMEOUT_S) as link, link.makefile("rb") as got:
-        for since in _ticks(VERSIONS_RATE, seconds, time.sleep):
-            link.sendall(API_VERSIONS)
-            got.read(*SIZE.unpack(got.read(SIZE.size)))
-            latencies.append(now() - since)
-    return latencies
+    limit = f"Kafka, synced: {kafka_ms:.1f} ms; the runs: {each}"
+    return Found(goal=goal, value=our_ms / kafka_ms, ours=f"{our_ms:.1f} ms", limit=limit)

@@ -67,6 +67,20 @@ class Producer:
         await self.drain(0)
         return list(self._board.latencies[:count])
 
+    async def independent(self, seconds: float, rate: float) -> list[float]:
+        """Do the same as ``paced``, but send each job from a task of its own."""
+
+        async def send(number: int) -> None:
+            await self._put([[STAMP.pack(1, number, now()).ljust(JOB_BYTES, b".")]])
+
+        count, begun = min(MOST_TIMED, max(1, round(rate * seconds))), now()
+        async with asyncio.TaskGroup() as sending:
+            for number in range(count):
+                await asyncio.sleep(begun + number / rate - now())
+                sending.create_task(send(number))
+        await self.drain(0)
+        return list(self._board.latencies[:count])
+
     async def fill(self, count: int) -> None:
         """Send at least that many jobs, whether or not anybody works."""
         goal = self._sent + count

@@ -36,12 +36,14 @@ class System:
 
 
 @asynccontextmanager
-async def woodpecker_system(directory: Path, *settings: str) -> AsyncIterator[System]:
+async def woodpecker_system(
+    directory: Path, *settings: str, http: str = ""
+) -> AsyncIterator[System]:
     """Run ``woodpecker up`` on a new store in ``directory``. Settings are ``VARIABLE=value``."""
     port = free_port()
     argv = ["env", *settings, *WOODPECKER, "up"]
     argv += ["--store", str(directory / "store")]
-    argv += ["--port", str(port), "--kafka", "off", "--http", f"{HOST}:{free_port()}"]
+    argv += ["--port", str(port), "--kafka", "off", "--http", http or f"{HOST}:{free_port()}"]
     async with serving(argv, port, directory / "woodpecker.log") as process:
         address = f"{HOST}:{port}"
         yield System(name="Woodpecker", kind="native:NativeQueue", address=address, pid=process.pid)

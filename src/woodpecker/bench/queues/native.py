@@ -30,7 +30,10 @@ class NativeQueue:
             async with channel.producer() as producer:
 
                 async def send(batches: Sequence[Sequence[bytes]]) -> None:
-                    await asyncio.gather(*map(producer.send_many, batches))
+                    if len(batches) == len(batches[0]) == 1:
+                        await producer.send(batches[0][0])
+                    else:
+                        await asyncio.gather(*map(producer.send_many, batches))
 
                 yield send
 
@@ -46,3 +49,18 @@ class NativeQueue:
                     await jobs.ack(messages)
                     await jobs.flush()
                     progress.finished(len(messages))
+
+
+class PlainQueue(NativeQueue):
+    """Its workers have the default settings, and do not wait for their acknowledgements."""
+
+    async def work(self, batch: int, progress: Progress) -> None:
+        """Take one job after another until the process is killed."""
+        async with connect(self.address) as client:
+            channel = await client.open_channel(self.name)
+            async with channel.subscribe(SUBSCRIPTION, shared=True) as jobs:
+                progress.ready()
+                async for message in jobs:
+                    progress.received([message.payload])
+                    await jobs.ack(message)
+                    progress.finished(1)

@@ -1,6 +1,6 @@
 """A Redis stream with a consumer group, and ``appendfsync always``.
 
-This is the fastest use of redis-py that we found: blocking connections, commands written in one
+``RedisQueue`` is the fastest use of redis-py that we found: blocking connections, commands written in one
 piece, and responses left as the parser returns them. Each process does nothing else, so blocking
 its event loop does no harm.
 """
@@ -69,3 +69,38 @@ class RedisQueue:
             ack = connection.pack_command("XACK", self.name, GROUP, *[one[0] for one in entries])
             connection.send_packed_command([b"".join([*ack, packed_read])])
             progress.finished(connection.read_response())
+
+
+@dataclass(frozen=True, slots=True)
+class AsyncRedisQueue:
+    """The same stream through the ordinary calls of ``redis.asyncio``. See ``Queue``."""
+
+    address: str
+    name: str
+
+    def _connect(self) -> Any:  # noqa: ANN401  the library is optional
+        host, _, port = self.address.rpartition(":")
+        library = client_library("redis.asyncio", "redis")
+        return library.Redis(host=host, port=int(port), protocol=2, socket_timeout=None)
+
+    @asynccontextmanager
+    async def producing(self) -> AsyncIterator[Send]:
+        """See ``Queue``."""
+        async with self._connect() as link:
+            await link.xgroup_create(self.name, GROUP, "0", mkstream=True)
+
+            async def send(batches: Sequence[Sequence[bytes]]) -> None:
+                for batch in batches:
+                    for payload in batch:
+                        await link.xadd(self.name, {"p": payload})
+
+            yield send
+
+    async def work(self, batch: int, progress: Progress) -> None:
+        """See ``Queue``."""
+        link, name = self._connect(), str(os.getpid())
+        progress.ready()
+        while True:
+            [(_, entries)] = await link.xreadgroup(GROUP, name, {self.name: ">"}, batch, block=0)
+            progress.received([fields[b"p"] for _, fields in entries])
+            progress.finished(await link.xack(self.name, GROUP, *[key for key, _ in entries]))
