@@ -106,7 +106,13 @@ _STORE = Decoder(StoreMarker)
 _TOKENS = Decoder(Tokens)
 _LAST_BACKUP = Decoder(LastBackup)
 _HEARTBEATS = Decoder(Heartbeats)
-_SNAPSHOTS = Decoder(tuple[Snapshot, ...])
+
+
+class _Snapshots(msgspec.Struct):
+    kept: tuple[Snapshot, ...]
+
+
+_SNAPSHOTS = Decoder(_Snapshots)
 
 
 def digest_of(data: Buffer) -> str:
@@ -272,12 +278,12 @@ def decode_heartbeats(data: Buffer, *, where: str = "heartbeats") -> Heartbeats:
 
 def encode_snapshots(value: Kept) -> bytes:
     """Encode a replica's list of snapshots, as the data of a cursor. Raises: nothing."""
-    return encode("snapshots", msgspec.to_builtins(value), MAX_CURSOR_DATA_BYTES)
+    return encode("snapshots", msgspec.to_builtins(_Snapshots(value)), MAX_CURSOR_DATA_BYTES)
 
 
 def decode_snapshots(data: Buffer, *, where: str = "snapshots") -> Kept:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    return _decode("snapshots", data, _SNAPSHOTS, MAX_CURSOR_DATA_BYTES, where)
+    return _decode("snapshots", data, _SNAPSHOTS, MAX_CURSOR_DATA_BYTES, where).kept
 
 
 def _decode(kind: str, data: Buffer, decoder: Decoder[T], limit_bytes: int, where: str) -> T:

@@ -48,6 +48,8 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "node": records.decode_node,
     "disk": records.decode_disk,
     "proof": records.decode_tokens,
+    "heartbeats": records.decode_heartbeats,
+    "snapshots": records.decode_snapshots,
     "needs": needs.decode_needs,
     "fork": forks.decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
