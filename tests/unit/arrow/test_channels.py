@@ -158,8 +158,9 @@ async def test_a_broken_stream_resumes_without_a_gap_or_a_repeat():
         async for found in channel.to_arrow():
             offsets += found["offset"].to_pylist()
             if lane._task is not None:
-                lane._task.cancel()
-                await asyncio.wait([lane._task])
+                broken, lane._task = lane._task, None
+                broken.cancel()
+                await asyncio.wait([broken])
                 lane._task = asyncio.create_task(lane._follow())
         assert offsets == list(range(80))
         async for _ in channel.to_arrow():

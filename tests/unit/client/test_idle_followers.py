@@ -12,6 +12,7 @@ from tests.unit.client.writing_kit import BucketWorld, World
 import woodpecker as wp
 from woodpecker.cli.cluster import audit
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.segments.base import SegmentRef
 from woodpecker.streaming.auth.audit import open_audit_log
 from woodpecker.streaming.core.access.events import Event, written
 from woodpecker.testing.virtual import on_virtual_time
@@ -57,6 +58,24 @@ async def test_an_idle_follower_is_cheap_and_sees_an_entry_within_its_pause(
             waiting = asyncio.ensure_future(anext(entries))
             await asyncio.sleep(60.37)
         await cancel_and_wait(waiting)
+
+
+@pytest.mark.parametrize("kind", [BucketWorld, World])
+@on_virtual_time
+async def test_a_follower_stays_cheap_after_a_takeover_has_died_halfway(kind):
+    world = await kind().create()
+    await writer_after(world, "writer open")
+    log = world.log(1)
+    manifest = await log._env.catalog.read(log.name)
+    ref = SegmentRef(log_id=manifest.log_id, segment=manifest.segments[-1], name=log.name)
+    await log._env.store_of(manifest, ref.segment).recover(ref, token="f" * 32)
+    async with log.read("latest", follow=True) as entries:
+        waiting = asyncio.ensure_future(anext(entries))
+        (dollars,) = await BucketWorld.dollars_a_month(world, 1)
+        assert dollars <= 1.5
+        async with await world.writer(0) as writer:
+            await writer.append(b"next")
+        assert (await waiting).payload == b"next"
 
 
 @on_virtual_time

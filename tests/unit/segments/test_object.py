@@ -19,6 +19,7 @@ from woodpecker.errors import (
     NotWritten,
     Unavailable,
 )
+from woodpecker.segments.base import Next
 from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.conformance.segment_log import TAKER, FakeLog, payloads_of, read
@@ -306,37 +307,34 @@ async def test_a_source_made_before_the_writer_began_finds_its_tail():
 
 @pytest.mark.parametrize("state", ["abandoned", "marked"])
 @on_virtual_time
-async def test_waiting_where_nothing_more_comes_does_not_spin(state: str):
+async def test_a_poll_tells_an_end_mark_from_nothing(state: str):
     """The writer is gone, or a taker-over has put its mark and crashed; the segment is still OPEN."""
     place = Place()
     store, _ = place.store()
     segment = await place.log.open(store)
     await segment.append(b"a")
-    other, faults = place.store()
+    other, _ = place.store()
     reader = (store if state == "abandoned" else other).source(place.log.ref())
     assert await reader.visible_end() == 1
     if state == "marked":
         place.mark(1)
     await segment.writer.abandon()
     assert await reader.visible_end() == 1
-    began = asyncio.get_running_loop().time()
-    await reader.wait_visible(1, 5_000)
-    assert asyncio.get_running_loop().time() - began == pytest.approx(5, abs=0.1)
-    assert len(faults.requests) < 30
+    assert reader.must_be_polled
+    assert await reader.poll() is (Next.END_MARK if state == "marked" else Next.NOTHING)
 
 
 @on_virtual_time
-async def test_another_process_polls_ever_more_rarely():
+async def test_a_poll_from_another_process_is_one_request():
     place = Place()
     store, _ = place.store()
     segment = await place.log.open(store)
     other, faults = place.store()
     source = other.source(place.log.ref())
-    waiting = asyncio.create_task(source.wait_visible(0, 600_000))
-    await asyncio.sleep(100)
-    assert 90 < len(faults.requests) < 130
+    assert await source.poll() is Next.NOTHING
     await segment.append(b"a")
-    await asyncio.wait_for(waiting, 2)
+    assert await source.poll() is Next.BLOCK
+    assert len(faults.requests) == 2
     assert payloads_of([b async for b in source.blocks(0)]) == [b"a"]
     await segment.finish()
 
