@@ -26,7 +26,7 @@ from woodpecker.bench.peers.base import client_library
 from woodpecker.bench.peers.kafka import make_topic
 from woodpecker.bench.processes import end_with_parent
 from woodpecker.errors import Unavailable
-from woodpecker.host.machine import now
+from woodpecker.host.machine import now, stolen_seconds
 from woodpecker.kafka.wire.frames import SIZE
 
 # In multiples of the plan's slice. Kafka's JVM is still compiling during the warm-up.
@@ -47,16 +47,26 @@ class Latencies:
 
     Attributes:
         sent_bytes: the payloads of all topics, including those of the warm-up.
+        stolen_cores: what the host withheld from a virtual machine, which lengthens every tail.
     """
 
     produce: list[float]
     versions: list[float]
     sent_bytes: int
+    stolen_cores: float
 
     @property
     def first_fifth(self) -> list[float]:
         """The latencies of the quiet topic in the first of the five minutes."""
         return self.produce[: max(1, len(self.produce) // 5)]
+
+
+def each_run(runs: Sequence[Latencies]) -> str:
+    """List the p99 of each run, and the cores that were stolen meanwhile."""
+    return ", ".join(
+        f"{median_ms([run.produce], 'p99_ms'):.1f} ms ({run.stolen_cores:.2f} cores stolen)"
+        for run in runs
+    )
 
 
 def median_ms(runs: Iterable[Sequence[float]], figure: str) -> float:
@@ -72,7 +82,7 @@ def first_minute_row(what: str, runs: Sequence[Latencies]) -> Found:
         goal=Goal(f"{what}, p99 against its first minute", 1.5, "x"),
         value=pair_ratio(whole, first),
         ours=f"{median(whole):.1f} ms",
-        limit=f"{median(first):.1f} ms",
+        limit=f"{median(first):.1f} ms; whole runs: {each_run(runs)}",
     )
 
 
@@ -85,6 +95,7 @@ async def probe_under_load(
     quiet = await asyncio.to_thread(make_topic, address, {**config})
     seconds, warm_up_s = (WARM_UP + MEASURED) * plan.seconds, WARM_UP * plan.seconds
     loop, context = asyncio.get_running_loop(), multiprocessing.get_context("spawn")
+    stolen_s = stolen_seconds()
     with ProcessPoolExecutor(3, context, end_with_parent) as pool:
         produce, versions, sent = await asyncio.gather(
             loop.run_in_executor(pool, _probe_topic, address, quiet, seconds),
@@ -95,6 +106,7 @@ async def probe_under_load(
         produce[int(warm_up_s * PROBE_RATE) :],
         versions[int(warm_up_s * VERSIONS_RATE) :],
         (sent + len(produce)) * SIZE_BYTES,
+        (stolen_seconds() - stolen_s) / seconds,
     )
 
 

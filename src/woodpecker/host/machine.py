@@ -52,6 +52,15 @@ def disk_bytes_of(pid: int) -> tuple[int, int]:
     return int(counts["write_bytes"]), int(counts["read_bytes"])
 
 
+def stolen_seconds() -> float:
+    """Return the CPU time that the host has withheld from this virtual machine, or 0."""
+    try:
+        fields = (_PROC / "stat").read_text().partition("\n")[0].split()
+    except OSError:
+        return 0.0
+    return int(fields[8]) / os.sysconf("SC_CLK_TCK")
+
+
 def usable_cores(root: Path = Path("/")) -> int:
     """Return how many cores this process may keep busy, given its affinity and its container."""
     cores = (

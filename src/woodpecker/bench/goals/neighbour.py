@@ -13,7 +13,13 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.peers.kafka import SYNCED
 from woodpecker.bench.peers.kafka_server import kafka_server
 from woodpecker.bench.peers.run import cache_directory
-from woodpecker.bench.quiet_topic import Latencies, first_minute_row, median_ms, probe_under_load
+from woodpecker.bench.quiet_topic import (
+    Latencies,
+    each_run,
+    first_minute_row,
+    median_ms,
+    probe_under_load,
+)
 from woodpecker.host.machine import disk_bytes_of
 
 MEGABYTES_S = 10
@@ -55,9 +61,5 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
 
 def _beside_kafka(goal: Goal, figure: str, ours: list[Latencies], kafka: list[Latencies]) -> Found:
     our_ms, kafka_ms = (median_ms((run.produce for run in runs), figure) for runs in (ours, kafka))
-    each = ", ".join(
-        f"{median_ms([one.produce], figure):.1f} against {median_ms([other.produce], figure):.1f}"
-        for one, other in zip(ours, kafka, strict=True)
-    )
-    limit = f"Kafka, synced: {kafka_ms:.1f} ms; the runs: {each}"
+    limit = f"Kafka, synced: {kafka_ms:.1f} ms" + (f"; {each_run(kafka)}" if goal is TAIL else "")
     return Found(goal=goal, value=our_ms / kafka_ms, ours=f"{our_ms:.1f} ms", limit=limit)
