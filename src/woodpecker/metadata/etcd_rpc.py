@@ -36,6 +36,7 @@ OPTIONS = (
     ("grpc.dns_min_time_between_resolutions_ms", 1000),  # a pod returns with a new address
     ("grpc.keepalive_time_ms", 10_000),  # etcd refuses less than 5 s
     ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 5_000),  # the same for newer versions of gRPC
     ("grpc.max_receive_message_length", -1),  # a page of large records
     ("grpc.max_send_message_length", -1),
 )

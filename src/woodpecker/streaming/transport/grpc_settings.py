@@ -41,6 +41,8 @@ class GrpcSettings:
         """Return gRPC's options for a client's channels."""
         return (
             *self._common(),
+            # Newer versions of gRPC take this instead of the keepalive's timeout, and default to 60 s.
+            ("grpc.http2.ping_timeout_ms", self.keepalive_timeout_ms),
             ("grpc.enable_retries", 0),  # the caller knows what may be sent again
             ("grpc.enable_http_proxy", 0),
             ("grpc.use_local_subchannel_pool", 1),  # connections are this dialer's alone

@@ -14,6 +14,10 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.transport import grpc_client
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
+from woodpecker.streaming.transport.grpc_server import GrpcServer
+from woodpecker.streaming.transport.grpc_settings import GrpcSettings
+from woodpecker.testing.conformance.stream_transport import Service
+from woodpecker.testing.servers.relay import Relay, listen_on
 
 ADD = requests.AddPchannels(count=1)
 
@@ -125,3 +129,28 @@ async def test_closing_waits_until_grpc_has_stopped_watching(silent, dialer, mon
     await cancel_and_wait(call)
     await dialer.close()
     assert grpc.ChannelConnectivity.CONNECTING in ended
+
+
+async def test_a_stream_to_a_frozen_server_ends_when_a_ping_gets_no_answer() -> None:
+    async def answer_once(stream):
+        await stream.send(frames.Closed())
+        await asyncio.Event().wait()
+
+    settings = GrpcSettings(keepalive_ms=500, keepalive_timeout_ms=1_000)
+    server = GrpcServer("127.0.0.1:0", SystemRuntime())
+    dialer = GrpcDialer(SystemRuntime(), settings=settings)
+    target = "127.0.0.1", int(server.address.rpartition(":")[2])
+    try:
+        await server.start(Service(work=answer_once).all)
+        async with Relay(target, listener=listen_on("127.0.0.1")) as relay:
+            stream = dialer.endpoint(f"127.0.0.1:{relay.port}").consume()
+            assert await stream.receive() == frames.Closed()
+            relay.to_server.stall()
+            relay.to_client.stall()
+            # gRPC's own limit is a minute.
+            async with asyncio.timeout(30):
+                with pytest.raises(Refused):
+                    await stream.receive()
+    finally:
+        await dialer.close()
+        await server.close()
