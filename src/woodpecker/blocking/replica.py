@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import IO, TypeVar
 
@@ -18,6 +19,9 @@ from woodpecker.runtime.threads import Threads
 
 T = TypeVar("T")
 
+# A call that a thread hands to the event loop runs in a copy of that thread's context.
+_running = ContextVar["FunctionsInThread | None"]("the replica that owns this thread", default=None)
+
 
 class FunctionsInThread(replica.StateFunctions):
     """Keeps slow functions from delaying the client's appends and heartbeats."""
@@ -27,6 +31,10 @@ class FunctionsInThread(replica.StateFunctions):
         # One thread keeps the calls in order, even if the caller of one has been interrupted.
         self._thread = Threads("woodpecker-replica", 1)
         self._is_stopped = False
+
+    @property
+    def is_caller(self) -> bool:
+        return _running.get() is self
 
     async def apply_all(self, batch: Batch) -> None:
         try:
@@ -39,13 +47,18 @@ class FunctionsInThread(replica.StateFunctions):
 
     async def use_file(self, function: UseFile, file: IO[bytes]) -> None:
         try:
-            await self._thread.run(partial(_call, function, file))
+            await self._thread.run(partial(self._use_file, function, file))
         except asyncio.CancelledError:
             # The file must stay open until the function has returned.
             await self._thread.run(lambda: None)
             raise
 
+    def _use_file(self, function: UseFile, file: IO[bytes]) -> None:
+        _running.set(self)
+        _call(function, file)
+
     def _apply_all(self, batch: Batch) -> None:
+        _running.set(self)
         for entry in batch:
             if self._is_stopped:
                 return

@@ -43,17 +43,30 @@ class StateFunctions:
         if save is not None and load is None:
             raise InvalidRequest("save= needs load=, because a snapshot replaces trimmed entries")
         self.apply, self.save, self.load = apply, save, load
+        self._task: asyncio.Task[object] | None = None
+
+    @property
+    def is_caller(self) -> bool:
+        """Whether the running code was called by one of the functions."""
+        return self._task is asyncio.current_task()
+
+    async def _wait(self, result: Awaitable[object]) -> None:
+        self._task = asyncio.current_task()
+        try:
+            await result
+        finally:
+            self._task = None
 
     async def apply_all(self, batch: Batch) -> None:
         """Apply the entries of a batch in order."""
         for entry in batch:
             if (result := self.apply(entry)) is not None and inspect.isawaitable(result):
-                await result
+                await self._wait(result)
 
     async def use_file(self, function: UseFile, file: IO[bytes]) -> None:
         """Call ``save`` or ``load``."""
         if inspect.isawaitable(result := function(file)):
-            await result
+            await self._wait(result)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -153,6 +166,7 @@ class Replica:
         self._check()
         if self._next_seq > seq:
             return
+        self._check_caller("wait_for")
         async with asyncio.timeout(timeout_s):
             with suppress(TimeoutError):
                 async with asyncio.timeout(HURRY_AFTER_S):
@@ -173,6 +187,7 @@ class Replica:
             Unavailable: The store was unreachable for a minute.
         """
         self._check()
+        self._check_caller("catch_up")
         async with asyncio.timeout(timeout_s):
             if tail := await reader.tail(self._env, self._log, self._log_id):
                 await self.wait_for(tail - 1)
@@ -180,22 +195,25 @@ class Replica:
     async def snapshot(self) -> int:
         """Save the state, and remove the entries and snapshots that are no longer needed.
 
-        No entry is applied while ``save`` runs. Nothing is saved if a snapshot that is as new exists
+        No entry is applied while ``save`` runs. Nothing is saved if an intact snapshot is as new
         already. If the call fails or is cancelled, the earlier snapshots stay valid and the replica
         stays usable.
 
         Returns:
             The ``next_seq`` of the newest snapshot.
         Raises:
-            InvalidRequest: There is no ``save``, or the client is read-only.
+            InvalidRequest: There is no ``save``, the client is read-only, or one of the replica's
+                own functions made the call.
             Unavailable, OutcomeUnknown: The store did not answer. It is safe to repeat the call.
         """
         self._check()
+        self._check_caller("snapshot")
         self._check_can_save()
         return await self._snapshot(least_entries=1)
 
     async def close(self) -> None:
         """Finish an automatic snapshot that has begun, and stop. A second call has no effect."""
+        self._check_caller("close")
         try:
             if self._saving is not None:
                 await asyncio.gather(self._saving, return_exceptions=True)
@@ -311,6 +329,13 @@ class Replica:
         if self._is_closed or self._env.is_closed:
             raise Closed(f"log {self._log!r}: this replica is closed; open a new one")
 
+    def _check_caller(self, method: str) -> None:
+        if self._functions.is_caller:
+            raise InvalidRequest(
+                f"log {self._log!r}: {method}() waits for the replica's own function that has "
+                "called it: call it from another task or thread, and do not wait for that here"
+            )
+
     # --- saving ---
 
     def _why_no_saving(self) -> str | None:
@@ -345,13 +370,18 @@ class Replica:
         async with self._saving_lock:
             # Another replica may have saved one meanwhile.
             kept = await self._snapshots.kept()
-            if self._next_seq - (kept[0].seq if kept else 0) >= least_entries:
-                await self._save()
+            newest = kept[0] if kept else None
+            is_due = self._next_seq - (newest.seq if newest else 0) >= least_entries
+            # The log is about to be trimmed to the newest one, or the caller is going to rely on it.
+            is_needed = is_due or least_entries == 1
+            is_damaged = is_needed and newest and await self._snapshots.is_damaged(newest)
+            if is_due or is_damaged:
+                await self._save(newest if is_damaged else None)
             kept = await self._snapshots.clean_up()
             self._saved_seq = kept[0].seq if kept else 0
             return self._saved_seq
 
-    async def _save(self) -> None:
+    async def _save(self, damaged: snapshots.Snapshot | None) -> None:
         assert self._functions.save is not None
         file = SnapshotFile()
         try:
@@ -360,6 +390,6 @@ class Replica:
                     raise Closed(f"log {self._log!r}: this replica has stopped; open a new one")
                 seq = self._next_seq
                 await self._functions.use_file(self._functions.save, file)
-            await self._snapshots.store(seq, file, self._options.keep_snapshots)
+            await self._snapshots.store(seq, file, self._options.keep_snapshots, damaged)
         finally:
             file.discard()

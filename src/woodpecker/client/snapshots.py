@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from tempfile import SpooledTemporaryFile
@@ -20,6 +21,7 @@ from woodpecker.core.service_logs import check_free
 from woodpecker.core.snapshots import Kept, Snapshot
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange
 from woodpecker.runtime.waves import together
+from woodpecker.storage.base import Buffer
 
 PART_BYTES = 8 << 20
 PARTS_AT_ONCE = 4
@@ -73,7 +75,17 @@ class SnapshotStore:
             self._log_id, self._cursor, lambda found: empty if found is None else None
         )
 
-    async def store(self, seq: int, file: SnapshotFile, keep: int) -> None:
+    async def is_damaged(self, snapshot: Snapshot) -> bool:
+        """Read a snapshot, and return whether a part is missing or wrong."""
+        try:
+            await self._read_parts(snapshot, lambda _: None)
+        except Corrupt:
+            return True
+        return False
+
+    async def store(
+        self, seq: int, file: SnapshotFile, keep: int, damaged: Snapshot | None
+    ) -> None:
         """Upload a snapshot, and list it unless somebody has listed one as new meanwhile [C252]."""
         new = await self._upload(seq, file)
         losses = (await self._manifest()).losses
@@ -81,7 +93,7 @@ class SnapshotStore:
         def decide(found: records.Cursor | None) -> records.Cursor | None:
             stored = self._listed_in(found)
             valid = snapshots.still_valid(stored, losses)
-            kept = snapshots.listed(valid, new, keep)
+            kept = snapshots.listed(valid, new, keep, damaged)
             if kept is None or not snapshots.still_valid((new,), losses):
                 return None
             found = found or records.Cursor(position=0)
@@ -163,20 +175,23 @@ class SnapshotStore:
         return None
 
     async def _download(self, snapshot: Snapshot, file: SnapshotFile) -> None:
-        names, digest = snapshots.part_names(self._name, snapshot), Checksum()
-        where = f"log {self._log!r}: the snapshot of replica {self._name!r} at seq {snapshot.seq}"
         file.seek(0)
         file.truncate()
+        await self._read_parts(snapshot, file.write)
+        file.seek(0)
+
+    async def _read_parts(self, snapshot: Snapshot, take: Callable[[Buffer], object]) -> None:
+        names, digest = snapshots.part_names(self._name, snapshot), Checksum()
+        where = f"log {self._log!r}: the snapshot of replica {self._name!r} at seq {snapshot.seq}"
         try:
             for first in range(0, len(names), PARTS_AT_ONCE):
                 for data in await together(self._objects.get, names[first : first + PARTS_AT_ONCE]):
                     digest.update(data)
-                    file.write(data)
+                    take(data)
         except NotFound as error:
             raise Corrupt(f"{where} lacks a part", where=where) from error
         if digest.hex != snapshot.digest:
             raise Corrupt(f"{where} fails its checksum", where=where)
-        file.seek(0)
 
     def _warn_of(self, damage: Corrupt | None) -> None:
         if damage is not None:

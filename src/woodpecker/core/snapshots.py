@@ -4,9 +4,10 @@ A snapshot's parts are objects of the log, under a name that no other attempt us
 the kept snapshots, and its position holds back retention and the trims of other replicas.
 
 [C252] A snapshot is listed only after all its parts are stored, and only if it is newer than every
-listed one. The log is trimmed only afterwards, and no further than the oldest listed snapshot.
+listed one or replaces a damaged one of the same seq. The log is trimmed only afterwards, and no
+further than the oldest listed snapshot.
 
-[C253] Parts are deleted only if their snapshot is not listed and not newer than the newest listed
+[C253] Parts are deleted only if their snapshot is not listed and is older than the newest listed
 one, because then it can never be listed. A slow saver therefore never lists a snapshot whose parts
 another one has deleted. Whoever deletes checks for a hold first [L33].
 """
@@ -67,14 +68,17 @@ def still_valid(kept: Kept, losses: Sequence[Loss]) -> Kept:
     )
 
 
-def is_newer(kept: Kept, seq: int) -> bool:
-    """Whether a snapshot at ``seq`` may still be listed."""
-    return not kept or seq > kept[0].seq
+def is_outdated(kept: Kept, seq: int) -> bool:
+    """Whether a snapshot at ``seq`` can never be listed any more."""
+    return bool(kept) and seq < kept[0].seq
 
 
-def listed(kept: Kept, new: Snapshot, keep: int) -> Kept | None:
-    """Return the list with a new snapshot, or None if that comes too late."""
-    return (new, *kept)[:keep] if is_newer(kept, new.seq) else None
+def listed(kept: Kept, new: Snapshot, keep: int, damaged: Snapshot | None = None) -> Kept | None:
+    """Return the list with a new snapshot and without a damaged one, or None if it is too late."""
+    intact = tuple(one for one in kept if one != damaged)
+    if is_outdated(kept, new.seq) or (intact and intact[0].seq == new.seq):
+        return None
+    return (new, *intact)[:keep]
 
 
 def needed_from(kept: Kept, keep: int, before: int) -> int:
@@ -88,7 +92,7 @@ def needed_from(kept: Kept, keep: int, before: int) -> int:
 def is_garbage(kept: Kept, replica: str, name: str) -> bool:
     """Whether an object may be deleted, given a list that was read at any earlier time."""
     found = _PART.match(name.removeprefix(prefix_of(replica)))
-    if found is None or is_newer(kept, int(found[1])):
+    if found is None or not is_outdated(kept, int(found[1])):
         return False
     return all(snapshot.token != found[2] for snapshot in kept)
 

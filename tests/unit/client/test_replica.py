@@ -11,8 +11,10 @@ import pytest
 from tests.tiers import seeds
 from tests.unit.cli.kit import Cli
 from tests.unit.client.writing_kit import NAME, BucketWorld
+from typer.testing import CliRunner
 
 import woodpecker as wp
+from woodpecker.cli.main import app
 from woodpecker.client import export, snapshots
 from woodpecker.client.deletion import delete_log
 from woodpecker.client.holds import holding
@@ -197,6 +199,77 @@ async def test_an_older_snapshot_stands_in_for_a_damaged_one(is_missing, caplog)
     with pytest.raises(wp.Corrupt, match="restore a backup"):
         await state.of(log)
     assert state.loads == 0
+
+
+@pytest.mark.parametrize("more", [0, 10])
+@pytest.mark.parametrize("is_missing", [False, True])
+@on_virtual_time
+async def test_a_running_replica_replaces_a_damaged_snapshot(is_missing, more):
+    world = await BucketWorld().create()
+    log = world.log()
+    await with_snapshots(log, 3)
+
+    async def damage_the_newest():
+        for one in await log.objects.list():
+            if int(one.name.rpartition("/")[2][:20]) == replica.next_seq:
+                await log.objects.delete(one.name)
+                if not is_missing:
+                    world.bucket.put(keys.caller_object(log.log_id, one.name), b"[]", 0)
+
+    async with Numbers().of(log) as replica:
+        await damage_the_newest()
+        if more:
+            await write(log, more, replica)
+        assert await replica.snapshot() == 30 + more
+        assert await log.earliest() == 20
+        file = snapshots.SnapshotFile()
+        assert await replica._snapshots.fetch(file, 0) == 30 + more
+        file.discard()
+        # The intact one from before the damage still stands in.
+        await damage_the_newest()
+    assert await recovered(log) == 30 + more
+
+
+@pytest.mark.parametrize("method", ["snapshot", "catch_up", "close"])
+@on_virtual_time
+async def test_apply_cannot_wait_for_its_own_replica(method):
+    log, state = (await BucketWorld().create()).log(), Numbers()
+    replica = await log.replica(
+        lambda _: getattr(replica, method)(), save=state.save, load=state.load
+    )
+    with pytest.raises(wp.InvalidRequest, match="own function"):
+        await write(log, 1, replica)
+    await replica.close()
+
+
+def test_apply_in_a_thread_cannot_wait_for_its_own_replica():
+    with wp.blocking.connect("memory://") as client:
+        log = client.create_log("orders")
+        with (
+            log.replica(lambda _: replica.catch_up()) as replica,
+            log.open_writer() as writer,
+            pytest.raises(wp.InvalidRequest, match="own function"),
+        ):
+            replica.wait_for(writer.append(b"0"), timeout_s=30)
+
+
+def test_the_command_deletes_a_replicas_cursor_only_by_force_and_with_its_snapshots(tmp_path):
+    async def stored(count):
+        async with wp.connect(tmp_path / "store") as client:
+            log = await client.create_log("orders", exist_ok=True)
+            if count:
+                await with_snapshots(log, count)
+            return await stored_seqs(log), len(await log.cursors())
+
+    def delete(*flags):
+        words = ["cursor", "delete", "orders", "woodpecker.snapshots.state", *flags]
+        return CliRunner().invoke(app, ["--store", str(tmp_path / "store"), *words])
+
+    assert asyncio.run(stored(2)) == ([10, 20], 1)
+    assert "--force" in delete().output
+    assert asyncio.run(stored(0)) == ([10, 20], 1)
+    assert delete("--force").exit_code == 0
+    assert asyncio.run(stored(0)) == ([], 0)
 
 
 @on_virtual_time
@@ -490,6 +563,10 @@ def test_standbys_with_replicas_lose_nothing_among_kills_pauses_and_failing_requ
                 running.append(start())
             before = len(acknowledged)
             await sim.sleep(20)
+            # A slow request can hold up the writer's replica for half a minute.
+            async with asyncio.timeout(120):
+                while len(acknowledged) == before:
+                    await sim.sleep(1)
             for process in running:
                 process.kill()
             assert len(set(acknowledged)) == len(acknowledged) > before

@@ -11,7 +11,7 @@ from woodpecker.cli.common.output import print_facts, print_json, print_table, w
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.log.logs import Name
 from woodpecker.core.service_logs import check_free
-from woodpecker.errors import NotFound
+from woodpecker.errors import InvalidRequest, NotFound
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
@@ -98,13 +98,33 @@ def commit(
     session.with_client(work)
 
 
-def delete(ctx: typer.Context, name: Name, cursor: CursorName) -> None:
+def delete(
+    ctx: typer.Context,
+    name: Name,
+    cursor: CursorName,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Delete a replica's cursor, together with its snapshots."),
+    ] = False,
+) -> None:
     """Delete a cursor, so that it no longer holds back trimming."""
     session: Session = ctx.obj
 
     async def work(client: Client) -> None:
+        from woodpecker.core import snapshots
+
         await _check_free(client, name)
-        await (await _find(client, await client.open_log(name), cursor)).delete()
+        log, replica = await client.open_log(name), cursor.removeprefix(snapshots.CURSOR_PREFIX)
+        found = await _find(client, log, cursor)
+        if replica != cursor and not force:
+            raise InvalidRequest(
+                f"cursor {cursor} lists the snapshots of replica {replica!r}, which may be the only "
+                "copy of the trimmed entries' state: add --force to delete them too"
+            )
+        await found.delete()
+        if replica != cursor:
+            parts = await log.objects.list(snapshots.prefix_of(replica))
+            await log.objects.delete(*(one.name for one in parts))
         session.report(
             {"cursor": cursor, "deleted": True}, f"deleted cursor {cursor} of log {name}"
         )

@@ -6,7 +6,7 @@ A saver may stop for good after any step, so a replica must be able to start in 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -43,6 +43,7 @@ class SnapshotsModel(Model[State]):
 
     seqs: tuple[int, ...] = (1, 2, 2)
     keep: int = 1
+    finds_damage: bool = False  # each saver takes the newest snapshot for damaged
     steps: tuple[str, ...] = (UPLOAD, LIST, READ, TRIM, DELETE)
     listed: Callable[..., Kept | None] = snapshots.listed
     needed_from: Callable[..., int] = snapshots.needed_from
@@ -79,7 +80,8 @@ class SnapshotsModel(Model[State]):
     def _after(self, step: str, state: State, saver: Saver, own: Snapshot) -> State:
         if step == UPLOAD:
             return state._replace(objects=state.objects.union(snapshots.part_names(NAME, own)))
-        if step == LIST and (kept := self.listed(state.kept, own, self.keep)) is not None:
+        damaged = state.kept[0] if self.finds_damage and state.kept else None
+        if step == LIST and (kept := self.listed(state.kept, own, self.keep, damaged)) is not None:
             position = self.needed_from(kept, self.keep, state.position)
             return state._replace(kept=kept, position=position)
         if step == TRIM:
@@ -94,6 +96,11 @@ def _is_unlisted(kept: Kept, replica: str, name: str) -> bool:
     return all(name not in snapshots.part_names(replica, one) for one in kept)
 
 
+def _is_not_newer(kept: Kept, replica: str, name: str) -> bool:
+    ahead = tuple(replace(one, seq=one.seq + 1) for one in kept)
+    return snapshots.is_garbage(ahead, replica, name)
+
+
 def _mutant(name: str, **changes: Any) -> cases.Mutant:
     return cases.Mutant(name=name, make=partial(SnapshotsModel, **changes))
 
@@ -106,10 +113,15 @@ SNAPSHOTS = cases.Part(
             name="three savers keep two snapshots",
             make=partial(SnapshotsModel, seqs=(1, 2, 3), keep=2),
         ),
+        cases.World(
+            name="three savers replace damaged snapshots",
+            make=partial(SnapshotsModel, finds_damage=True),
+        ),
     ),
     mutants=(
+        _mutant("a part of the newest seq is garbage", is_garbage=_is_not_newer, finds_damage=True),
         _mutant("a snapshot is listed before it is stored", steps=(LIST, UPLOAD, READ, TRIM)),
-        _mutant("the last saver wins", listed=lambda kept, new, keep: (new, *kept)[:keep]),
+        _mutant("the last saver wins", listed=lambda kept, new, keep, _: (new, *kept)[:keep]),
         _mutant("every unlisted part is garbage", is_garbage=_is_unlisted),
         _mutant("the trim goes to the newest", needed_from=lambda kept, *_: kept[0].seq, keep=2),
     ),
