@@ -6,6 +6,7 @@ import json
 import os
 import sys
 
+import pytest
 from tests.processes import SRC, clean_env, running
 
 WORKER = "tests.integration.programs.process_worker"
@@ -56,3 +57,12 @@ def test_nothing_outlives_a_killed_worker(tmp_path):
         wait_for_line(process, "asleep")
         process.kill()
         assert process.communicate(timeout=60)[0] == ""
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no SIGTERM for a handler")
+def test_a_stop_ends_a_process_that_hangs_while_it_imports_the_program(tmp_path):
+    (tmp_path / "hang-at-import").touch()
+    with start(tmp_path, "good", processes=1) as process:
+        wait_for_line(process, "importing")
+        process.terminate()
+        assert finish(process) == ([["stopping"]], {"dead": {}, "left": 1})

@@ -85,6 +85,10 @@ def stop_when_done(channel, jobs):
         time.sleep(0.02)
 
 
+if __name__ == "__mp_main__" and Path("hang-at-import").exists():
+    print("importing", flush=True)
+    time.sleep(90)
+
 if __name__ == "__main__":
     # A shell makes the programs that it runs in the background ignore Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)

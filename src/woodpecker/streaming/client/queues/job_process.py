@@ -8,6 +8,7 @@ begins, and with None or a ``Report`` when it has ended.
 from __future__ import annotations
 
 import asyncio
+import logging
 import multiprocessing
 import pickle
 import signal
@@ -17,6 +18,7 @@ import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import count
 from multiprocessing import util
 from multiprocessing.connection import Connection
 from typing import NamedTuple, TypeVar
@@ -38,12 +40,15 @@ NAME = "woodpecker-job"
 EXIT_S = 5.0  # how long an idle process may take to exit
 # The pipe does not close when a process dies whose own children have inherited it.
 POLL_S = 0.5
+SLOW_START_POLLS = 60
 HOW_TO_DEFINE = (
     "define it at the top level of a module or script, and start the worker under "
     '`if __name__ == "__main__":`'
 )
 
 T = TypeVar("T")
+
+_log = logging.getLogger("woodpecker.streaming")
 
 # Starting a process reaps all others that have ended, and only one thread can get an exit code.
 _reaping = threading.Lock()
@@ -126,7 +131,10 @@ class _Child:
 class JobProcess:
     """Runs jobs in a child process, and replaces it when it has ended. For one task."""
 
-    def __init__(self, function: bytes, timeout_s: float | None) -> None:
+    def __init__(
+        self, function: bytes, timeout_s: float | None, is_stopped: Callable[[], bool]
+    ) -> None:
+        self._is_stopped = is_stopped
         self._function = function
         self._timeout_s = timeout_s
         self._thread = ThreadPoolExecutor(1, NAME)
@@ -134,9 +142,27 @@ class JobProcess:
         self._is_killed = False
 
     async def start(self) -> None:
-        """Make sure that a process has loaded the function. Raises: InvalidRequest, Unavailable."""
-        if self._child is None:
-            await self._in_thread(self._start)
+        """Make sure that a process has loaded the function. A stop of the worker ends the wait.
+
+        Raises: InvalidRequest, Unavailable.
+        """
+        if self._child is not None:
+            return None
+        starting = asyncio.get_running_loop().run_in_executor(self._thread, self._start)
+        try:
+            for polls in count(1):
+                with suppress(TimeoutError):
+                    return await asyncio.wait_for(asyncio.shield(starting), POLL_S)
+                if self._is_stopped():
+                    self._kill()
+                elif polls % SLOW_START_POLLS == 0:
+                    _log.warning(
+                        "a process for jobs has been importing the program for %d s: move what "
+                        'waits at import time under `if __name__ == "__main__":`',
+                        polls * POLL_S,
+                    )
+        finally:
+            starting.cancel()
 
     async def run(self, message: SharedMessage) -> Failure:
         """Run one job, and return why it has failed. Raises: as ``start``."""
@@ -198,7 +224,7 @@ class JobProcess:
         try:
             report = child.ask(self._function)
         except (EOFError, OSError):
-            report = Report(f"it {self._end_child()}")
+            report = Report(f"it {self._end_child()}; see its traceback on standard error")
         if report is not None:
             raise InvalidRequest(
                 f"a new process cannot load the job's function ({report.reason}): {HOW_TO_DEFINE}"

@@ -292,7 +292,8 @@ async def _run_in_processes(runner: Runner, plan: Plan, count: int) -> None:
     function = job_process.pickled_job(plan.function)
 
     async def work(_: int) -> None:
-        process, message, is_idle = job_process.JobProcess(function, plan.timeout_s), None, False
+        process = job_process.JobProcess(function, plan.timeout_s, lambda: runner.jobs.is_stopped)
+        message, is_idle = None, False
         try:
             # The process starts first, so that a function that cannot be loaded costs no delivery.
             while await _has_started(runner, process.start) and (message := await runner.next()):
