@@ -20,7 +20,7 @@ FOUND_BY_SEED = {
     "kafka_compaction_keeps_the_oldest": 1,
     "kafka_never_sweeps": 8,
     "kafka_parent_deletes_shared_objects": 7,
-    "kafka_parent_trims_for_itself_alone": 27,
+    "kafka_parent_trims_for_itself_alone": 57,
 }
 
 

@@ -46,7 +46,7 @@ FOUND_BY_SEED = {
     "repeat_written_again": 25,
     "ack_before_sync": 1,
     "fenced_node_takes_blocks": 10,
-    "forgets_dropped_segments": 63,
+    "forgets_dropped_segments": 64,
     "reader_past_the_lac": 94,
     "lac_of_one_disk": 1,
     "end_by_a_minority": 277,

@@ -26,7 +26,7 @@ def test_the_same_seed_is_the_same_run() -> None:
 
 
 FOUND_BY_SEED = {
-    "stream_acks_when_sequenced": 1,
+    "stream_acks_when_sequenced": 2,
     "stream_client_takes_cut_for_unwritten": 8,
     "stream_writes_into_what_is_deleted": 6,
     "stream_migrates_no_subscription": 4,
