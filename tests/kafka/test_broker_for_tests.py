@@ -211,3 +211,14 @@ async def test_a_standalone_that_cannot_start_leaves_nothing_behind(broker):
             _ = service.bootstrap_servers
         async with wp.streaming.Standalone(store, kafka_port=0) as service:
             assert service.bootstrap_servers.startswith("127.0.0.1:")
+
+
+def test_arguments_of_the_wrong_type_are_refused_by_name():
+    with KafkaBroker() as broker:
+        for call, name in (
+            (lambda: broker.create_topic("t", config=["a"]), "config="),
+            (lambda: broker.records("t", at_least="1"), "at_least="),
+            (lambda: broker.records(None), "None"),
+        ):
+            with pytest.raises(wp.InvalidRequest, match=name):
+                call()

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -34,10 +35,12 @@ from woodpecker.core.ids import Kind, State, check_name
 from woodpecker.core.manifest import Anchor, End, Manifest, Options, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.core.retention import fold_due, spill_due
+from woodpecker.core.service_logs import may_be_used
 from woodpecker.core.transitions import apply
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.local_paths import local_path
 from woodpecker.metadata.history import History
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
 
@@ -46,6 +49,8 @@ READ_BYTES = 4 << 20
 LISTING_TIMEOUT_MS = 120_000
 
 T = TypeVar("T")
+
+_log = logging.getLogger("woodpecker")
 
 
 async def import_log(
@@ -89,7 +94,21 @@ async def import_frames(
         with contextlib.suppress(WoodpeckerError):
             await delete_log(env, name, force=True, log_id=log_id)
         raise
+    await _warn_without_nodes(env, new)
     return plan.report
+
+
+async def _warn_without_nodes(env: Environment, manifest: Manifest) -> None:
+    # A restore chooses the mode of a service's logs itself.
+    if manifest.options.mode is not Kind.QUORUM or may_be_used(manifest.name):
+        return
+    with contextlib.suppress(WoodpeckerError):
+        if not await NodeRecords(env.catalog.store, env.runtime).all():
+            _log.warning(
+                "log %r is in mode quorum, and this store has no LogStore nodes to write to: start "
+                "them, or run `woodpecker log alter %s --mode %s`",
+                manifest.name, manifest.name, env.places.default_kind,
+            )  # fmt: skip
 
 
 def _fitting(env: Environment, options: Options) -> Options:

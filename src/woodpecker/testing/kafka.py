@@ -117,6 +117,8 @@ class KafkaBroker:
             raise InvalidRequest(f"{name!r}: {NAME_RULE}")
         if type(partitions) is not int or partitions < 1:
             raise InvalidRequest(f"partitions={partitions!r}: give a number of 1 or more")
+        if not isinstance(config, Mapping | None):
+            raise InvalidRequest(f"config={config!r}: give a dict of settings by name")
         settings = {key: str(value) for key, value in (config or {}).items()}
         self._call(lambda broker: broker.create_topic(name, partitions, settings))
 
@@ -134,6 +136,10 @@ class KafkaBroker:
             NotFound: The topic does not exist, and ``at_least`` is 0.
             TimeoutError: Fewer than ``at_least`` records arrived in time.
         """
+        if not isinstance(topic, str):
+            raise InvalidRequest(f"{topic!r}: {NAME_RULE}")
+        if type(at_least) is not int:
+            raise InvalidRequest(f"at_least={at_least!r}: give a number of records")
         _check_seconds("timeout_s", timeout_s)
         return self._call(lambda broker: broker.records(topic, at_least, timeout_s))
 
@@ -149,7 +155,7 @@ class KafkaBroker:
         self._call(_Broker.drop_connections)
 
     def delay_responses(self, seconds: float) -> None:
-        """Hold back each response from now on for this long. Pass 0 to end the delay.
+        """Hold back each response from now on for this long. With 0, later ones are not delayed.
 
         Requests are still carried out at once, so a client can time out on a write that succeeded.
         """
@@ -236,6 +242,8 @@ class _Broker:
         async with self._turn:
             with _as_woodpecker_error():
                 topic_settings.check(settings)
+                if await self._context.topics.find([name]):
+                    raise AlreadyExists(f"topic {name!r} exists already: choose another name")
                 await self._context.topics.create(name, partitions, settings)
 
     async def records(self, topic: str, at_least: int, timeout_s: float) -> list[KafkaRecord]:

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from tests.unit.client.background_kit import NAME, World, create, entries, fill, payload
 
+import woodpecker as wp
 from woodpecker.client.background import BackgroundWorker
 from woodpecker.client.entry import Entry
 from woodpecker.client.export import export_log
@@ -201,3 +202,11 @@ async def test_refusals(tmp_path: Path) -> None:
     with pytest.raises(NotFound):
         await export_log(world.env(), "nobody", log.log_id, path)
     assert len(await entries(world.env(), log)) == 4
+
+
+async def test_importing_a_quorum_log_into_a_store_without_nodes_says_what_to_do(tmp_path, caplog):
+    async with wp.connect(tmp_path / "store") as client:
+        log = await client.create_log("orders", mode="quorum")
+        await log.export(str(tmp_path / "orders.wpx"))
+        await client.import_log("copy", str(tmp_path / "orders.wpx"))
+    assert "woodpecker log alter copy --mode" in caplog.text

@@ -179,7 +179,7 @@ class ObjectSegmentWriter:
     def _fenced(self, number: int, proven: int | None) -> Fenced:
         outcome = "not_written" if proven is not None and number >= proven else "unknown"
         return Fenced(
-            f"{self._where()}: another writer took the log over; open a new writer to continue",
+            f"{self._where()}: another writer took the log over; stop, or open a new writer, with standby=True to leave that one in place",
             outcome=outcome,  # type: ignore[arg-type]
         )
 

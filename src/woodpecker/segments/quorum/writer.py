@@ -261,7 +261,7 @@ class QuorumSegmentWriter:
         self._wake()
 
     def _fail(self, effect: rules.Fail) -> None:
-        fenced = f"{self._where()}: another writer took the log over; open a new writer to continue"
+        fenced = f"{self._where()}: another writer took the log over; stop, or open a new writer, with standby=True to leave that one in place"
         why = f"{self._where()}: {self._why}"
         if self._ended is None:
             self._ended = (

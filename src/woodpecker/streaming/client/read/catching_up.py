@@ -29,7 +29,9 @@ async def catch_up(
     if timeout_s is None:
         timeout_s = layout.timeout_s
     elif type(timeout_s) not in (int, float) or not 0 < timeout_s <= TIMEOUT_MAX_S:
-        raise InvalidRequest(f"timeout_s={timeout_s!r}: give seconds, up to {TIMEOUT_MAX_S:,}")
+        raise InvalidRequest(
+            f"timeout_s={timeout_s!r}: give more than 0 and at most {TIMEOUT_MAX_S:,} seconds"
+        )
     if point is not None and not isinstance(point, Position):
         raise InvalidRequest(f"point={point!r}: give a read point, or position.after()")
     waits_for = "no leader has given a read point"
