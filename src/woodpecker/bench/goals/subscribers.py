@@ -12,7 +12,6 @@ from woodpecker.bench.distant.model import run_model
 from woodpecker.bench.distant.subscribers import SubscribedLoad, subscribed_cost
 from woodpecker.bench.goals.table import Found, Goal
 from woodpecker.bench.pairs import Plan
-from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
 
 ONE_CHANNEL = Goal("the bill with 100 subscribers of one channel, 1/s (model)", 1.25, "x")
 BURSTS = Goal("the same with a channel each, all sent to at once", 1.25, "x")
@@ -24,7 +23,7 @@ FACTOR = 75
 
 
 async def measure(_base: str, plan: Plan, say: Say) -> list[Found]:
-    """Run each load with and without subscribers, and at the level that stores them in cursors."""
+    """Run each load with and without subscribers."""
     spread = SubscribedLoad(
         channels=SUBSCRIBERS, subscribers=SUBSCRIBERS, seconds=FACTOR * plan.seconds
     )
@@ -33,12 +32,11 @@ async def measure(_base: str, plan: Plan, say: Say) -> list[Found]:
         BURSTS: replace(spread, is_burst=True),
         SPREAD: spread,
     }
-    found, old_level = [], SUBSCRIPTIONS_IN_LOG - 1
+    found = []
     for goal, load in loads.items():
         say(goal.what)
         cost, without = await _cost(load), await _cost(replace(load, subscribers=0))
-        in_cursors = await _cost(replace(load, level=old_level))
-        limit = f"no subscribers: ${without:,.0f}; feature level {old_level}: ${in_cursors:,.0f}"
+        limit = f"no subscribers: ${without:,.0f}"
         found.append(Found(goal=goal, value=cost / without, ours=f"${cost:,.0f}", limit=limit))
     return found
 
