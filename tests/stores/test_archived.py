@@ -107,6 +107,9 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
     monkeypatch.setattr(leader_module, "LOOK_AT_LEVEL_MS", 10)
     async with ports_of(f"file://{tmp_path}/{STORES[name]}") as ports:
         node, topics = ports.partitions._node, await ports.topics.list()
+        # The leaders begin at the store's own level, and must not keep what they found there.
+        for topic in topics:
+            await natively(await ports.streaming.open_channel(topic.name))
         # Kafka's offsets exist from level 2 on, so the oldest store is first taken there.
         await ports.groups._records.change(FEATURES, lambda _: Features(level=2))
         before = await everything(ports, topics)

@@ -92,4 +92,5 @@ class KnownStarts:
         seq = max(channel.seq, channel.trim_before)
         if seq < earliest:
             seq = first_seq(fold, vcid, self._sequencer.low, earliest)
-        return seq, 0 if counted is None else counted.start
+        # A start that was found before the log counted offsets says nothing about them.
+        return seq, -1 if counted is None else counted.start
