@@ -56,7 +56,8 @@ async def test_writers_and_services_that_run_go_on_by_themselves(small_disk):
         fill(small_disk)
         with pytest.raises(wp.WoodpeckerError):
             await writer.append(bytes(BIG))
-        await asyncio.to_thread(cli.ok, "log", "delete", "old")
+        # Its stderr may hold a warning of this process's own background work on the full disk.
+        assert (await asyncio.to_thread(cli, "log", "delete", "old")).exit_code == 0
         # The deleted log keeps its space for a moment if this process is still sealing it.
         while True:
             with suppress(wp.NotWritten):
