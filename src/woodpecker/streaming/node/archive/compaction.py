@@ -20,7 +20,7 @@ from woodpecker.streaming.node.archive.keyed_entries import open_entry
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
 
-RECORDS_A_TURN = 75  # less than half a millisecond
+RECORDS_A_TURN = 75  # less than a millisecond
 ENTRY_RECORDS = 4  # opening an entry costs about as much as this many records
 
 

@@ -111,7 +111,7 @@ class StandbyModel(Model[State]):
         if one.next == LOOK:
             watch, step = self.look(one.watch, one.epoch, state.record, SMALL)
             following = AFTER_LOOK.get(step, self.call_steps[0])
-            # A look that finds a new heartbeat, or leads to a call, begins the count anew.
+            # A look that finds a new heartbeat, or leads to a call, restarts the count.
             is_counted = watch is not None and watch == _counted(one.watch, watch)
             return state, one._replace(next=following, watch=watch, has_looked=is_counted)
         if one.next == TAKE:
