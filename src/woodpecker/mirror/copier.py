@@ -13,12 +13,11 @@ from dataclasses import dataclass
 from woodpecker.errors import Conflict, Unavailable, WoodpeckerError
 from woodpecker.mirror.core.rules import TOMBSTONES_LOST, Selection, copy_problem
 from woodpecker.mirror.core.settings import CopiedSettings
-from woodpecker.mirror.groups import Key, copy_group, wanted_offsets
+from woodpecker.mirror.groups import GroupCopier
 from woodpecker.mirror.link import AT_ONCE, STOPPED, TRANSIENT, Link, topic_problem
 from woodpecker.mirror.pipeline import Pipeline, Position
-from woodpecker.mirror.source import SourceGroup, SourcePartition, SourceTopic, grouped
+from woodpecker.mirror.source import SourcePartition, SourceTopic, grouped
 from woodpecker.runtime.waves import in_pool, together
-from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
 
@@ -26,7 +25,6 @@ TICK_MS = 50
 RETRY_MS = 500
 SURVEY_MS = 5_000
 SETTINGS_MS = 30_000
-IDLE_GROUP_ROUNDS = 6
 RECHECK_MS = 60_000
 REPEAT_WARNING_MS = 60_000
 
@@ -89,10 +87,9 @@ class Copier:
         self._promoted: set[str] = set()
         self._stopped: dict[str, str] = {}
         self._vcids: dict[str, int] = {}
-        self._groups: dict[str, dict[Key, Committed]] = {}
+        self._groups = GroupCopier(link)
         self._warned_ms: dict[str, float] = {}
         self._recheck_ms = 0.0
-        self._group_rounds = 0
         self._needs_retry = False
 
     @property
@@ -102,7 +99,7 @@ class Copier:
         return Progress(
             topics=len(self._topics),
             partitions=len(positions),
-            groups=sum(map(bool, self._groups.values())),
+            groups=self._groups.count,
             copied_bytes=self._pipeline.copied_bytes,
             lag=sum(max(0, one.end - max(one.copied, one.start)) for one in positions),
             open_transactions=[
@@ -271,7 +268,7 @@ class Copier:
     def _forget(self, name: str) -> None:
         self._stopped.pop(name, None)
         if topic := self._topics.pop(name, None):
-            self._groups.clear()
+            self._groups.forget()
             for position in topic.positions:
                 self._pipeline.remove(position)
 
@@ -290,28 +287,9 @@ class Copier:
 
     async def _copy_groups(self) -> None:
         placed = [one for one in self._positions if one.first_end >= 0]
-        ends = {(one.there.topic, one.there.number): (one.here, one.copied) for one in placed}
-        errors = []
-        # A group that is idle in the source may have been deleted here, or may have expired.
-        includes_idle = self._group_rounds % IDLE_GROUP_ROUNDS == 0
-        self._group_rounds += 1
-
-        async def copy(group: SourceGroup) -> None:
-            try:
-                wanted = await wanted_offsets(self._link, group, ends)
-                if wanted and (includes_idle or wanted != self._groups.get(group.name)):
-                    own = {key: ends[key] for key in wanted}
-                    state, arrived = await copy_group(self._link, group, own)
-                    self._groups[group.name] = wanted if state.has_moved else arrived
-            except WoodpeckerError as error:
-                errors.append(error)
-
-        await self._link.source.router.metadata([])
-        groups = await self._link.source.groups()
-        self._groups = {one.name: self._groups.get(one.name, {}) for one in groups}
-        await in_pool(copy, groups, AT_ONCE)
-        if errors:
-            raise errors[0]
+        await self._groups.copy(
+            {(one.there.topic, one.there.number): (one.here, one.copied) for one in placed}
+        )
 
     # --- errors ---
 

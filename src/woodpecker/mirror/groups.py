@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from woodpecker.mirror.link import Link
+from woodpecker.errors import WoodpeckerError
+from woodpecker.mirror.link import AT_ONCE, Link
 from woodpecker.mirror.source import SourceGroup
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import GroupCopy
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.requests import Channel
+
+IDLE_ROUNDS = 6
 
 Key = tuple[str, int]
 Ends = Mapping[Key, tuple[Channel, int]]
@@ -43,3 +47,45 @@ async def copy_group(
     return seen, {
         key: one for key, one in wanted.items() if seen.offsets.get(ends[key][0].vcid) == one.offset
     }
+
+
+class GroupCopier:
+    """Keeps the groups' offsets up to date for a running mirror."""
+
+    def __init__(self, link: Link) -> None:
+        self._link = link
+        self._copied: dict[str, dict[Key, Committed]] = {}
+        self._rounds = 0
+
+    @property
+    def count(self) -> int:
+        """The number of groups that have offsets in the copied partitions."""
+        return sum(map(bool, self._copied.values()))
+
+    def forget(self) -> None:
+        """Assume nothing about the offsets here, because a topic has left the mirror."""
+        self._copied.clear()
+
+    async def copy(self, ends: Ends) -> None:
+        """Copy each group once. The error of one group is raised after all the others are done."""
+        errors = []
+        # A group that is idle in the source may have been deleted here, or may have expired.
+        includes_idle = self._rounds % IDLE_ROUNDS == 0
+        self._rounds += 1
+
+        async def copy(group: SourceGroup) -> None:
+            try:
+                wanted = await wanted_offsets(self._link, group, ends)
+                if wanted and (includes_idle or wanted != self._copied.get(group.name)):
+                    own = {key: ends[key] for key in wanted}
+                    state, arrived = await copy_group(self._link, group, own)
+                    self._copied[group.name] = wanted if state.has_moved else arrived
+            except WoodpeckerError as error:
+                errors.append(error)
+
+        await self._link.source.router.metadata([])
+        groups = await self._link.source.groups()
+        self._copied = {one.name: self._copied.get(one.name, {}) for one in groups}
+        await in_pool(copy, groups, AT_ONCE)
+        if errors:
+            raise errors[0]

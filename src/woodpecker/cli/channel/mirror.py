@@ -94,6 +94,7 @@ def run(
 
     The copies are read-only. If the command is interrupted, run it again to resume.
     """
+    from woodpecker.cli.channel.mirror_plan import DryRun
     from woodpecker.cli.channel.mirror_run import MirrorRun
     from woodpecker.cli.channel.mirror_source import find_source
 
@@ -103,6 +104,18 @@ def run(
     if kafka and not acls:
         raise InvalidRequest("--kafka names this service's Kafka port, which only --acls needs")
     servers, config = find_source(source, client_config)
+    if dry_run:
+        plan = DryRun(
+            session=session,
+            servers=servers,
+            config=config,
+            selection=_selection(topics, exclude),
+            with_acls=acls,
+            kafka=kafka,
+            allow_gaps=allow_gaps,
+        )
+        with_admin(session, plan)
+        return
     work = MirrorRun(
         session=session,
         servers=servers,
@@ -113,7 +126,6 @@ def run(
         kafka=kafka,
         once=once,
         allow_gaps=allow_gaps,
-        dry_run=dry_run,
     )
     with_admin(session, work)
 

@@ -1,20 +1,15 @@
-"""Carries out ``woodpecker mirror run``, and prints its plan or its progress."""
+"""Carries out ``woodpecker mirror run``, and prints its progress."""
 
 from __future__ import annotations
 
 import sys
-from contextlib import AsyncExitStack
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from woodpecker.cli.channel.mirror_source import open_link, remember
-from woodpecker.cli.common.kafka_session import way_to_kafka
-from woodpecker.cli.common.output import bytes_text, counted, print_json, print_table, warn
+from woodpecker.cli.channel.mirror_source import open_acls, open_link, remember
+from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.session import Session
-from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka.client import connect
-from woodpecker.kafka.routing import Router
 from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.client_config import ClientConfig
 from woodpecker.mirror.copier import Copier, Progress
@@ -25,7 +20,6 @@ from woodpecker.mirror.plan import (
     REFUSE,
     PlannedTopic,
     no_match,
-    plan_groups,
     plan_topics,
 )
 from woodpecker.runtime.runtime import Runtime
@@ -48,66 +42,16 @@ class MirrorRun:
     kafka: str | None
     once: bool
     allow_gaps: bool
-    dry_run: bool
 
     async def __call__(self, admin: AdminClient) -> None:
-        async with AsyncExitStack() as stack:
-            link = await stack.enter_async_context(
-                open_link(admin.mirrors, self.servers, self.config)
-            )
-            acls = None
-            if self.with_acls:
-                brokers, tls, logins = await way_to_kafka(self.session, self.kafka)
-                target = Router(
-                    brokers, lambda own, one: connect(own, one, logins, link.runtime, tls)
-                )
-                acls = AclCopier(link.source.router, await stack.enter_async_context(target), warn)
+        async with (
+            open_link(admin.mirrors, self.servers, self.config) as link,
+            open_acls(self.session, link, self.kafka, is_wanted=self.with_acls) as acls,
+        ):
             topics = await link.patiently(
-                lambda: plan_topics(
-                    link, self.selection, is_thorough=self.dry_run, allow_gaps=self.allow_gaps
-                )
+                lambda: plan_topics(link, self.selection, allow_gaps=self.allow_gaps)
             )
-            await (self._show_plan if self.dry_run else self._copy)(link, topics, acls)
-
-    async def _show_plan(
-        self, link: Link, topics: list[PlannedTopic], acls: AclCopier | None
-    ) -> None:
-        groups, share_groups = await link.patiently(lambda: plan_groups(link, self.selection))
-        notes = self._unmatched(topics)
-        notes += [f"{one.topic}: {note}" for one in topics for note in one.notes]
-        notes += [f"the state of share group {name} is not copied" for name in share_groups]
-        problems, acl_count = [f"{one.topic}: {one.problem}" for one in topics if one.problem], 0
-        if acls is None:
-            notes.append("ACLs are copied only with --acls")
-        else:
-            try:
-                chosen = await acls.plan(_copied(topics))
-                notes += dict.fromkeys(chosen.notes)
-                acl_count = len(chosen.denials) + len(chosen.grants)
-            except InvalidRequest as error:
-                problems.append(str(error))
-        notes.append("users, passwords and quotas are not copied")
-        if self.session.is_json:
-            print_json(
-                {
-                    "topics": topics,
-                    "groups": groups,
-                    "acls": acl_count,
-                    "notes": notes,
-                    "problems": problems,
-                }
-            )
-        else:
-            rows = [(one.topic, one.action, one.partitions, one.lag) for one in topics]
-            print_table(("topic", "action", "partitions", "offsets to copy"), rows)
-            print(f"\nwould copy {counted(len(groups), 'group')} and {counted(acl_count, 'ACL')}")
-            for line in [
-                *(f"note: {one}" for one in notes),
-                *(f"problem: {one}" for one in problems),
-            ]:
-                print(one_line(line))
-        if problems:
-            raise InvalidRequest(f"the dry run found {counted(len(problems), 'problem')}")
+            await self._copy(link, topics, acls)
 
     async def _copy(self, link: Link, topics: list[PlannedTopic], acls: AclCopier | None) -> None:
         if refused := [one for one in topics if one.action == REFUSE]:

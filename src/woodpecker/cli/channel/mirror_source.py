@@ -13,10 +13,14 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from woodpecker.cli.common.kafka_session import way_to_kafka
 from woodpecker.cli.common.output import warn
+from woodpecker.cli.common.session import Session
 from woodpecker.config import state_directory
 from woodpecker.errors import InvalidRequest
+from woodpecker.kafka.client import connect
 from woodpecker.kafka.routing import Router
+from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.client_config import ClientConfig, load_client_config
 from woodpecker.mirror.link import Link
 from woodpecker.mirror.source import Source
@@ -59,6 +63,21 @@ async def open_link(mirrors: Mirrors, servers: str, config: ClientConfig) -> Asy
     addresses = [parse_address(one, "the source") for one in servers.split(",")]
     async with Router(addresses, lambda stack, one: config.connect(stack, one, runtime)) as router:
         yield Link(Source(servers, router), mirrors, runtime)
+
+
+@asynccontextmanager
+async def open_acls(
+    session: Session, link: Link, kafka: str | None, *, is_wanted: bool
+) -> AsyncIterator[AclCopier | None]:
+    """Connect to the Kafka port of this service, if ``--acls`` was given."""
+    if not is_wanted:
+        yield None
+        return
+    brokers, tls, logins = await way_to_kafka(session, kafka)
+    async with Router(
+        brokers, lambda stack, one: connect(stack, one, logins, link.runtime, tls)
+    ) as target:
+        yield AclCopier(link.source.router, target, warn)
 
 
 def remember(servers: str, file: Path | None) -> None:
