@@ -8,12 +8,23 @@ from dataclasses import dataclass
 from woodpecker.kafka.topic_settings import AFTER_MS, BEFORE_MS, OWN_LOG, SETTINGS, Effect, caveats
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.streaming.core.channels.protection import PROTECTED
-from woodpecker.streaming.core.channels.topic_attributes import POLICY, policy_words
-from woodpecker.streaming.core.channels.topic_policy import DELETE_RETENTION
+from woodpecker.streaming.core.channels.topic_attributes import (
+    LONG_MAX,
+    POLICY,
+    RETENTION,
+    policy_words,
+)
+from woodpecker.streaming.core.channels.topic_policy import (
+    DELETE_RETENTION,
+    MAX_LAG,
+    RETENTION_BYTES,
+)
 
 OF_TOPIC = 1  # the source of a value that was set on the topic itself
 # Kafka 3.6 replaced this with one limit for each direction.
 TIME_DIFFERENCE = "message.timestamp.difference.max.ms"
+# Kafka writes "no limit" as the largest number for these, and Redpanda may write it as -1.
+LIMITS = (DELETE_RETENTION, MAX_LAG, AFTER_MS, BEFORE_MS, TIME_DIFFERENCE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,26 +36,41 @@ class CopiedSettings:
 
     @property
     def tombstones_kept_ms(self) -> int | None:
-        """How long the source keeps a tombstone, or None if it does not compact the topic."""
+        """How long the source keeps a tombstone, or None if it does not compact the topic.
+
+        A source that keeps them for ever has ``LONG_MAX``.
+        """
         if "compact" not in policy_words(self.values.get(POLICY, "")):
             return None
         return int(self.values.get(DELETE_RETENTION) or SETTINGS[DELETE_RETENTION].default or 0)
 
 
 def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
-    """Keep the topic's own settings, and those inherited ones that have an effect here."""
+    """Keep the topic's own settings, and those inherited ones that are valid and effective here."""
     values, fallbacks, notes = dict[str, str](), dict[str, str](), list[str]()
+    overrides = dict[str, str]()
     for one in described:
         known, is_own = SETTINGS.get(one.name), one.config_source == OF_TOPIC
         if one.value is None:
             continue
-        if one.name == TIME_DIFFERENCE:
-            fallbacks = dict.fromkeys((AFTER_MS, BEFORE_MS), one.value)
-        elif known is not None and (is_own or known.effect is Effect.APPLIED):
-            values[one.name] = one.value
-        elif is_own:
-            notes.append(f"{one.name}={one.value} is not copied, because this setting is not known")
-    values = fallbacks | values
+        value = str(LONG_MAX) if one.name in LIMITS and one.value.strip() == "-1" else one.value
+        if known is None:
+            if is_own:
+                notes.append(f"{one.name}={value} is not copied, because this setting is not known")
+        elif one.name == POLICY and policy_words(value) <= {"", "none"}:
+            # Without a policy, the source neither deletes nor compacts, whatever its limits say.
+            overrides = {POLICY: "delete", RETENTION: "-1", RETENTION_BYTES: "-1"}
+        elif not (is_own or known.effect is Effect.APPLIED or one.name == TIME_DIFFERENCE):
+            continue
+        elif not is_own and (expected := known.expected(value)):
+            notes.append(
+                f"the inherited {one.name}={value} is not copied, because it should be {expected}"
+            )
+        elif one.name == TIME_DIFFERENCE:
+            fallbacks = dict.fromkeys((AFTER_MS, BEFORE_MS), value)
+        else:
+            values[one.name] = value
+    values = fallbacks | values | overrides
     notes += [f"{name}={values[name]}: {why}" for name, why in caveats(values, values).items()]
     return CopiedSettings(values, tuple(notes))
 
