@@ -180,17 +180,17 @@ class KafkaClient:
         try:
             # Responses come in the order of the requests, which is also the order of the lock.
             async with self._reading:
-                return await self._receive(api, version)
+                return await self._receive(api, version, getattr(request, "max_wait_ms", 0))
         except BaseException:
             self.is_broken = True
             raise
 
-    async def _receive(self, api: Api, version: int) -> Any:  # noqa: ANN401  any message
+    async def _receive(self, api: Api, version: int, wait_ms: int) -> Any:  # noqa: ANN401  any message
         assert self._reader is not None
         try:
             if self.is_broken:
                 raise ConnectionError("the connection was lost")
-            async with asyncio.timeout(self._timeout_s):
+            async with asyncio.timeout(self._timeout_s + wait_ms / 1000):
                 (size,) = SIZE.unpack(await self._reader.readexactly(SIZE.size))
                 if not 0 <= size <= RESPONSE_MAX_BYTES:
                     raise Unavailable(

@@ -20,7 +20,8 @@ _Key = tuple[Address, bool]
 class Router:
     """Holds the connections of a client that outlives its brokers. Use it in ``async with``.
 
-    Each request is tried once, and raises the errors of ``KafkaClient.ask``.
+    Each request is tried once, and raises the errors of ``KafkaClient.ask``. A Metadata response
+    without brokers counts as no response.
 
     Args:
         connect: Opens a connection that closes with the given stack, and logs in.
@@ -78,7 +79,13 @@ class Router:
             if client is None or client.is_broken:
                 await self._stacks[key].aclose()
                 client = self._clients[key] = await self._connect(self._stacks[key], key[0])
-        return await client.ask(request)
+        answer = await client.ask(request)
+        # A broker that has not heard from its controller knows no topics either. Java's client
+        # ignores such a response too.
+        if isinstance(answer, MetadataResponse) and not answer.brokers:
+            host, port = key[0]
+            raise Unavailable(f"the Kafka server at {host}:{port} is starting or stopping")
+        return answer
 
 
 def metadata_request(names: Sequence[str] | None) -> MetadataRequest:

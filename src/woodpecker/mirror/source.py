@@ -31,6 +31,13 @@ DENIED = (
 )
 
 
+class GroupDenied(InvalidRequest):
+    """Reports a group that the source lists, but that the user may not describe.
+
+    Kafka lists all groups to a user who may describe the cluster.
+    """
+
+
 class SourcePartition(NamedTuple):
     """A partition under one of its leaders, which is -1 while it has none."""
 
@@ -68,7 +75,7 @@ class Source:
     """Asks each question once.
 
     Methods raise Unavailable if it is worth asking again after ``topics``, and InvalidRequest if
-    a permission is missing.
+    a permission is missing. If that permission is for a single group, the error is GroupDenied.
     """
 
     def __init__(self, servers: str, router: Router) -> None:
@@ -157,9 +164,18 @@ class Source:
         return [found.get((one.topic, one.number), (-1, -1)) for one in epochs]
 
     async def fetch(
-        self, offsets: Mapping[SourcePartition, int], max_bytes: int
+        self,
+        offsets: Mapping[SourcePartition, int],
+        max_bytes: int,
+        *,
+        wait_ms: int = FETCH_WAIT_MS,
     ) -> dict[SourcePartition, records_api.FetchPartitionResponse]:
-        """Fetch with ``read_committed``. The first partitions may fill the whole response."""
+        """Fetch with ``read_committed``. The first partitions may fill the whole response.
+
+        Args:
+            wait_ms: How long the broker may wait for messages, on top of the request's timeout.
+                Kafka 3.6 and 3.7 also give up a read from tiered storage after this time.
+        """
         topics = [
             records_api.FetchTopic(
                 topic=name,
@@ -176,7 +192,7 @@ class Source:
             for name, own in _by_topic(offsets)
         ]
         request = records_api.FetchRequest(
-            max_wait_ms=FETCH_WAIT_MS,
+            max_wait_ms=wait_ms,
             min_bytes=min(FETCH_MIN_BYTES, max_bytes),
             max_bytes=max_bytes,
             isolation_level=READ_COMMITTED,
@@ -260,11 +276,12 @@ class Source:
 
 
 def error_of(code: int, action: str) -> WoodpeckerError:
-    """Turn an error code of the source into InvalidRequest or Unavailable."""
+    """Turn an error code of the source into InvalidRequest, GroupDenied or Unavailable."""
     text = f"the source did not {action}: {error_name(code)}"
     if code in DENIED:
-        return InvalidRequest(
-            f"{text}; `woodpecker docs mirror` lists the permissions that its user needs"
+        kind = GroupDenied if code == Error.GROUP_AUTHORIZATION_FAILED else InvalidRequest
+        return kind(
+            f"{text}; `woodpecker docs mirror-sources` lists the permissions that its user needs"
         )
     return Unavailable(text)
 
