@@ -19,6 +19,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.channels.topic_attributes import settings_of
+from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.mirror.source import ADDED, SERVERS, MirrorSource, source_of
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.requests import Channel
@@ -30,8 +31,7 @@ T = TypeVar("T")
 TRANSIENT = (Unavailable, OutcomeUnknown, NotWritten, NotFound)
 AT_ONCE = 32  # topics or groups
 TRIES = 12  # about eight seconds of pauses
-# This attribute holds a reason to stop that a restarted copier could not find out again.
-STOPPED = "woodpecker.mirror.stopped"
+STOPPED = health.STOPPED
 
 Pairs = Mapping[SourcePartition, Channel]
 
@@ -126,6 +126,7 @@ class Link:
                 epoch=state.leader_epoch,
                 epoch_end=epoch_ends[at],
                 was_seen=state.complete_ms > 0,
+                is_unchecked=health.is_mark(state.complete_ms),
                 is_added=ADDED in pairs[one].attributes,
             )
             found.append(Compared(one, pairs[one], state, offsets))

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
+from woodpecker.mirror.core.findings import Finding
+
 START_AGAIN = "delete the topic here to copy it again"
 OR_ALLOW_GAPS = f"{START_AGAIN}, or accept the loss with `mirror run --allow-gaps`"
 OR_FORCE = f"{START_AGAIN}, or keep the copy with `mirror promote --force`"
@@ -23,6 +25,9 @@ DEFAULT_KEPT_MS = 86_400_000
 RENEWALS = 10
 BUSY_RENEWAL_MS = 1_000
 IDLE_RENEWAL_MS = 60_000
+# A slow link copies 10 MB/s, which other partitions share.
+SLOW_BYTES_PER_MS = 1_000
+USUAL_MESSAGE_BYTES = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +56,7 @@ class Comparison:
         epoch_end: The newest epoch up to that one which the source has, and where it ends there.
         was_seen: Whether a copier has stored a time at which the copy was complete.
         is_added: Whether the partition was added after the mirror was created.
+        is_unchecked: Whether its keys have yet to be compared with the source's [C281].
     """
 
     start: int
@@ -61,6 +67,7 @@ class Comparison:
     epoch_end: tuple[int, int] = (-1, -1)
     was_seen: bool = False
     is_added: bool = False
+    is_unchecked: bool = False
 
     @property
     def lag(self) -> int:
@@ -122,7 +129,34 @@ def promotion_problem(found: Comparison) -> str:
             f"the copy ends at offset {found.copied} and the source at {found.end}: stop the "
             "producers, and let `mirror run` catch up"
         )
+    if found.is_unchecked:
+        return (
+            "the source has compacted messages before they were copied, so the copy's keys must be "
+            "compared with the source's: let `mirror run` finish that"
+        )
     return ""
+
+
+def slow_first_copy(
+    topic: str, kept_ms: int | None, offsets: int, message_bytes: int = USUAL_MESSAGE_BYTES
+) -> Finding | None:
+    """Warn of a compacted topic whose first copy may outlast its tombstones. It is no refusal.
+
+    Args:
+        kept_ms: ``CopiedSettings.tombstones_kept_ms``.
+        offsets: The number of offsets to copy, in all partitions.
+    """
+    if kept_ms is None or offsets * message_bytes <= kept_ms * SLOW_BYTES_PER_MS:
+        return None
+    return Finding(
+        kind="slow-copy",
+        subject=topic,
+        problem=(
+            f"its first copy may take longer than delete.retention.ms={kept_ms}, so the mirror may "
+            "have to read it twice, and stops if it has missed the deletion of a key"
+        ),
+        remedy="raise delete.retention.ms in the source before the copy begins",
+    )
 
 
 @dataclass(frozen=True, slots=True)
