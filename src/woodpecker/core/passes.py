@@ -4,7 +4,7 @@ The header is ``Woodpecker USER/TIME/PROOF[/PROOF]``. Each proof is computed as 
 (``scram.py``) over the user, the time and the request path. The server verifies it against its
 stored form of the key. An empty USER stands for a member of the cluster, whose key is the cluster's
 secret. While a secret is being rotated, the header carries a proof for both the old and the new
-one.
+one. USER is percent-encoded.
 
 An eavesdropper can replay that one call for ``LIFE_MS``. Only TLS prevents this.
 """
@@ -16,6 +16,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
+from urllib.parse import quote, unquote
 
 from woodpecker.core.scram import StoredKey, salted, stored_of
 from woodpecker.errors import InvalidRequest
@@ -28,6 +29,8 @@ SALT_BYTES = 12
 KEY_BYTES = 36  # includes the leading salt, which is the same in all keys of a user
 _LONGEST = 2048
 _HASH = "sha256"
+# Versions that decode no names allow only these besides what `quote` leaves alone anyway.
+_PLAIN = ":@+="
 
 
 class BadPass(Exception):
@@ -88,7 +91,7 @@ def header(passes: Sequence[SigningKey], path: str, now_ms: int) -> str:
     user = passes[0].user
     text = _text(user, now_ms, path)
     proofs = (urlsafe_b64encode(_proof(one, text)).decode() for one in passes[:MOST_PROOFS])
-    return f"{SCHEME}{user}/{now_ms}/{'/'.join(proofs)}"
+    return f"{SCHEME}{quote(user, safe=_PLAIN)}/{now_ms}/{'/'.join(proofs)}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +123,8 @@ def read(value: str, path: str) -> Shown:
     parts = value.removeprefix(SCHEME).split("/")
     if len(value) > _LONGEST or not 3 <= len(parts) <= 2 + MOST_PROOFS:
         raise BadPass("the header has an unknown format")
-    user, at, *texts = parts
+    encoded, at, *texts = parts
+    user = unquote(encoded)
     if not at.isascii() or not at.isdigit() or len(at) > 16:
         raise BadPass("the header has no timestamp")
     try:

@@ -23,7 +23,7 @@ from woodpecker.kafka.wire.session_api import (
 from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.access.grants import CLUSTER_USER
+from woodpecker.streaming.core.access.acls import CLUSTER_USER
 
 TIMEOUT_S = 30.0
 MECHANISM = "SCRAM-SHA-256"

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 
 import pytest
+from msgspec import structs
 from tests.unit.cli.kit import Cli
+from tests.unit.kafka.acl_kit import acls
 from typer.testing import CliRunner
 
 import woodpecker as wp
@@ -13,6 +16,7 @@ from woodpecker.app.streaming import access_of
 from woodpecker.cli.main import app
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.core.access import users
 
 
 @pytest.fixture
@@ -91,3 +95,29 @@ def test_the_first_user_is_announced_once(cli, first):
         return "first user" in done.stderr
 
     assert [is_announced(command) for command in (first, "add", "password")] == [True, False, False]
+
+
+def test_every_acl_that_kafkas_tools_can_store_is_removed(cli):
+    set_password(cli, "secret")
+    prefix, denial = acls("ann", "allow read topic pay*; deny read group -g* ::1")
+    literal = structs.replace(prefix, name="pay*", is_prefix=False)
+    odd = [denial, structs.replace(prefix, name="*"), structs.replace(prefix, user="User:a b")]
+
+    async def store(*given):
+        async with wp.connect(cli.store) as client:
+            await access_of(client).change(lambda rules: users.with_acls(rules, given))
+
+    asyncio.run(store(prefix, literal, *odd))
+    assert "--literal`" in cli.fails(4, "acl", "remove", "ann", "read", "topic", "pay")
+    for one in (literal, *odd):
+        cli.ok("acl", "remove", *shlex.split(one.arguments))
+    assert [one["name"] for one in cli.json("acl", "list")] == ["pay"]
+    asyncio.run(store(literal))
+    for _ in range(2):
+        cli.ok("acl", "remove", "ann", "read", "topic", "pay*")
+    assert cli.json("acl", "list") == []
+
+
+@pytest.mark.parametrize("name", ["_cluster", "_cluster:ann", "*", "#ann", "ann ", "a\nb", "zoë"])
+def test_a_name_that_would_be_mistaken_is_refused(cli, name):
+    assert "user name" in cli.fails(3, "user", "add", name)

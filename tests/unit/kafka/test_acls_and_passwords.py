@@ -9,6 +9,7 @@ import pytest
 from tests.unit.kafka.acl_kit import SHA_256, SHA_512, acl, acls, creating, logs_in, upsertion
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
+from woodpecker.core import passes
 from woodpecker.kafka.api.acls import ANY, creation_of
 from woodpecker.kafka.wire.acls_api import AclFilter, CreateAclsRequest, DeleteAclsRequest
 from woodpecker.kafka.wire.errors import Error
@@ -85,7 +86,7 @@ async def test_what_is_not_enforced_is_refused_by_name_and_a_refused_deny_stops_
         "TwoPhaseCommit": {"operation": 15},
         "Group:staff": {"principal": "Group:staff"},
         "ANONYMOUS": {"principal": "User:ANONYMOUS"},
-        "CN=a,O=b": {"principal": "User:CN=a,O=b"},
+        "-x": {"principal": "User:-x"},
         "192.0.2.0/24": {"host": "192.0.2.0/24"},
         "t:1": {"resource_name": "t:1"},
         "LITERAL or PREFIXED": {"resource_pattern_type": ANY},
@@ -165,3 +166,18 @@ async def test_a_user_who_changes_their_own_password_gets_the_answer_before_the_
         assert await errors(ann, setting(upsertion("ann", "new"))) == [Error.NONE]
         assert ann.is_closed
         assert await logs_in(service.connect(), "ann", "new")
+
+
+@pytest.mark.parametrize("name", ["team/orders", "_svc", "CN=lee, O=a%2Fb"])
+@on_virtual_time
+async def test_a_user_keeps_their_name_from_kafka(name):
+    async with secured() as (service, admin, _):
+        await admin.create("t")
+        assert await errors(admin, setting(upsertion(name, "secret", SHA_512))) == [Error.NONE]
+        assert await errors(admin, creating([acl(name, "allow write topic t")])) == [Error.NONE]
+        client = await connect(service, name, "secret", SHA_512)
+        assert (await client.produce("t", batch(b"one"))).error_code == Error.NONE
+        key = passes.user_pass(await service.context.access.add_key(name, with_key=True))
+        shown = passes.read(passes.header([key], "/path", 1), "/path")
+        assert shown.user == name
+        assert shown.fits([passes.stored_pass(key)])

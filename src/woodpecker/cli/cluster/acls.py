@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -31,6 +32,9 @@ Pattern = Annotated[
 ]
 Deny = Annotated[bool, typer.Option("--deny", help="The ACL forbids the operation.")]
 Host = Annotated[str, typer.Option(metavar="IP", help="The ACL applies only to this address.")]
+Literal = Annotated[
+    bool, typer.Option("--literal", help="A final * is part of the name, and marks no prefix.")
+]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -77,18 +81,40 @@ def remove(
     name: Pattern = "",
     deny: Deny = False,
     host: Host = "*",
+    literal: Literal = False,
 ) -> None:
     """Remove an ACL.
 
     Give it exactly as it was added.
     """
+    from msgspec import structs
+
     from woodpecker.streaming.core.access import users
 
-    acl = _acl(user, operation, resource, name, host, is_deny=deny)
+    typed = _acl(user, operation, resource, name, host, is_deny=deny)
     session: Session = ctx.obj
-    if acl not in session.with_client(load_rules, reads=True).acls:
-        raise NotFound(f"there is no such ACL ({acl}); `woodpecker acl list` shows them")
+    stored = session.with_client(load_rules, reads=True).acls
+    # Kafka's tools can store a name that ends in *, and a user whose name begins with "User:".
+    as_literal = structs.replace(typed, name=name, is_prefix=False) if typed.is_prefix else typed
+    readings = [as_literal] if literal else [typed, as_literal]
+    readings += [structs.replace(one, user=user) for one in readings]
+    acl = next((one for one in readings if one in stored), None)
+    if acl is None:
+        raise NotFound(f"there is no such ACL ({typed}); {_advice(typed, stored)}")
     change(ctx, lambda before: users.without_acls(before, {acl}), f"removed ACL: {acl}", waits=True)
+
+
+def _advice(typed: Acl, stored: Iterable[Acl]) -> str:
+    """Name the ACLs that differ only in their effect, their host or the way they match."""
+    similar = [
+        f"`woodpecker acl remove {one.arguments}`"
+        for one in stored
+        if (one.user, one.operation, one.resource) == (typed.user, typed.operation, typed.resource)
+        and one.name.rstrip("*") == typed.name.rstrip("*")
+    ]
+    if not similar:
+        return "`woodpecker acl list` shows them"
+    return f"did you mean {' or '.join(similar[:3])}?"
 
 
 def list_acls(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -112,7 +113,7 @@ def add(
     if key and any(one.salt != user.salt for one in user.passwords):
         typer.echo(
             "this key does not work with SCRAM, because Kafka's tools have set a password for the "
-            f"user: to use both, set it again with `woodpecker user password {name}`",
+            f"user: to use both, set it again with `woodpecker user password {shlex.quote(name)}`",
             err=True,
         )
     if session.is_json:

@@ -33,11 +33,10 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
 from woodpecker.streaming.auth.denials import explain
-from woodpecker.streaming.core.access.acls import Resource
+from woodpecker.streaming.core.access.acls import CLUSTER_USER, Resource
 from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.core.access.grants import (
     ANYBODY,
-    CLUSTER_USER,
     MEMBER,
     Rules,
     User,

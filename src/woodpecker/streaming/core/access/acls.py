@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from ipaddress import IPv6Address, ip_address
 
 from msgspec import Struct
 
-from woodpecker.core.ids import check_name
+from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.errors import InvalidRequest
 
 WILDCARD = "*"
 CLUSTER_NAME = "kafka-cluster"
 NAME_MAX_CHARS = 1_000
+# The SCRAM user whose password is a secret of the cluster. No real user can have this name.
+# "_cluster:ann" has the permissions of user ann, which is how the console asks for its visitors.
+CLUSTER_USER = "_cluster"
+_USER_NAME = re.compile(r"[A-Za-z0-9_]([ -~]*[!-~])?")
 
 
 class Resource(StrEnum):
@@ -74,6 +80,15 @@ class Acl(Struct, frozen=True, order=True, array_like=True):
         source = "" if self.host == WILDCARD else f" from {self.host}"
         return f"{verb} {self.user} to {self.operation} {what}{source}"
 
+    @property
+    def arguments(self) -> str:
+        """The arguments with which ``woodpecker acl`` names this ACL, quoted for a shell."""
+        words = [self.user, self.operation, self.resource, self.name + WILDCARD * self.is_prefix]
+        options = ["--deny"] * self.is_deny + ["--host", self.host] * (self.host != WILDCARD)
+        if not self.is_prefix and self.name != WILDCARD and self.name.endswith(WILDCARD):
+            options.append("--literal")
+        return shlex.join([*options, "--", *words] if self.name[:1] == "-" else words + options)
+
     def matches(self, name: str) -> bool:
         """Return whether the ACL's pattern matches the name of a resource."""
         return name.startswith(self.name) if self.is_prefix else self.name in (name, WILDCARD)
@@ -119,8 +134,26 @@ def check_acl(acl: Acl) -> Acl:
     if acl.user == "ANONYMOUS":
         raise InvalidRequest("User:ANONYMOUS is not supported, because every client must log in")
     if acl.user != WILDCARD:
-        check_name(acl.user, "user")
+        check_user_name(acl.user)
     return acl
+
+
+def check_user_name(name: str) -> str:
+    """Return ``name`` if a user can have it. Raises: InvalidRequest.
+
+    The rule is wide, so that users keep their names from Kafka, such as ``CN=lee,O=shop``. Its
+    first character keeps a name apart from ``*``, from an option and from a comment in a key file.
+    """
+    if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME_CHARS:
+        raise InvalidRequest(f"a user name has 1 to {MAX_NAME_CHARS} characters")
+    if not _USER_NAME.fullmatch(name):
+        raise InvalidRequest(
+            f"user name {name!r}: use printable ASCII characters, beginning with a letter, a digit "
+            "or _, and not ending with a space"
+        )
+    if name.partition(":")[0] == CLUSTER_USER:
+        raise InvalidRequest(f"user name {name!r}: {CLUSTER_USER} is reserved for the cluster")
+    return name
 
 
 class AclSet:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import shlex
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
@@ -11,7 +12,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.core.passes import salt_of
 from woodpecker.core.scram import HASHES, ITERATIONS, salted, stored_of
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.streaming.core.access.acls import Acl
+from woodpecker.streaming.core.access.acls import Acl, check_user_name
 from woodpecker.streaming.core.access.grants import (
     MOST_ACLS,
     MOST_GRANTS,
@@ -56,7 +57,7 @@ def with_user(
     rules: Rules, name: str, *, certificate: str = "", grants: Sequence[Grant] = ()
 ) -> Rules:
     """The user is there, with these grants too. Raises: InvalidRequest: too many, or another has the certificate."""
-    check_name(name, "user")
+    check_user_name(name)
     if name not in rules.users:
         _check_no_overlap(rules, name)
     user = rules.users.get(name) or User(name=name)
@@ -75,7 +76,7 @@ def with_key(rules: Rules, name: str, key: str, now_us: int) -> Rules:
     if len(user.keys) >= MOST_KEYS:
         numbers = " and ".join(str(known.number) for known in user.keys)
         raise InvalidRequest(
-            f"user {name} has keys {numbers}, which is the limit: remove one with `woodpecker user remove {name} "
+            f"user {name} has keys {numbers}, which is the limit: remove one with `woodpecker user remove {shlex.quote(name)} "
             f"--key {user.keys[0].number}`"
         )
     salt = salt_of(key)
@@ -219,7 +220,9 @@ def _check_no_overlap(rules: Rules, name: str) -> None:
 
 def _user(rules: Rules, name: str) -> User:
     if name not in rules.users:
-        raise NotFound(f"there is no user {name!r}; `woodpecker user add {name}` makes one")
+        raise NotFound(
+            f"there is no user {name!r}; `woodpecker user add {shlex.quote(name)}` makes one"
+        )
     return rules.users[name]
 
 
