@@ -1,51 +1,149 @@
-"""Copies ACLs through the Kafka ports of both clusters."""
+"""Copies ACLs through the Kafka ports of both clusters, and checks them before a promotion."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
-from dataclasses import astuple
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass
 
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.admin import error_name
-from woodpecker.kafka.api.acls import acl_of
+from woodpecker.kafka.api.acls import acl_of, creation_of
 from woodpecker.kafka.routing import Router
 from woodpecker.kafka.wire.acls_api import AclCreation, CreateAclsRequest, DescribeAclsRequest
-from woodpecker.mirror.core.acls import ChosenAcls, choose_acls
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.mirror.core.acls import (
+    ChosenAcls,
+    SourceAcls,
+    check_acls,
+    choose_acls,
+    limits,
+    read_acls,
+)
+from woodpecker.mirror.core.findings import Finding
+from woodpecker.mirror.link import Link
+from woodpecker.streaming.core.access.acls import Acl
+from woodpecker.streaming.core.mirror.source import source_of
 
 ANY = 1
+# These concern all ACLs, and do not go away by themselves.
+FINAL = (Error.CLUSTER_AUTHORIZATION_FAILED, Error.SECURITY_DISABLED)
+
+ListUsers = Callable[[], Awaitable[Collection[str] | None]]
+"""Returns the names of this service's users, or None if they cannot be read."""
+
+
+@dataclass(frozen=True, slots=True)
+class ComparedAcls:
+    """The ACLs of both clusters, and those that would be copied."""
+
+    source: SourceAcls
+    here: Sequence[Acl]
+    chosen: ChosenAcls
 
 
 class AclCopier:
-    """Adds the source's ACLs here. It removes none, so producers can be locked out of the source."""
+    """Adds the source's ACLs here. It removes none, so producers can be locked out of the source.
 
-    def __init__(self, source: Router, target: Router, warn: Callable[[str], None]) -> None:
-        self._source = source
+    Methods raise Unavailable, or InvalidRequest if a cluster has no ACLs or refuses this user.
+
+    Args:
+        target: Reaches the Kafka port of this service.
+        warn: Is told of each ACL that is created, and once of each that is not.
+    """
+
+    def __init__(
+        self,
+        link: Link,
+        target: Router,
+        warn: Callable[[str], None],
+        list_users: ListUsers | None = None,
+    ) -> None:
+        self.link = link
         self._target = target
         self._warn = warn
-        self._copied: set[tuple[object, ...]] = set()
+        self._list_users = list_users
         self._noted: set[str] = set()
 
+    async def compare(self, topics: Collection[str]) -> ComparedAcls:
+        """Read the ACLs of both clusters, and choose those that these topics lack."""
+        source = read_acls(await _acls_of(self.link.source.router, "the source"), acl_of)
+        here = read_acls(await _acls_of(self._target, "this service"), acl_of).valid
+        # In this order, no ACL that the source got after a promotion can reach the topic.
+        promoted = await self._promoted() if set(source.valid).difference(here) else ()
+        return ComparedAcls(source, here, choose_acls(source, here, topics, promoted))
+
     async def plan(self, topics: Collection[str]) -> ChosenAcls:
-        """Return what would be copied. Raises: InvalidRequest: that is unsafe or not allowed."""
-        await _acls_of(self._target, "this service")
-        return choose_acls(await _acls_of(self._source, "the source"), topics, acl_of)
+        """Return what would be copied."""
+        return (await self.compare(topics)).chosen
 
     async def copy(self, topics: Collection[str]) -> None:
-        """Create the ACLs that are new since the last call. Raises: InvalidRequest, Unavailable."""
-        chosen = choose_acls(await _acls_of(self._source, "the source"), topics, acl_of)
-        for note in sorted(set(chosen.notes) - self._noted):
-            self._noted.add(note)
-            self._warn(note)
-        # No grant is sent until every denial is stored.
-        for acls in (chosen.denials, chosen.grants):
-            if new := [one for one in acls if astuple(one) not in self._copied]:
-                answer = await self._target.ask_any(CreateAclsRequest(creations=new))
-                for one in answer.results:
-                    if one.error_code:
-                        raise InvalidRequest(
-                            f"cannot create the ACLs here: {one.error_message or error_name(one.error_code)}"
-                        )
-                self._copied.update(map(astuple, new))
+        """Create the ACLs that are missing here."""
+        chosen = await self.plan(topics)
+        self._note(chosen.notes)
+        # No grant is sent before the denials that limit it are stored.
+        failed = await self._create(chosen.denials)
+        await self._create(
+            [one for one in chosen.grants if not any(limits(each, one) for each in failed)]
+        )
+
+    async def users(self) -> Collection[str] | None:
+        """Return the names of this service's users, or None if they cannot be read."""
+        return None if self._list_users is None else await self._list_users()
+
+    async def _promoted(self) -> list[str]:
+        ordinary = [
+            one for one in await self.link.mirrors.topics() if not source_of(one.attributes)
+        ]
+        states = await self.link.mirrors.describe(ordinary)
+        return [
+            one.name for one, state in zip(ordinary, states, strict=True) if state.promoted_at >= 0
+        ]
+
+    async def _create(self, acls: Sequence[Acl]) -> list[Acl]:
+        """Create these ACLs, and return those that failed."""
+        if not acls:
+            return []
+        request = CreateAclsRequest(creations=[creation_of(one) for one in acls])
+        failed = []
+        for acl, result in zip(acls, (await self._target.ask_any(request)).results, strict=True):
+            if not result.error_code:
+                self._warn(f"copied ACL: {acl}")
+                continue
+            reason = result.error_message or error_name(result.error_code)
+            if result.error_code in FINAL:
+                raise InvalidRequest(f"--acls: cannot create ACLs here: {reason}")
+            self._note([f"`{acl}` is not copied yet: {reason}"])
+            failed.append(acl)
+        return failed
+
+    def _note(self, notes: Iterable[str]) -> None:
+        for note in notes:
+            if note not in self._noted:
+                self._noted.add(note)
+                self._warn(note)
+
+
+async def acl_findings(
+    acls: AclCopier, topics: Collection[str], *, before_copy: bool = False
+) -> list[Finding]:
+    """Find the users of these topics who could not do here what they can do in the source.
+
+    Args:
+        before_copy: Assume that the ACLs which can be copied will be, as a dry run does.
+
+    Raises:
+        InvalidRequest: A cluster has no ACLs, or refuses to list them.
+    """
+    found = await acls.compare(topics)
+    planned = [*found.chosen.denials, *found.chosen.grants] if before_copy else []
+    return check_acls(
+        found.source,
+        [*found.here, *planned],
+        found.chosen,
+        topics,
+        users=await acls.users(),
+        mirror_user=acls.link.source.user,
+    )
 
 
 async def _acls_of(cluster: Router, name: str) -> list[AclCreation]:
@@ -55,7 +153,8 @@ async def _acls_of(cluster: Router, name: str) -> list[AclCreation]:
     answer = await cluster.ask_any(request)
     if answer.error_code:
         reason = answer.error_message or error_name(answer.error_code)
-        raise InvalidRequest(f"--acls: {name} does not list its ACLs: {reason}")
+        kind = InvalidRequest if answer.error_code in FINAL else Unavailable
+        raise kind(f"--acls: {name} does not list its ACLs: {reason}")
     return [
         AclCreation(
             resource_type=resource.resource_type,

@@ -76,11 +76,15 @@ class Source:
 
     Methods raise Unavailable if it is worth asking again after ``topics``, and InvalidRequest if
     a permission is missing. If that permission is for a single group, the error is GroupDenied.
+
+    Attributes:
+        user: The name under which the mirror logs in, if it is known.
     """
 
-    def __init__(self, servers: str, router: Router) -> None:
+    def __init__(self, servers: str, router: Router, user: str = "") -> None:
         self.servers = servers
         self.router = router
+        self.user = user
 
     # --- topics ---
 

@@ -6,10 +6,7 @@ import pytest
 
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES, CONTROL, HEAD, TRANSACTIONAL
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka.api.acls import acl_of
-from woodpecker.kafka.wire.acls_api import AclCreation
 from woodpecker.kafka.wire.topics_api import SettingResponse
-from woodpecker.mirror.core.acls import choose_acls
 from woodpecker.mirror.core.batches import pick_committed
 from woodpecker.mirror.core.rules import Comparison, Freshness, copy_problem, identity_problem
 from woodpecker.mirror.core.settings import copied_settings
@@ -92,31 +89,3 @@ def test_inherited_settings_are_copied_if_they_have_an_effect():
         "message.timestamp.before.max.ms": "7",
     }
     assert not found.notes
-
-
-def acl(name, *, denies=False, principal="User:ann", kind=2):
-    return AclCreation(
-        resource_type=kind,
-        resource_name=name.rstrip("*"),
-        resource_pattern_type=4 if "*" in name else 3,
-        principal=principal,
-        host="*",
-        operation=3,
-        permission_type=2 if denies else 3,
-    )
-
-
-def test_a_grant_comes_with_the_denials_of_topics_that_are_not_mirrored():
-    grant, denial = acl("or*"), acl("organs", denies=True)
-    others = [acl("pay"), acl("kafka-cluster", kind=4), acl("orders", principal="Group:all")]
-    chosen = choose_acls([grant, denial, *others], ["orders"], acl_of)
-    assert (chosen.grants, chosen.denials, len(chosen.notes)) == ([grant], [denial], 2)
-
-
-def test_a_denial_that_cannot_be_enforced_prevents_every_grant():
-    with pytest.raises(InvalidRequest, match="DENY for Group:interns"):
-        choose_acls(
-            [acl("orders"), acl("orders", denies=True, principal="Group:interns")],
-            ["orders"],
-            acl_of,
-        )

@@ -9,15 +9,16 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+from woodpecker.app.streaming import access_of
 from woodpecker.cli.common.kafka_session import way_to_kafka
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.session import Session
 from woodpecker.config import state_directory
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.kafka.client import connect
 from woodpecker.kafka.routing import Router
 from woodpecker.mirror.acls import AclCopier
@@ -62,7 +63,8 @@ async def open_link(mirrors: Mirrors, servers: str, config: ClientConfig) -> Asy
     runtime = SystemRuntime()
     addresses = [parse_address(one, "the source") for one in servers.split(",")]
     async with Router(addresses, lambda stack, one: config.connect(stack, one, runtime)) as router:
-        yield Link(Source(servers, router), mirrors, runtime)
+        user = "" if config.login is None else config.login.user
+        yield Link(Source(servers, router, user), mirrors, runtime)
 
 
 @asynccontextmanager
@@ -73,11 +75,21 @@ async def open_acls(
     if not is_wanted:
         yield None
         return
+
+    async def list_users() -> Collection[str] | None:
+        # Kafka's protocol lists only the users who have a password.
+        try:
+            async with session.connect(reads=True) as store:
+                return (await access_of(store).load()).users
+        except (InvalidRequest, NotFound):
+            warn("did not check that the users of the ACLs exist here: to do that, add --store")
+            return None
+
     brokers, tls, logins = await way_to_kafka(session, kafka)
     async with Router(
         brokers, lambda stack, one: connect(stack, one, logins, link.runtime, tls)
     ) as target:
-        yield AclCopier(link.source.router, target, warn)
+        yield AclCopier(link, target, warn, list_users)
 
 
 def remember(servers: str, file: Path | None) -> None:
