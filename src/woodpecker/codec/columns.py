@@ -23,6 +23,8 @@ MAX_CALLER_COLUMN_BYTES = 64 << 10
 
 _U32 = struct.Struct("<I")
 # first, count, producer epoch, sequence, id length, column length.
+# An array of "L" converts numbers twice as fast as one of "Q", but has only 32 bits on Windows.
+_U64 = "L" if array("L").itemsize == struct.calcsize("Q") else "Q"
 _BATCH = struct.Struct("<IIQQII")
 _CONTROL = struct.Struct("<IIQ")  # kind, id length, epoch
 _END_LOG, _GRANT, _DROP = 1, 2, 3
@@ -77,7 +79,7 @@ def encode_timestamps(timestamps: Sequence[int], count: int) -> bytes:
     if len(timestamps) != count:
         raise InvalidRequest(f"{len(timestamps)} timestamps for {count} entries")
     try:
-        return array("Q", timestamps).tobytes()
+        return array(_U64, timestamps).tobytes()
     except (OverflowError, TypeError) as error:
         raise InvalidRequest(f"a timestamp is not a number of us below 2**64: {error}") from error
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections import deque
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from itertools import repeat
+from itertools import repeat, starmap
+from typing import Any
 
 Properties = tuple[tuple[bytes, bytes], ...]
 
@@ -48,17 +48,24 @@ class Position:
         return replace(self, index=self.index + 1)
 
 
+class _Unfrozen:
+    """Has the slots of ``Position``, but allows the assignments that the interpreter speeds up."""
+
+    __slots__ = Position.__slots__
+
+
 def positions(seq: int, tick: int, low: int, term: int, count: int) -> list[Position]:
-    """Of ``count`` messages that follow one another; made by column, in a third of the time."""
-    made = list(map(object.__new__, repeat(Position, count)))
-    for name, column in (
-        ("seq", range(seq, seq + count)),
-        ("index", repeat(0)),
-        ("tick", range(tick, tick + count)),
-        ("low", repeat(low)),
-        ("term", repeat(term)),
-    ):
-        deque(map(getattr(Position, name).__set__, made, column), maxlen=0)
+    """Return the positions of ``count`` consecutive messages.
+
+    A frozen class sets each field with a call, which made this a third of a busy client's work.
+    """
+    made: list[Any] = list(starmap(_Unfrozen, repeat((), count)))
+    for one in made:
+        one.seq, one.index, one.tick = seq, 0, tick
+        one.low, one.term = low, term
+        one.__class__ = Position
+        seq += 1
+        tick += 1
     return made
 
 
