@@ -60,6 +60,7 @@ def _check(*argv: str | Path) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.slow
 def test_mypy(sources: Path) -> None:
     # With these options, mypy would invalidate the cache of `make lint`.
     cache = "--cache-dir=.cache/mypy-manual"

@@ -33,7 +33,9 @@ async def test_smoke_a_few_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("kind", STORES)
+@pytest.mark.parametrize(
+    "kind", ["file", *(pytest.param(one, marks=pytest.mark.slow) for one in STORES[1:])]
+)
 async def test_kills(tmp_path: Path, kind: str) -> None:
     report = await kill_loop(tmp_path, kind=kind, kills=100, seed=1, command=AGAIN)
     assert_good(report)
@@ -65,6 +67,7 @@ async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 async def test_outages_of_the_object_store(tmp_path: Path) -> None:
     report = await outages(tmp_path, metadata="", times=11, seed=4, command=AGAIN)
     assert_good(report)

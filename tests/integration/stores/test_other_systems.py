@@ -71,6 +71,7 @@ def test_in_a_container_without_a_volume(tmp_path):
     check_on(OVERLAY, tmp_path, README)
 
 
+@pytest.mark.slow
 def test_as_on_macos_with_a_file_system_that_ignores_case(tmp_path):
     need("lowntfs-3g", "ntfs-3g")
     tests = [README, DIRECTORIES, "tests/portable/test_names.py", "tests/portable/test_macos.py"]

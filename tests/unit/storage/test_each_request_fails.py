@@ -50,11 +50,9 @@ async def live(life, fault=None, number=None):
 
 def cases():
     for fault in FAULTS:
-        yield pytest.param(
-            life_of_a_log, fault, marks=() if fault == "silence" else pytest.mark.deep
-        )
-        # Above the adapter, these two stand for all. A 429 never gets there, and 5xx is like silence.
-        tier = pytest.mark.deep if fault in ("silence", "lost response") else pytest.mark.slow
+        yield pytest.param(life_of_a_log, fault, marks=pytest.mark.deep)
+        # A service takes several times as long, so CI runs only the fault that hides an outcome.
+        tier = pytest.mark.deep if fault == "lost response" else pytest.mark.slow
         yield pytest.param(life_of_a_service, fault, marks=tier)
 
 
