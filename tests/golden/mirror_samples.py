@@ -1,9 +1,11 @@
-"""The records of feature level 5 that store mirrors."""
+"""The records that store mirrors, and what feature level 6 adds for reverting a promotion."""
 
 from __future__ import annotations
 
 from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.write.admission import meta_of
 
 _OFFSETS = ((20, Committed(offset=5_000_000_001, metadata="m")),)
 
@@ -21,3 +23,18 @@ COLUMNS = [
     kinds.StreamColumn(term=2, limit=90, low=5, body=body, vcid=vcid, offset=offset)
     for body, vcid, offset in HISTORY
 ]
+REVERT_COLUMNS = [kinds.StreamColumn(term=2, limit=90, low=5, body=kinds.Revert(), vcid=21)]
+
+
+def folded() -> Fold:
+    """Return the fold of a log with one promoted partition, and one that is a mirror again."""
+    fold = Fold()
+    records = [
+        (kinds.Term(incarnation="i", features=6), 0),
+        *((body, vcid) for body, vcid, _ in HISTORY),
+        (kinds.Promote(), 20),
+        (kinds.Revert(), 21),
+    ]
+    for tick, (body, vcid) in enumerate(records):
+        fold.apply(meta_of(fold, body, tick=tick, limit=90, vcid=vcid))
+    return fold

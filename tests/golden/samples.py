@@ -422,6 +422,16 @@ BINARY = [
         value=mirror_samples.COLUMNS,
     ),
     Golden(
+        file="stream-revert-columns.v1",
+        make=lambda: stream_samples.encode_columns(mirror_samples.REVERT_COLUMNS),
+        value=mirror_samples.REVERT_COLUMNS,
+    ),
+    Golden(
+        file="stream-mirror-checkpoint.v6",
+        make=lambda: encode_checkpoint(mirror_samples.folded()),
+        value=mirror_samples.folded(),
+    ),
+    Golden(
         file="stream-split-columns.v1",
         make=lambda: stream_samples.encode_columns(split_samples.COLUMNS),
         value=split_samples.COLUMNS,

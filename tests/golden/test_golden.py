@@ -77,6 +77,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-subscription-columns.v1": decode_columns,
     "stream-subscription-checkpoint.v5": decode_checkpoint,
     "stream-mirror-columns.v1": decode_columns,
+    "stream-revert-columns.v1": decode_columns,
+    "stream-mirror-checkpoint.v6": decode_checkpoint,
     "stream-split-columns.v1": decode_columns,
     "stream-split-checkpoint.v5": decode_checkpoint,
     "stream-layout.v1.json": partial(stream_records.decode, type_=LayoutRecord, where="golden"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 
 from tests.stateful.administration import DELAYS_MS, Recreate, Restart
 from tests.stateful.kafka_client import GROUP_ID
@@ -11,6 +12,7 @@ from tests.stateful.step import Step, one_of
 from tests.stateful.trial import NAME
 
 from woodpecker.codec.kafka_records import TRANSACTIONAL, Record
+from woodpecker.errors import Conflict
 
 ZSTD = 4
 
@@ -138,16 +140,47 @@ class Promote(Step):
     async def run(self, trial):
         ends = [one.end for one in trial.reference.partitions]
         await _with_crash(trial, _copier(trial).promote(ends), self.crash_after_ms)
+        for partition in trial.reference.partitions if trial.reference.is_mirrored else ():
+            partition.promoted_at = partition.end
         trial.reference.is_mirrored = False
 
 
+class Revert(Step):
+    """Makes the channel a mirror again, which must fail if it was written to."""
+
+    weight = 0
+
+    crash_after_ms: int = one_of(*[0] * 10, *DELAYS_MS)
+
+    async def run(self, trial):
+        reference, copier = trial.reference, _copier(trial)
+        is_unwritten = all(one.end == one.promoted_at for one in reference.partitions)
+        expected = reference.is_mirrored or is_unwritten
+        with suppress(Conflict):
+            await _with_crash(trial, copier.revert(), self.crash_after_ms)
+        # Retention was in force up to now.
+        reference.mark_removable(trial.now_s)
+        reference.is_mirrored = expected
+        for state in await copier.states():
+            require_equal(state.is_mirrored, expected, "the state after a revert")
+
+
 def with_mirror(kinds, rng):
-    """Return kinds of steps that begin with a mirror, and may promote it at some point."""
+    """Return kinds of steps that begin with a mirror, and may promote it and revert that."""
     until = rng.randrange(len(kinds) // 3, len(kinds) * 3 // 2)
     found = [Mirror]
     for kind in kinds[:until]:
         is_replaced = rng.random() < (0.8 if hasattr(kind.run, "writes") else 0.15)
         found.append(rng.choice([*[Copy] * 6, CopyStart, CopyOffset]) if is_replaced else kind)
+    for _ in range(rng.randrange(3)):
+        at = rng.randrange(1, len(found))
+        # Only one step in three may write, so that most promotions can be reverted.
+        between = [one for one in found[at : at + 3] if rng.random() < 1 / 3 or _is_quiet(one)]
+        found[at : at + 3] = [Promote, *between, Revert, Copy]
     if until < len(kinds):
         found += [Promote, Copy, CopyOffset, *kinds[until:]]
     return found
+
+
+def _is_quiet(kind):
+    return not hasattr(kind.run, "writes")

@@ -98,6 +98,7 @@ class Partition:
     entries: list[Entry] = field(default_factory=list)
     start: int = 0
     group_offset: int = -1
+    promoted_at: int = 0
 
     @property
     def end(self):

@@ -47,6 +47,15 @@ def test_a_mirror_keeps_its_messages_and_refuses_writers_until_it_is_promoted():
     assert coverage["removed by retention"] == 3
 
 
+def test_a_promotion_can_be_reverted_until_something_is_written():
+    steps = (
+        "Setup(eager_archive=True, retention_age_s=20); Mirror(partitions=2); Copy(); Promote(); "
+        "AddPartition(); Restore(); Revert(crash_after_ms=4); Send(); Copy(partition=-1); "
+        "Wait(seconds=30); Read(); Promote(); KafkaTransaction(); Revert(); Send(); Read()"
+    )
+    assert run(parse(steps)) is None
+
+
 @pytest.mark.deep
 @pytest.mark.parametrize("old_client", [False, True])
 def test_a_partition_keeps_its_state_through_two_splits_and_a_restore(old_client):

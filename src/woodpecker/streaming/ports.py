@@ -147,6 +147,7 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     ConfigureShareGroup,
     ListEnds,
     mirror_requests.PromotePartitions,
+    mirror_requests.RevertPartitions,
     split_requests.SplitLog,
     backup_requests.PauseLog,
 )
@@ -172,4 +173,5 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.ListBroadcasts,
     requests.ResumeBroadcast,
     mirror_requests.PromoteMirror,
+    mirror_requests.RevertMirror,
 )

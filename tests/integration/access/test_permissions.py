@@ -274,6 +274,14 @@ def promote_mirror(service):
     return mirror_requests.PromoteMirror(name=TOPIC, vcid=service.channel.vcid, force=True)
 
 
+async def revert_mirror(service):
+    name = service.fresh("pay.t")
+    empty = await call(service, "member", requests.CreateChannel(name=name, request=name))
+    return mirror_requests.RevertMirror(
+        name=name, vcid=empty.vcid, partitions=1, servers="kafka:9092", topic_id="c/t"
+    )
+
+
 NEW_QUEUE = {"ack_wait_ms": 1000, "max_deliveries": 0, "is_committed": True}
 LIFE = {"pchannel": "p0", "term": 1, "incarnation": "none", "epoch": 1}
 TRANSACTION = {"pchannel": "p0", "producer": "p", "epoch": 0, "txn_number": 0}
@@ -307,6 +315,8 @@ GRPC = {
     "CommitMirrored that only reads": (READ, commit_mirrored(-1)),
     "PromoteMirror": (MANAGE, unary(promote_mirror)),
     "PromotePartitions": (NO_USER, fixed(mirror_requests.PromotePartitions(pchannel="p0"))),
+    "RevertMirror": (MANAGE, unary(revert_mirror)),
+    "RevertPartitions": (NO_USER, fixed(mirror_requests.RevertPartitions(pchannel="p0"))),
     "Broadcast": (WRITE, unary(broadcast)),
     "GetBroadcast": (WRITE, get_broadcast),
     "CreateChannel": (

@@ -69,3 +69,6 @@ class Copier:
 
     async def promote(self, ends):
         return await self.mirrors.promote((await self.parts())[0], ends)
+
+    async def revert(self, **options):
+        return await self.mirrors.revert((await self.parts())[0], SOURCE, **options)

@@ -149,6 +149,8 @@ def test_a_mirror_is_copied_through_a_split_and_then_promoted():
             await copier.promote([end, end, end + 1])
         assert all(one.is_mirrored for one in await copier.mirrors.describe(parts))
         await copier.promote([end] * 3)
+        await copier.revert()
+        await copier.promote([end] * 3)
         kafka = KafkaClient(cluster, "t")
         for index in range(3):
             assert await kafka.produce(index, [Row(index, end, b"k", b"new")]) == end

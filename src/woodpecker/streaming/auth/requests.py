@@ -24,7 +24,7 @@ from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.requests.mirror import PromoteMirror
+from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
@@ -60,6 +60,7 @@ ACTS: dict[type[Request[Any]], str] = {
     requests.ChangeChannel: "change channel",
     requests.DeleteChannel: "delete channel",
     PromoteMirror: "promote mirror",
+    RevertMirror: "revert mirror",
     requests.Move: "move pchannel",
     requests.Freeze: "freeze node",
     requests.Drain: "drain node",
@@ -94,7 +95,7 @@ async def ask_as(
             what = ACTS.get(kind, kind.__name__)
             authorizer.note(what, about, principal=principal, refused=str(error))
         raise
-    if kind in ACTS and not (isinstance(request, Rebalance) and request.dry_run):
+    if kind in ACTS and not (isinstance(request, Rebalance | RevertMirror) and request.dry_run):
         authorizer.note(ACTS[kind], about, principal=principal)
     if principal.who.is_member or authorizer.is_open:
         return reply
@@ -158,6 +159,7 @@ async def _ask_as(
             | requests.DeleteChannel()
             | requests.ScopeSubscription()
             | PromoteMirror()
+            | RevertMirror()
         ):
             await _check_change(authorizer, request, ask)
         case requests.Broadcast(targets=targets):
@@ -203,7 +205,8 @@ async def _check_change(
     request: requests.ChangeChannel
     | requests.DeleteChannel
     | requests.ScopeSubscription
-    | PromoteMirror,
+    | PromoteMirror
+    | RevertMirror,
     ask: Ask,
 ) -> None:
     name = request.name
@@ -213,7 +216,7 @@ async def _check_change(
         case requests.ScopeSubscription():
             await _check(authorizer, Action.READ, name, ask)
             authorizer.check(Action.USE_GROUP, request.subscription, name)
-        case PromoteMirror():
+        case PromoteMirror() | RevertMirror():
             await _check(authorizer, Action.CONFIGURE, name, ask)
         case requests.ChangeChannel(partitions=count):
             if count is not None:

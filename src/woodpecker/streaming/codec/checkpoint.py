@@ -4,7 +4,8 @@ A checkpoint has four bytes of magic, one byte for the format, and the XXH3-128 
 The rest is a msgpack array of the fields of ``_Fold``, in which each row of a table is an array.
 The format is the feature level of the log, up to 5, so that every release that knows the level can read it.
 Format 1 ends before ``counted_from``, format 2 ends with ``kept``, format 3 with
-``consumer_groups``, and format 4 with ``share_groups``.
+``consumer_groups``, format 4 with ``share_groups``, and format 5 with ``ceded``. Format 6 is
+written only if ``promoted_copies`` has a row.
 
 A full table has a million rows, which takes seconds. ``encoding`` and ``decoding`` therefore work
 in steps of a few milliseconds, and the event loop can do other things in between.
@@ -37,7 +38,7 @@ from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn.records import PendingOffset, Target
 
 MAGIC = b"WPSC"
-FORMAT = 5
+FORMAT = 6
 ROWS_A_STEP = 200
 _DIGEST_AT = 5
 _BODY_AT = 21
@@ -88,6 +89,7 @@ class _Fold(msgspec.Struct, array_like=True):
     mirrored_groups: list[msgspec.Raw] = []
     parent: str = ""
     ceded: tuple[Cession, ...] = ()
+    promoted_copies: list[msgspec.Raw] = []
 
 
 # Each of these decodes one row of a table, as a key and a value.
@@ -117,10 +119,18 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "mirrors": msgspec.msgpack.Decoder(tuple[int, LastCopy]).decode,
     "promotions": msgspec.msgpack.Decoder(tuple[int, int]).decode,
     "mirrored_groups": msgspec.msgpack.Decoder(tuple[str, int]).decode,
+    "promoted_copies": msgspec.msgpack.Decoder(tuple[int, LastCopy]).decode,
 }
 _FIELDS = _Fold.__struct_fields__
 # The fields that each format stores.
-_NAMES = {1: _FIELDS[:16], 2: _FIELDS[:21], 3: _FIELDS[:31], 4: _FIELDS[:33], 5: _FIELDS}
+_NAMES = {
+    1: _FIELDS[:16],
+    2: _FIELDS[:21],
+    3: _FIELDS[:31],
+    4: _FIELDS[:33],
+    5: _FIELDS[:42],
+    6: _FIELDS,
+}
 _decode = msgspec.msgpack.Decoder(_Fold).decode
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -200,7 +210,9 @@ def decoding(data: bytes | memoryview, *, where: str = "checkpoint") -> Generato
 
 
 def _format_of(fold: Fold) -> int:
-    return 1 if fold.counted_from < 0 else min(max(fold.features, 2), FORMAT)
+    if fold.promoted_copies:
+        return 6
+    return 1 if fold.counted_from < 0 else min(max(fold.features, 2), 5)
 
 
 def _is_from_older_restore(view: memoryview, fold: Fold) -> bool:

@@ -255,6 +255,7 @@ _KINDS = (
     _kind(83 | REQUIRED, batch_meta.MirroredCommit, _MirroredCommit),
     _kind(84 | REQUIRED, batch_meta.Promote),
     _kind(85 | REQUIRED, batch_meta.MirrorComplete),
+    _kind(86 | REQUIRED, batch_meta.Revert),
     _kind(90 | REQUIRED, split_records.Cede),
     _kind(91 | REQUIRED, split_records.SharedBytes),
 )

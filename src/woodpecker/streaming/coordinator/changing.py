@@ -20,7 +20,13 @@ from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.inheriting import Inheriting
-from woodpecker.streaming.coordinator.mirrors import check_same_source, promote_partitions
+from woodpecker.streaming.coordinator.mirrors import (
+    align_added,
+    check_revert,
+    check_same_source,
+    promote_partitions,
+    revert_partitions,
+)
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.policies import as_settings, check_lags, send_policy
@@ -30,12 +36,12 @@ from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_c
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.core.features import ARCHIVE
-from woodpecker.streaming.core.mirror.source import begins_mirrored, source_of, without_source
+from woodpecker.streaming.core.mirror.source import source_of, with_source, without_source
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests import AppendControl, ChangeChannel, ScopeSubscription
-from woodpecker.streaming.requests.mirror import PromoteMirror
+from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
 TURN_WAIT_S = 1.0
 
@@ -140,25 +146,51 @@ class Changes:
         Raises: Refused: NOT_FOUND, CONDITION; UNKNOWN: some of it was done. Unavailable.
         """
         async with self._turns.setdefault(request.name, asyncio.Lock()):
-            record = (await self._catalog.load(request.name)).record
-            if record is None or record.vcid != request.vcid or record.state is not Life.ACTIVE:
-                raise no_channel(request.name)
-            if record.topic:
-                raise is_partition(record)
-            found = {one.name: one for one in (record, *await self._partitions.of(record))}
-            names = [partition_name(record.name, at) for at in range(record.partitions)]
-            if not found.keys() >= set(names):
-                raise no_channel(request.name)
-            ends = None if request.force else request.ends
-            await promote_partitions(self._owners, [found[name] for name in names], ends)
+            parts = await self._all_partitions(request.name, request.vcid)
+            await promote_partitions(self._owners, parts, None if request.force else request.ends)
+            return await self._change_source(parts[0], without_source)
 
-            def decide(before: VchannelRecord | None) -> VchannelRecord:
-                before = _still(record, before, record.policy_version)
-                if before.partitions != record.partitions:
-                    raise _overtaken(record.name)
-                return replace(before, attributes=without_source(before.attributes))
+    async def revert(self, request: RevertMirror) -> VchannelRecord:
+        """Make all partitions of a topic read-only, and then name its source in its record [C287].
 
-            return (await self._catalog.change(request.name, decide)).record
+        Raises: Refused: NOT_FOUND, INVALID, CONDITION; UNKNOWN: some of it was done. Unavailable.
+        """
+        async with self._turns.setdefault(request.name, asyncio.Lock()):
+            parts = await self._all_partitions(request.name, request.vcid)
+            source = await check_revert(self._records, parts[0], request)
+            is_promoted = source_of(parts[0].attributes) is None
+            await revert_partitions(
+                self._owners, parts, is_promoted=is_promoted, dry_run=request.dry_run
+            )
+            if request.dry_run:
+                return parts[0]
+            return await self._change_source(parts[0], lambda old: with_source(old, source))
+
+    async def _all_partitions(self, name: str, vcid: int) -> list[VchannelRecord]:
+        """Return the records of a topic's partitions. The first is that of the topic itself."""
+        record = (await self._catalog.load(name)).record
+        if record is None or record.vcid != vcid or record.state is not Life.ACTIVE:
+            raise no_channel(name)
+        if record.topic:
+            raise is_partition(record)
+        found = {one.name: one for one in (record, *await self._partitions.of(record))}
+        names = [partition_name(name, at) for at in range(record.partitions)]
+        if not found.keys() >= set(names):
+            raise no_channel(name)
+        return [found[one] for one in names]
+
+    async def _change_source(
+        self,
+        record: VchannelRecord,
+        change: Callable[[topic_attributes.Attributes], topic_attributes.Attributes],
+    ) -> VchannelRecord:
+        def decide(before: VchannelRecord | None) -> VchannelRecord:
+            before = _still(record, before, record.policy_version)
+            if before.partitions != record.partitions:
+                raise _overtaken(record.name)
+            return replace(before, attributes=change(before.attributes))
+
+        return (await self._catalog.change(record.name, decide)).record
 
     async def _cover(self, record: VchannelRecord) -> VchannelRecord:
         """Announce added partitions, and give them any subscription that they still lack [C151]."""
@@ -296,10 +328,7 @@ class Changes:
         if count > record.partitions:
             await self._partitions.check(record.name, count)
             made = await self._partitions.make(record, record.partitions, count)
-            mirrored = [one for one in made if begins_mirrored(one.attributes)]
-            # A growth that was interrupted before the topic's promotion has left these behind.
-            if mirrored and source_of(record.attributes) is None:
-                await promote_partitions(self._owners, mirrored, None)
+            await align_added(self._owners, record, made)
             await self._inheriting.prepare(record, count)
         return count
 

@@ -59,7 +59,7 @@ from woodpecker.streaming.requests import (
     Request,
     ScopeSubscription,
 )
-from woodpecker.streaming.requests.mirror import PromoteMirror
+from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
 VCID_BLOCK = 1_000
 LIST_LIMIT = 10_000
@@ -342,6 +342,10 @@ class ChannelManager:
     async def promote(self, request: PromoteMirror) -> Channel:
         """Make a mirrored topic writable. Raises: as ``Changes.promote``."""
         return self._described(await self._changes.promote(request))
+
+    async def revert(self, request: RevertMirror) -> Channel:
+        """Make a promoted topic a mirror again. Raises: as ``Changes.revert``."""
+        return self._described(await self._changes.revert(request))
 
     # --- finishing ---
 

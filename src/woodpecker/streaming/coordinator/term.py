@@ -32,7 +32,7 @@ from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.requests.mirror import PromoteMirror
+from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
@@ -97,6 +97,7 @@ class CoordinatorTerm:
             requests.DeleteChannel: self.channels.delete,
             requests.ScopeSubscription: self.channels.scope,
             PromoteMirror: self.channels.promote,
+            RevertMirror: self.channels.revert,
             requests.DescribeCluster: operations.describe,
             requests.Move: operations.move,
             requests.Freeze: operations.freeze,

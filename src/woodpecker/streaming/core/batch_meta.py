@@ -227,6 +227,10 @@ class Promote(Struct, frozen=True, kw_only=True):
     """Turns the mirror ``vcid`` into an ordinary channel."""
 
 
+class Revert(Struct, frozen=True, kw_only=True):
+    """Makes the channel ``vcid`` a mirror again [C285]."""
+
+
 Body = (
     Data
     | Term
@@ -248,6 +252,7 @@ Body = (
     | Gap
     | MirrorComplete
     | Promote
+    | Revert
     | SetPolicy
     | ChangeArchives
     | TxnRecord

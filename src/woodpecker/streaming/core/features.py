@@ -10,7 +10,7 @@
        producers' names are scoped to their channel; the snapshot of the channels' records; mirrors;
        splitting a log; ACLs and passwords; the default retention; indexed segments; a bound on
        the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
-6      protected channels
+6      protected channels; reverting the promotion of a mirror
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -43,6 +43,7 @@ INDEXED_SEGMENTS = 5
 MIRRORS = 5
 SPLITS = 5
 PROTECTION = 6
+REVERTS = 6
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

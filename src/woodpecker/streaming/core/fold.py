@@ -20,7 +20,7 @@ from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
-from woodpecker.streaming.core.features import ARCHIVE, SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.core.features import ARCHIVE, REVERTS, SUBSCRIPTIONS_IN_LOG
 from woodpecker.streaming.core.groups.members import MemberRecord
 from woodpecker.streaming.core.groups.share import ShareRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
@@ -44,6 +44,7 @@ from woodpecker.streaming.core.tables.mirrors import (
     LastCopy,
     MirroredGroupTable,
     MirrorTable,
+    PromotedCopyTable,
     PromotionTable,
 )
 from woodpecker.streaming.core.tables.offsets import OffsetTable
@@ -121,6 +122,7 @@ class Fold:
     mirrors: MirrorTable = field(default_factory=MirrorTable)
     promotions: PromotionTable = field(default_factory=PromotionTable)
     mirrored_groups: MirroredGroupTable = field(default_factory=MirroredGroupTable)
+    promoted_copies: PromotedCopyTable = field(default_factory=PromotedCopyTable)
 
     @property
     def low(self) -> int:
@@ -191,6 +193,8 @@ class Fold:
                 self._create_channel(meta, body, vcid)
             case kinds.Gap() | kinds.MirrorComplete() | kinds.Promote():
                 self._apply_mirror(meta, body, vcid)
+            case kinds.Revert():
+                self._revert(vcid)
             case kinds.Delete():
                 self.drop_channel(vcid, meta.tick)
             case kinds.Grant():
@@ -218,10 +222,17 @@ class Fold:
         if vcid not in self.mirrors:
             return
         if isinstance(body, kinds.Promote):
-            del self.mirrors[vcid]
+            last = self.mirrors.pop(vcid)
             self.promotions[vcid] = self.offsets[vcid].next
+            if self.features >= REVERTS:
+                self.promoted_copies[vcid] = last
         else:
             self.mirrors.apply(vcid, body, meta.tick)
+
+    def _revert(self, vcid: int) -> None:
+        if vcid in self.offsets and vcid not in self.mirrors:
+            self.promotions.pop(vcid, None)
+            self.mirrors[vcid] = self.promoted_copies.pop(vcid, LastCopy())
 
     def _apply_group(self, body: kinds.Commit | kinds.Rebalance | kinds.Forget, tick: int) -> None:
         self.groups.apply(body, tick)
@@ -300,6 +311,7 @@ class Fold:
         self.starts.pop(vcid, None)
         self.mirrors.pop(vcid, None)
         self.promotions.pop(vcid, None)
+        self.promoted_copies.pop(vcid, None)
         self.open_txns.pop(vcid, None)
         self.aborted_txns.forget(vcid, self.next_seq)
         self.policies.pop(vcid, None)

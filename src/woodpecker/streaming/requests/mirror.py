@@ -143,4 +143,30 @@ class PromotePartitions(Request[Done]):
     dry_run: bool = False
 
 
-PartitionRequest = DescribeMirrored | AppendMirrored | PromotePartitions
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevertMirror(Request[Channel]):
+    """Makes a topic a mirror again, unless something was written since its promotion [C285].
+
+    Attributes:
+        partitions: how many it must have.
+        servers, topic_id: its source. The id must be the one that its record has, if it has one.
+    """
+
+    name: str
+    vcid: int
+    partitions: int
+    servers: str
+    topic_id: str
+    dry_run: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RevertPartitions(Request[Done]):
+    """The coordinator's order to revert all of these partitions of one log, or none."""
+
+    pchannel: str
+    vcids: Sequence[int] = ()
+    dry_run: bool = False
+
+
+PartitionRequest = DescribeMirrored | AppendMirrored | PromotePartitions | RevertPartitions

@@ -128,3 +128,29 @@ class PromotePartitionsRequest(_message.Message):
     ends: _containers.RepeatedScalarFieldContainer[int]
     dry_run: bool
     def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., ends: _Optional[_Iterable[int]] = ..., dry_run: bool = ...) -> None: ...
+
+class RevertMirrorRequest(_message.Message):
+    __slots__ = ("name", "vcid", "partitions", "servers", "topic_id", "dry_run")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    SERVERS_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    vcid: int
+    partitions: int
+    servers: str
+    topic_id: str
+    dry_run: bool
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., partitions: _Optional[int] = ..., servers: _Optional[str] = ..., topic_id: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+
+class RevertPartitionsRequest(_message.Message):
+    __slots__ = ("pchannel", "vcids", "dry_run")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    dry_run: bool
+    def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., dry_run: bool = ...) -> None: ...

@@ -50,4 +50,11 @@ MIRROR_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
         Channel(name="orders", vcid=7, pchannel="p0", settings_withheld=True),
     ),
     (mirrors.PromotePartitions(pchannel="p0", vcids=(7,), ends=(5,), dry_run=True), Done()),
+    (
+        mirrors.RevertMirror(
+            name="orders", vcid=7, partitions=2, servers="k:9092", topic_id="c/t", dry_run=True
+        ),
+        Channel(name="orders", vcid=7, pchannel="p0"),
+    ),
+    (mirrors.RevertPartitions(pchannel="p0", vcids=(7,), dry_run=True), Done()),
 )

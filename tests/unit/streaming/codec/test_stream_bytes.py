@@ -116,6 +116,7 @@ COLUMNS = [
     *(StreamColumn(term=4, limit=99, low=2, vcid=1, body=body) for body in BODIES),
     *(StreamColumn(term=4, limit=99, low=2, vcid=1, body=body, offset=5) for body in COUNTED),
     *mirror_samples.COLUMNS,
+    *mirror_samples.REVERT_COLUMNS,
     *split_samples.COLUMNS,
 ]
 

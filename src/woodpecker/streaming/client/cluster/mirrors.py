@@ -34,6 +34,7 @@ from woodpecker.streaming.requests.mirror import (
     MirroredPartition,
     MirroredPartitions,
     PromoteMirror,
+    RevertMirror,
 )
 
 T = TypeVar("T")
@@ -119,6 +120,26 @@ class Mirrors:
             name=topic.name, vcid=topic.vcid, ends=ends or (), force=ends is None
         )
         return await ask_coordinator(self._env, request, f"promote {topic.name!r}", changes=True)
+
+    async def revert(
+        self, topic: Channel, source: MirrorSource, *, dry_run: bool = False
+    ) -> Channel:
+        """Make a promoted topic a mirror again. Repeating it finishes an interrupted call.
+
+        Raises:
+            Conflict: it was written to or has grown, or a transaction is open in it.
+            InvalidRequest: the store's feature level is too low, or a permission is missing.
+        """
+        request = RevertMirror(
+            name=topic.name,
+            vcid=topic.vcid,
+            partitions=topic.partitions,
+            servers=source.servers,
+            topic_id=source.topic_id,
+            dry_run=dry_run,
+        )
+        what = f"revert {topic.name!r}"
+        return await ask_coordinator(self._env, request, what, changes=not dry_run)
 
     # --- partitions, of any number of topics ---
 

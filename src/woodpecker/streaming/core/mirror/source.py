@@ -3,6 +3,8 @@
 Two attributes hold the source, from the topic's creation until all its partitions are promoted.
 They tell the coordinator to create each partition as a mirrored one. Whether a partition accepts a
 write is decided by its log alone (``core/mirror/rules.py``).
+
+Promotion moves the source into two other attributes, so that it can be reverted [C286].
 """
 
 from __future__ import annotations
@@ -15,6 +17,8 @@ from woodpecker.streaming.core.channels.topic_attributes import Attributes
 MIRROR_PREFIX = "woodpecker.mirror."
 SERVERS = "woodpecker.mirror.servers"
 TOPIC_ID = "woodpecker.mirror.topic-id"
+FORMER_SERVERS = "woodpecker.mirror.former-servers"
+FORMER_TOPIC_ID = "woodpecker.mirror.former-topic-id"
 # The record of a partition above 0 keeps this attribute after promotion.
 _BEGAN_MIRRORED = ("woodpecker.mirror.partition", "created as a mirror")
 # This partition is newer than the mirror, so none of its messages may be skipped [C196].
@@ -47,9 +51,28 @@ def source_of(attributes: Iterable[tuple[str, str]]) -> MirrorSource | None:
     return MirrorSource(servers=found.get(SERVERS, ""), topic_id=found[TOPIC_ID])
 
 
+def former_source_of(attributes: Iterable[tuple[str, str]]) -> MirrorSource | None:
+    """Return the source from which a topic was last promoted. Releases before 0.2.0 kept none."""
+    found = dict(attributes)
+    if FORMER_TOPIC_ID not in found:
+        return None
+    return MirrorSource(servers=found.get(FORMER_SERVERS, ""), topic_id=found[FORMER_TOPIC_ID])
+
+
 def without_source(attributes: Attributes) -> Attributes:
-    """Return the attributes that remain after promotion."""
-    return tuple(pair for pair in attributes if pair[0] not in (SERVERS, TOPIC_ID))
+    """Return the attributes of a topic after its promotion."""
+    source = source_of(attributes)
+    kept = {name: value for name, value in attributes if name not in (SERVERS, TOPIC_ID)}
+    return tuple((kept if source is None else kept | _as_former(source)).items())
+
+
+def with_source(attributes: Attributes, source: MirrorSource) -> Attributes:
+    """Return the attributes of a topic after its promotion was reverted."""
+    return tuple((dict(attributes) | _as_former(source) | dict(source.attributes)).items())
+
+
+def _as_former(source: MirrorSource) -> dict[str, str]:
+    return {FORMER_SERVERS: source.servers, FORMER_TOPIC_ID: source.topic_id}
 
 
 def partition_attributes(of_topic: Attributes, *, is_added: bool) -> Attributes:

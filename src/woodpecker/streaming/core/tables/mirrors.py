@@ -41,6 +41,10 @@ class PromotionTable(VcidTable[int]):
     """Holds by vcid the offset at which a mirrored partition became writable."""
 
 
+class PromotedCopyTable(VcidTable[LastCopy]):
+    """Holds by vcid the row that a promotion has taken from the ``MirrorTable`` [C286]."""
+
+
 class MirroredGroupTable(CoordinatorTable[int]):
     """Holds by name the tick of a copier's last commit for a consumer group."""
 

@@ -1,9 +1,9 @@
-"""Appends to mirrored partitions, describes them and promotes them."""
+"""Appends to mirrored partitions, describes them, promotes them and reverts that."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -12,7 +12,9 @@ from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote
+from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote, Revert
+from woodpecker.streaming.core.features import REVERTS
+from woodpecker.streaming.core.mirror.reverting import judge_revert
 from woodpecker.streaming.core.mirror.rules import Copied, copy_refusal, judge_promotion, with_gaps
 from woodpecker.streaming.core.offsets import Offsets
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -30,6 +32,7 @@ from woodpecker.streaming.requests.mirror import (
     MirroredPartitions,
     PartitionRequest,
     PromotePartitions,
+    RevertPartitions,
 )
 
 # A range waits this long for earlier ranges, for room and for quotas. Calls time out after 10 s.
@@ -52,6 +55,8 @@ class PartitionRequests:
         """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
         if isinstance(request, PromotePartitions):
             return await self._promote(request)
+        if isinstance(request, RevertPartitions):
+            return await self._revert(request)
         if isinstance(request, DescribeMirrored):
             await self._look_up(request.vcids)
             states = [self._state(vcid) for vcid in request.vcids]
@@ -85,7 +90,8 @@ class PartitionRequests:
         hidden = self._caller.problem(Action.SEE, fold, vcid)
         if vcid not in fold.vchannels or hidden is not None:
             return MirroredPartition(vcid=vcid, refusal=hidden or gone(vcid))
-        offsets, last = fold.offsets.get(vcid, Offsets()), fold.mirrors.get(vcid, LastCopy())
+        offsets = fold.offsets.get(vcid, Offsets())
+        last = fold.mirrors.get(vcid, fold.promoted_copies.get(vcid, LastCopy()))
         return MirroredPartition(
             vcid=vcid,
             start=offsets.start,
@@ -206,7 +212,7 @@ class PartitionRequests:
             after_ms=PRESSED_MS if pressure.is_rejecting else 0,
         )
 
-    # --- promoting ---
+    # --- promoting and reverting ---
 
     async def _promote(self, request: PromotePartitions) -> Done:
         if not self._caller.is_member:
@@ -214,9 +220,25 @@ class PartitionRequests:
         self._check_held(request.vcids)
         ends = dict(zip(request.vcids, request.ends, strict=False))
         judged = {vcid: judge_promotion(self._fold, vcid, ends.get(vcid)) for vcid in request.vcids}
+        return await self._write_all_or_none(judged, dry_run=request.dry_run)
+
+    async def _revert(self, request: RevertPartitions) -> Done:
+        if not self._caller.is_member:
+            raise members_only()
+        # Partitions that are mirrors already need no record, and so no level.
+        if not self._fold.mirrors.keys() >= set(request.vcids):
+            await self._leader.require_level(REVERTS, "reverting a promotion", is_final=True)
+        self._check_held(request.vcids)
+        judged = {vcid: judge_revert(self._fold, vcid) for vcid in request.vcids}
+        return await self._write_all_or_none(judged, dry_run=request.dry_run)
+
+    async def _write_all_or_none(
+        self, judged: Mapping[int, Promote | Revert | Refusal | None], *, dry_run: bool
+    ) -> Done:
+        """Write the records without awaiting first, so that the decisions still hold [C5]."""
         refusal = next((one for one in judged.values() if isinstance(one, Refusal)), None)
         for vcid, record in judged.items():
-            if isinstance(record, Promote) and refusal is None and not request.dry_run:
+            if isinstance(record, Promote | Revert) and refusal is None and not dry_run:
                 self._leader.write_record(record, vcid=vcid)
                 self._has_written = True
         await self._confirm()

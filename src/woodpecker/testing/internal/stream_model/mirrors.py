@@ -24,7 +24,11 @@ from woodpecker.streaming.core.txn.participant import marker_for
 from woodpecker.streaming.core.write.admission import meta_of, write_refusal
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
-from woodpecker.testing.internal.stream_model import mirror_starts, mirror_tombstones
+from woodpecker.testing.internal.stream_model import (
+    mirror_reverts,
+    mirror_starts,
+    mirror_tombstones,
+)
 
 VCID, GROUP, NOW = 1, "g", 1_000
 # The source has committed messages at these offsets. Each carries its offset as its time.
@@ -226,11 +230,13 @@ MIRRORS = cases.Part(
         cases.World(name="a mirrored group", make=GroupModel),
         mirror_tombstones.WORLD,
         mirror_starts.WORLD,
+        mirror_reverts.WORLD,
     ),
     mutants=(
         *(cases.Mutant(name=n, make=partial(PartitionModel, r)) for n, r in _OF_PARTITIONS.items()),
         *(cases.Mutant(name=n, make=partial(GroupModel, r)) for n, r in _OF_GROUPS.items()),
         *mirror_tombstones.MUTANTS,
         *mirror_starts.MUTANTS,
+        *mirror_reverts.MUTANTS,
     ),
 )

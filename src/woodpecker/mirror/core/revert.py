@@ -1,0 +1,301 @@
+"""Decides what going back to the source does to each topic and group, and what stands in its way.
+
+Unless a finding is allowed, every group then reads from the source exactly what it would have read
+here, and the topics are complete mirrors again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from woodpecker.mirror.core.findings import Finding
+from woodpecker.mirror.core.rules import START_AGAIN, Comparison, copy_problem
+
+Key = tuple[str, int]
+
+# What is done to a topic or a group. One that stays is left as it is.
+REVERT, RETURN, DISCARD, STAY = "revert", "return", "discard", "stay"
+# These cannot be allowed, because the offsets of the two clusters may mean different messages, or
+# the log itself would refuse.
+FINAL = ("other-topic", "truncated", "partitions", "transaction")
+KINDS = (
+    *FINAL,
+    *("unverified", "written", "late-writes", "gaps", "expired", "trimmed", "compacted"),
+    *("active-here", "active-in-source", "offsets", "ahead", "unread"),
+)
+SHOWN_PARTITIONS = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PartitionFacts:
+    """A partition's offsets here, and its ``source``, whose ``copied`` is the end of the copy."""
+
+    start: int
+    end: int
+    is_mirrored: bool
+    source: Comparison
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicFacts:
+    """A topic that is or was a mirror.
+
+    Attributes:
+        partitions: Those that the source has too. It is empty if the source has another topic.
+        is_mirror: Whether its record and all its logs say so.
+        is_verified: Whether the source's topic is known to be the one that was copied.
+        other_topic: Why it is known not to be, or "".
+        refusal: Why a log would refuse to make it a mirror, or "".
+    """
+
+    name: str
+    count: int
+    partitions: Sequence[PartitionFacts] = ()
+    is_mirror: bool = False
+    is_verified: bool = True
+    is_compacted_only_here: bool = False
+    other_topic: str = ""
+    refusal: str = ""
+
+    @property
+    def is_written(self) -> bool:
+        """Whether it is past the point of no return."""
+        return any(one.end > one.source.copied for one in self.partitions)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupFacts:
+    """A group that has committed its own offsets here, and what it has in the source."""
+
+    name: str
+    here: Mapping[Key, int]
+    there: Mapping[Key, int] = field(default_factory=dict)
+    is_active_here: bool = False
+    is_active_there: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TopicStep:
+    """What is done to a topic. Below ``ends``, its partitions have the source's messages."""
+
+    topic: str
+    action: str
+    ends: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupOffset:
+    """A group's offset here, the one that it has in the source, and the one that it should have."""
+
+    topic: str
+    partition: int
+    here: int
+    source: int | None
+    wanted: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class GroupStep:
+    """What is done to a group's offsets. Only ``RETURN`` writes to the source."""
+
+    group: str
+    action: str
+    offsets: Sequence[GroupOffset]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """The steps, which may be carried out only if there are no ``findings``."""
+
+    topics: Sequence[TopicStep]
+    groups: Sequence[GroupStep]
+    findings: Sequence[Finding]
+    allowed: Sequence[Finding]
+    notes: Sequence[str] = ()
+
+
+def offset_to_return(offset: int, *, source_start: int, copied: int) -> int:
+    """Return the offset in the source from which a group skips nothing that is there [C288].
+
+    A consumer that found itself below the start would reset, by default to the end.
+    """
+    return max(min(offset, copied), source_start)
+
+
+def plan_revert(
+    topics: Sequence[TopicFacts],
+    groups: Sequence[GroupFacts],
+    allowed: Container[str],
+    *,
+    may_write: bool,
+) -> Plan:
+    """Return what to do, given the keys of the allowed findings."""
+    partitions = {(one.name, at): own for one in topics for at, own in enumerate(one.partitions)}
+    found = [finding for one in topics for finding in _topic_findings(one)]
+    group_steps = []
+    for group in groups:
+        step, own = _plan_group(group, partitions, may_write=may_write)
+        group_steps.append(step)
+        found += own
+    accepted = [one for one in found if one.key in allowed and one.kind not in FINAL]
+    return Plan(
+        topics=[
+            TopicStep(
+                topic=one.name,
+                action=STAY if one.is_written else REVERT,
+                ends=[own.source.copied for own in one.partitions],
+            )
+            for one in topics
+        ],
+        groups=group_steps,
+        findings=[one for one in found if one not in accepted],
+        allowed=accepted,
+    )
+
+
+# --- topics ---
+
+
+def _topic_findings(topic: TopicFacts) -> Iterator[Finding]:
+    def finding(kind: str, problem: str, remedy: str) -> Finding:
+        return Finding(kind=kind, subject=topic.name, problem=problem, remedy=remedy)
+
+    no_way_back = "check the source's address, or leave the topic out with --exclude"
+    if topic.other_topic:
+        yield finding("other-topic", topic.other_topic, no_way_back)
+        return
+    if not topic.is_verified:
+        text = "an earlier release promoted it, and kept no id of the source's topic"
+        yield finding("unverified", text, "allow this if the source has not recreated the topic")
+    # With a start of 0, only a truncation counts.
+    if lost := [
+        f"below offset {one.source.copied} of partition {at}"
+        for at, one in enumerate(topic.partitions)
+        if copy_problem(replace(one.source, start=0))
+    ]:
+        text = f"the source has lost copied messages ({_listed(lost)})"
+        yield finding("truncated", text, no_way_back)
+    if len(topic.partitions) < topic.count:
+        text = f"it has {topic.count} partitions here and {len(topic.partitions)} in the source"
+        yield finding("partitions", text, "add the others to the source too")
+    if topic.is_written:
+        yield from (finding(*one) for one in _of_written(topic))
+    elif not topic.is_mirror:
+        yield from (finding(*one) for one in _of_promoted(topic))
+
+
+def _of_written(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
+    remedy = "see `woodpecker docs mirror-undo`; allowing this returns only the groups"
+    if any(one.is_mirrored for one in topic.partitions):
+        remedy = f"`mirror promote --force` makes all its partitions writable; then {remedy}"
+    written = _where(topic, lambda one: range(one.source.copied, one.end))
+    yield "written", f"it was written to after its promotion ({written})", remedy
+    if late := _where(topic, lambda one: range(one.source.copied, one.source.end)):
+        yield (
+            "late-writes",
+            f"the source was written to as well ({late})",
+            "allow this, and do not let MirrorMaker 2 move groups, which would skip those messages",
+        )
+
+
+def _of_promoted(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
+    afterwards = f"allow this, and afterwards {START_AGAIN}"
+    if topic.refusal:
+        yield "transaction", topic.refusal, "stop its producer, and wait until it is aborted"
+    if gaps := _where(topic, lambda one: range(one.source.copied, one.source.start)):
+        text = f"the source has deleted messages that were never copied ({gaps})"
+        yield "gaps", f"{text}, so the mirror would stop", afterwards
+    if old := _where(topic, lambda one: range(one.start, min(one.end, one.source.start))):
+        text = f"the source has deleted messages that are still here ({old})"
+        yield (
+            "expired",
+            f"{text}, and the mirror would delete them too",
+            "allow this if nobody needs them",
+        )
+    if cut := _where(topic, lambda one: range(one.source.start, one.start)):
+        text = f"messages that the source still has were removed here ({cut})"
+        yield "trimmed", f"{text}, and the mirror cannot get them back", afterwards
+    if topic.is_compacted_only_here:
+        yield "compacted", "it is compacted only here, so the mirror may lack messages", afterwards
+
+
+def _where(topic: TopicFacts, offsets_of: Callable[[PartitionFacts], range]) -> str:
+    return _listed(
+        [
+            f"offsets {offsets[0]} to {offsets[-1]} of partition {at}"
+            for at, one in enumerate(topic.partitions)
+            if (offsets := offsets_of(one))
+        ]
+    )
+
+
+def _listed(texts: Sequence[str]) -> str:
+    more = len(texts) - SHOWN_PARTITIONS
+    return ", ".join(texts[:SHOWN_PARTITIONS]) + (f" and {more} more" if more > 0 else "")
+
+
+# --- groups ---
+
+
+def _plan_group(
+    group: GroupFacts, partitions: Mapping[Key, PartitionFacts], *, may_write: bool
+) -> tuple[GroupStep, list[Finding]]:
+    """Return the step that applies if the group's findings are allowed, and those findings."""
+    offsets, differing, unread = [], [], []
+    for key in sorted(group.here.keys() & partitions.keys()):
+        here, there, partition = group.here[key], group.there.get(key), partitions[key]
+        start, copied = partition.source.start, partition.source.copied
+        wanted = offset_to_return(here, source_start=start, copied=copied)
+        offsets.append(
+            GroupOffset(topic=key[0], partition=key[1], here=here, source=there, wanted=wanted)
+        )
+        if there not in (wanted, min(here, wanted)):
+            differing.append(offsets[-1])
+        if lost := range(max(here, partition.start), min(start, copied)):
+            unread.append(_offsets_of(offsets[-1], lost))
+    action, found = _group_action(group, differing, may_write=may_write)
+    if unread and action != STAY:
+        text = f"the source has deleted messages that it has yet to read ({_listed(unread)})"
+        found.append(("unread", text, "let it read them here first, or allow this to skip them"))
+    return GroupStep(group=group.name, action=action, offsets=offsets), [
+        Finding(kind=kind, subject=group.name, problem=problem, remedy=remedy)
+        for kind, problem, remedy in found
+    ]
+
+
+def _group_action(
+    group: GroupFacts, differing: Sequence[GroupOffset], *, may_write: bool
+) -> tuple[str, list[tuple[str, str, str]]]:
+    keep = "allow this to keep the source's offsets"
+    if group.is_active_here:
+        text = "it has consumers or an open transaction here"
+        return STAY, [("active-here", text, "stop them, or allow this to leave the group here")]
+    if differing and group.is_active_there:
+        text = f"it has consumers or an open transaction in the source, {_effect(differing)}"
+        return DISCARD, [("active-in-source", text, f"stop them, or {keep}")]
+    if not may_write:
+        text = f"its offsets would not reach the source, {_effect(differing)}"
+        return DISCARD, [("offsets", text, f"add --return-offsets, or {keep}")] if differing else []
+    if ahead := [one for one in differing if (one.source or 0) > one.wanted]:
+        remedy = "allow this to move it back, or delete the group here to keep the source's offsets"
+        return RETURN, [("ahead", f"it is further ahead in the source, {_effect(ahead)}", remedy)]
+    return DISCARD if group.is_active_there else RETURN, []
+
+
+def _effect(differing: Sequence[GroupOffset]) -> str:
+    """Say what a group would do with the offsets that it has in the source."""
+    effects: dict[str, list[str]] = {"repeat": [], "skip": [], "apply auto.offset.reset to": []}
+    for one in differing:
+        if one.source is None:
+            effects["apply auto.offset.reset to"].append(f"{one.topic}:{one.partition}")
+        elif one.source < one.wanted:
+            effects["repeat"].append(_offsets_of(one, range(one.source, one.wanted)))
+        else:
+            effects["skip"].append(_offsets_of(one, range(one.wanted, one.source)))
+    parts = [f"{verb} {_listed(texts)}" for verb, texts in effects.items() if texts]
+    return f"where it would {', and '.join(parts)}"
+
+
+def _offsets_of(one: GroupOffset, offsets: range) -> str:
+    return f"offsets {offsets[0]} to {offsets[-1]} of {one.topic}:{one.partition}"
