@@ -13,6 +13,7 @@ from tests.golden import (
     group_samples,
     journal_sample,
     mirror_samples,
+    moved_group_samples,
     queue_samples,
     share_samples,
     split_samples,
@@ -430,6 +431,11 @@ BINARY = [
         file="stream-mirror-checkpoint.v6",
         make=lambda: encode_checkpoint(mirror_samples.folded()),
         value=mirror_samples.folded(),
+    ),
+    Golden(
+        file="stream-moved-group-checkpoint.v5",
+        make=lambda: encode_checkpoint(moved_group_samples.folded()),
+        value=moved_group_samples.folded(),
     ),
     Golden(
         file="stream-split-columns.v1",

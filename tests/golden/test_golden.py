@@ -81,6 +81,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-mirror-checkpoint.v6": decode_checkpoint,
     "stream-split-columns.v1": decode_columns,
     "stream-split-checkpoint.v5": decode_checkpoint,
+    "stream-moved-group-checkpoint.v5": decode_checkpoint,
     "stream-layout.v1.json": partial(stream_records.decode, type_=LayoutRecord, where="golden"),
     "stream-start-columns.v1": decode_columns,
     "stream-queue-columns.v1": decode_columns,

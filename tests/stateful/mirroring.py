@@ -127,7 +127,7 @@ class CopyOffset(Step):
         seen = await copier.mirrors.group(GROUP_ID, await copier.parts())
         require_equal(seen.has_moved, reference.has_group_moved, "whether the group has moved")
         found = await copier.commit(GROUP_ID, offset, partition=partition.number, seen=seen)
-        if reference.is_mirrored and not reference.has_group_moved:
+        if reference.is_mirrored and not partition.has_own_offset:
             partition.group_offset = offset
         require_equal(found, partition.group_offset, "the copied offset")
 

@@ -99,6 +99,7 @@ class Partition:
     start: int = 0
     group_offset: int = -1
     promoted_at: int = 0
+    has_own_offset: bool = False  # the group has committed here, so no copier changes its offset
 
     @property
     def end(self):

@@ -167,7 +167,7 @@ class Poll(Step):
         if rows := await trial.compare(fetch):
             partition.group_offset = rows[: self.count][-1].offset + 1
             await kafka.commit(partition.number, partition.group_offset)
-            trial.reference.has_group_moved = True
+            trial.reference.has_group_moved = partition.has_own_offset = True
 
 
 class Resume(Step):

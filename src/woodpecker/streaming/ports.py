@@ -135,6 +135,7 @@ HANDLER_REQUESTS: Sequence[type[Request[Any]]] = (
     mirror_requests.DescribeMirrored,
     mirror_requests.AppendMirrored,
     mirror_requests.CommitMirrored,
+    mirror_requests.ListCopiedGroups,
 )
 MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Assign,

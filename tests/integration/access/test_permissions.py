@@ -270,6 +270,11 @@ def commit_mirrored(offset):
     return unary(make)
 
 
+def list_copied_groups(service):
+    asked = mirror_requests.CopiedOffset(name=TOPIC, vcid=service.channel.vcid)
+    return mirror_requests.ListCopiedGroups(pchannel="p0", partitions=[asked])
+
+
 def promote_mirror(service):
     return mirror_requests.PromoteMirror(name=TOPIC, vcid=service.channel.vcid, force=True)
 
@@ -313,6 +318,7 @@ GRPC = {
     "AppendMirrored": (NO_USER, unary(append_mirrored, is_partition_served)),
     "CommitMirrored": (NO_USER, commit_mirrored(0)),
     "CommitMirrored that only reads": (READ, commit_mirrored(-1)),
+    "ListCopiedGroups": (READ, unary(list_copied_groups)),
     "PromoteMirror": (MANAGE, unary(promote_mirror)),
     "PromotePartitions": (NO_USER, fixed(mirror_requests.PromotePartitions(pchannel="p0"))),
     "RevertMirror": (MANAGE, unary(revert_mirror)),

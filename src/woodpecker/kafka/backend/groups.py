@@ -30,6 +30,7 @@ from woodpecker.streaming.core.groups.records import (
     size_of_offset,
 )
 from woodpecker.streaming.core.groups.share import ShareGroup, ShareRecord
+from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn.records import in_parts
 from woodpecker.streaming.frames import MapEntry
@@ -86,8 +87,8 @@ class LedGroupLog:
         """Commit offsets by vcid, writing only those that need it. Raises: KafkaRefusal."""
         fold, before = self.leader.sequencer.fold, self.groups.get(group)
         # Even an unchanged offset must be written if it overrules a pending one [C75], or ends the
-        # copying of the group's offsets from a mirror's source [C193].
-        if group in fold.pending_offsets or fold.mirrored_groups.is_copy(group, fold.groups):
+        # copying of that offset from a mirror's source [C270].
+        if group in fold.pending_offsets or not copies_of(fold, group).isdisjoint(offsets):
             before = None
         changed = changes(before, offsets, self.leader.sequencer.next_tick)
         if changed:

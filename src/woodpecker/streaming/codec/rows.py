@@ -122,6 +122,7 @@ class Group(msgspec.Struct, array_like=True):
     generation: Generation | None
     offsets: tuple[tuple[int, Committed], ...]
     tick: int
+    copied: tuple[int, ...] = ()
 
 
 _ROWS: dict[type[Any], type[Any]] = {
@@ -170,8 +171,15 @@ def _object_row(one: ArchiveObject) -> tuple[Any, ...]:
     return row if one.stored_in or one.others_bytes else row[:-2]
 
 
+def _group_row(one: groups.Group) -> tuple[Any, ...]:
+    """Leave out an empty ``copied``, which the formats below feature level 6 do not have."""
+    row = (to_wire(one.generation), to_wire(one.offsets), one.tick)
+    return (*row, one.copied) if one.copied else row
+
+
 _AS_TUPLE: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {
     **_FLAT,
+    groups.Group: _group_row,
     Slice: _slice_row,
     ArchiveObject: _object_row,
 }

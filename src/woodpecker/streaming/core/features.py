@@ -10,7 +10,8 @@
        producers' names are scoped to their channel; the snapshot of the channels' records; mirrors;
        splitting a log; ACLs and passwords; the default retention; indexed segments; a bound on
        the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
-6      protected channels; reverting the promotion of a mirror
+6      protected channels; reverting the promotion of a mirror;
+       copied offsets of groups that have moved
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -44,6 +45,8 @@ MIRRORS = 5
 SPLITS = 5
 PROTECTION = 6
 REVERTS = 6
+# Older members would take a copier's commit for a sign that its group has not moved [C270].
+COPIES_BY_PARTITION = 6
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

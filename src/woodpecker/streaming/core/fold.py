@@ -20,8 +20,14 @@ from woodpecker.errors import Corrupt
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
-from woodpecker.streaming.core.features import ARCHIVE, REVERTS, SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.core.features import (
+    ARCHIVE,
+    COPIES_BY_PARTITION,
+    REVERTS,
+    SUBSCRIPTIONS_IN_LOG,
+)
 from woodpecker.streaming.core.groups.members import MemberRecord
+from woodpecker.streaming.core.groups.records import with_copies
 from woodpecker.streaming.core.groups.share import ShareRecord
 from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
 from woodpecker.streaming.core.queues.records import QueueRecord
@@ -172,6 +178,7 @@ class Fold:
         elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
             self._apply_group(body, meta.tick)
         elif isinstance(body, MemberRecord):
+            self._note_use(body.group)
             self.consumer_groups.apply(body, self.groups, meta.tick)
         elif isinstance(body, txn_records.TxnRecord):
             self._apply_txn(meta, body, vcid)
@@ -235,11 +242,22 @@ class Fold:
             self.mirrors[vcid] = self.promoted_copies.pop(vcid, LastCopy())
 
     def _apply_group(self, body: kinds.Commit | kinds.Rebalance | kinds.Forget, tick: int) -> None:
+        name = body.group
+        if not isinstance(body, kinds.MirroredCommit | kinds.Forget):
+            self._note_use(name)
+        has_moved = name in self.groups and not self.mirrored_groups.is_copy(name, self.groups)
         self.groups.apply(body, tick)
         self.consumer_groups.follow(body, self.groups)
-        self.mirrored_groups.follow(body, self.groups, tick)
-        if body.group in self.pending_offsets:
+        if has_moved and isinstance(body, kinds.MirroredCommit):
+            self.groups[name] = with_copies(self.groups[name], body.offsets)
+        else:
+            self.mirrored_groups.follow(body, self.groups, tick)
+        if name in self.pending_offsets:
             self.pending_offsets.overrule(body)
+
+    def _note_use(self, group: str) -> None:
+        if self.features >= COPIES_BY_PARTITION:
+            self.mirrored_groups.hand_over(group, self.groups)
 
     def _apply_consumer(self, meta: BatchMeta, body: _ConsumerRecord) -> None:
         if isinstance(body, QueueRecord):
@@ -267,6 +285,7 @@ class Fold:
                 taken = self.pending_offsets.close(group, body.producer, is_commit=body.is_commit)
                 if taken:
                     commit = kinds.Commit(group=group, offsets=tuple(taken.items()))
+                    self._note_use(group)
                     self.groups.apply(commit, meta.tick)
             case _:
                 self.transactional_ids.apply(body, meta.seq, meta.tick)

@@ -70,7 +70,7 @@ from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
-from woodpecker.streaming.requests.mirror import CommitMirrored, PartitionRequest
+from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
 from woodpecker.streaming.requests.splits import SplitLog
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
@@ -399,7 +399,7 @@ class StreamingNode:
             return await self._control(request)
         if isinstance(request, PartitionRequest):
             return await PartitionRequests(self.leader_of(request.pchannel)).answer(request)
-        if isinstance(request, CommitMirrored):
+        if isinstance(request, CommitMirrored | ListCopiedGroups):
             return await self._mirrored_groups.answer(self.leader_of(request.pchannel), request)
         if isinstance(request, QueueRequest):
             leader = self.leader_of(request.pchannel)

@@ -19,6 +19,8 @@ class MirroredPartition:
         leader_epoch: the source's leader epoch at the last copied offset, or -1.
         copied_ms: when its end last moved through a copier, in ms since 1970, or 0.
         complete_ms: the last ``CopiedRange.complete_ms`` that was stored, or 0.
+        size_bytes: at least what a limit on its size would count. Only ``DescribeMirrored`` sets it.
+        oldest_ms: no message arrived here before this time. Only ``DescribeMirrored`` sets it.
         refusal: why the request failed for this partition. It is CONDITION if the partition ends
             elsewhere than expected, FENCED after promotion, and GONE after deletion.
     """
@@ -31,6 +33,8 @@ class MirroredPartition:
     copied_ms: int = 0
     complete_ms: int = 0
     leader_epoch: int = -1
+    size_bytes: int = 0
+    oldest_ms: int = 0
     refusal: Refusal | None = None
 
 
@@ -86,6 +90,8 @@ class CopiedOffset:
     Attributes:
         offset: the offset to commit, or -1 to change nothing.
         expected: what the group had here before the source was asked, or -1 for none [C193].
+        is_deleted: in a request, whether to remove the offset because the source has none [C271].
+        is_copy: in a reply, whether a copier wrote the offset [C270].
     """
 
     name: str
@@ -93,6 +99,8 @@ class CopiedOffset:
     offset: int = -1
     metadata: str = ""
     expected: int = -1
+    is_deleted: bool = False
+    is_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -103,10 +111,12 @@ class MirroredGroup:
         homes: the number of logs that store groups. If the request went to the wrong one for its
             group, nothing was done and the other fields are empty.
         has_moved: whether the group has had a member or another commit here.
+        is_followed: whether copiers may commit where it has no offset of its own [C270].
     """
 
     homes: int
     has_moved: bool = False
+    is_followed: bool = False
     offsets: Sequence[CopiedOffset] = ()
 
 
@@ -118,6 +128,30 @@ class CommitMirrored(Request[MirroredGroup]):
     group: str
     offsets: Sequence[CopiedOffset] = ()
     subscribes: bool = False  # its protocol type in the source is "consumer"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedGroup:
+    """A group, and the partitions in which it has an offset that a copier wrote."""
+
+    name: str
+    vcids: Sequence[int] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CopiedGroups:
+    """The groups of one log. ``homes`` is the number of logs that store groups."""
+
+    homes: int
+    groups: Sequence[CopiedGroup] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListCopiedGroups(Request[CopiedGroups]):
+    """Lists the groups that have a copied offset in one of these partitions."""
+
+    pchannel: str
+    partitions: Sequence[CopiedOffset] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

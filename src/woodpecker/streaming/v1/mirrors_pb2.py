@@ -26,7 +26,7 @@ from woodpecker.streaming.v1 import assignment_pb2 as woodpecker_dot_streaming_d
 from woodpecker.streaming.v1 import values_pb2 as woodpecker_dot_streaming_dot_v1_dot_values__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%woodpecker/streaming/v1/mirrors.proto\x12\x17woodpecker.streaming.v1\x1a(woodpecker/streaming/v1/assignment.proto\x1a$woodpecker/streaming/v1/values.proto\"\x83\x02\n\x11MirroredPartition\x12\x0c\n\x04vcid\x18\x01 \x01(\x03\x12\r\n\x05start\x18\x02 \x01(\x03\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x03\x12\x13\n\x0bis_mirrored\x18\x04 \x01(\x08\x12\x18\n\x0bpromoted_at\x18\x05 \x01(\x03H\x00\x88\x01\x01\x12\x11\n\tcopied_ms\x18\x06 \x01(\x03\x12\x19\n\x0cleader_epoch\x18\x07 \x01(\x05H\x01\x88\x01\x01\x12\x31\n\x07refusal\x18\x08 \x01(\x0b\x32 .woodpecker.streaming.v1.Refusal\x12\x13\n\x0b\x63omplete_ms\x18\t \x01(\x03\x42\x0e\n\x0c_promoted_atB\x0f\n\r_leader_epoch\"T\n\x12MirroredPartitions\x12>\n\npartitions\x18\x01 \x03(\x0b\x32*.woodpecker.streaming.v1.MirroredPartition\":\n\x17\x44\x65scribeMirroredRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05vcids\x18\x02 \x03(\x03\"\x9f\x01\n\x0b\x43opiedRange\x12\x0c\n\x04vcid\x18\x01 \x01(\x03\x12\x14\n\x0c\x65xpected_end\x18\x02 \x01(\x03\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x03\x12\x0f\n\x07\x62\x61tches\x18\x04 \x03(\x0c\x12\r\n\x05start\x18\x05 \x01(\x03\x12\x19\n\x0cleader_epoch\x18\x06 \x01(\x05H\x00\x88\x01\x01\x12\x13\n\x0b\x63omplete_ms\x18\x07 \x01(\x03\x42\x0f\n\r_leader_epoch\"_\n\x15\x41ppendMirroredRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x34\n\x06ranges\x18\x02 \x03(\x0b\x32$.woodpecker.streaming.v1.CopiedRange\"\x80\x01\n\x0c\x43opiedOffset\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x13\n\x06offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x10\n\x08metadata\x18\x04 \x01(\t\x12\x15\n\x08\x65xpected\x18\x05 \x01(\x03H\x01\x88\x01\x01\x42\t\n\x07_offsetB\x0b\n\t_expected\"\x84\x01\n\x15\x43ommitMirroredRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\t\x12\x36\n\x07offsets\x18\x03 \x03(\x0b\x32%.woodpecker.streaming.v1.CopiedOffset\x12\x12\n\nsubscribes\x18\x04 \x01(\x08\"i\n\rMirroredGroup\x12\r\n\x05homes\x18\x01 \x01(\x03\x12\x11\n\thas_moved\x18\x02 \x01(\x08\x12\x36\n\x07offsets\x18\x03 \x03(\x0b\x32%.woodpecker.streaming.v1.CopiedOffset\"O\n\x14PromoteMirrorRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04\x65nds\x18\x03 \x03(\x03\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\"Z\n\x18PromotePartitionsRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05vcids\x18\x02 \x03(\x03\x12\x0c\n\x04\x65nds\x18\x03 \x03(\x03\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\"y\n\x13RevertMirrorRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x12\n\npartitions\x18\x03 \x01(\x03\x12\x0f\n\x07servers\x18\x04 \x01(\t\x12\x10\n\x08topic_id\x18\x05 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x06 \x01(\x08\"K\n\x17RevertPartitionsRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05vcids\x18\x02 \x03(\x03\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x32\xe9\x05\n\rMirrorService\x12q\n\x10\x44\x65scribeMirrored\x12\x30.woodpecker.streaming.v1.DescribeMirroredRequest\x1a+.woodpecker.streaming.v1.MirroredPartitions\x12m\n\x0e\x41ppendMirrored\x12..woodpecker.streaming.v1.AppendMirroredRequest\x1a+.woodpecker.streaming.v1.MirroredPartitions\x12h\n\x0e\x43ommitMirrored\x12..woodpecker.streaming.v1.CommitMirroredRequest\x1a&.woodpecker.streaming.v1.MirroredGroup\x12`\n\rPromoteMirror\x12-.woodpecker.streaming.v1.PromoteMirrorRequest\x1a .woodpecker.streaming.v1.Channel\x12\x65\n\x11PromotePartitions\x12\x31.woodpecker.streaming.v1.PromotePartitionsRequest\x1a\x1d.woodpecker.streaming.v1.Done\x12^\n\x0cRevertMirror\x12,.woodpecker.streaming.v1.RevertMirrorRequest\x1a .woodpecker.streaming.v1.Channel\x12\x63\n\x10RevertPartitions\x12\x30.woodpecker.streaming.v1.RevertPartitionsRequest\x1a\x1d.woodpecker.streaming.v1.Doneb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n%woodpecker/streaming/v1/mirrors.proto\x12\x17woodpecker.streaming.v1\x1a(woodpecker/streaming/v1/assignment.proto\x1a$woodpecker/streaming/v1/values.proto\"\xaa\x02\n\x11MirroredPartition\x12\x0c\n\x04vcid\x18\x01 \x01(\x03\x12\r\n\x05start\x18\x02 \x01(\x03\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x03\x12\x13\n\x0bis_mirrored\x18\x04 \x01(\x08\x12\x18\n\x0bpromoted_at\x18\x05 \x01(\x03H\x00\x88\x01\x01\x12\x11\n\tcopied_ms\x18\x06 \x01(\x03\x12\x19\n\x0cleader_epoch\x18\x07 \x01(\x05H\x01\x88\x01\x01\x12\x31\n\x07refusal\x18\x08 \x01(\x0b\x32 .woodpecker.streaming.v1.Refusal\x12\x13\n\x0b\x63omplete_ms\x18\t \x01(\x03\x12\x12\n\nsize_bytes\x18\n \x01(\x03\x12\x11\n\toldest_ms\x18\x0b \x01(\x03\x42\x0e\n\x0c_promoted_atB\x0f\n\r_leader_epoch\"T\n\x12MirroredPartitions\x12>\n\npartitions\x18\x01 \x03(\x0b\x32*.woodpecker.streaming.v1.MirroredPartition\":\n\x17\x44\x65scribeMirroredRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05vcids\x18\x02 \x03(\x03\"\x9f\x01\n\x0b\x43opiedRange\x12\x0c\n\x04vcid\x18\x01 \x01(\x03\x12\x14\n\x0c\x65xpected_end\x18\x02 \x01(\x03\x12\x0b\n\x03\x65nd\x18\x03 \x01(\x03\x12\x0f\n\x07\x62\x61tches\x18\x04 \x03(\x0c\x12\r\n\x05start\x18\x05 \x01(\x03\x12\x19\n\x0cleader_epoch\x18\x06 \x01(\x05H\x00\x88\x01\x01\x12\x13\n\x0b\x63omplete_ms\x18\x07 \x01(\x03\x42\x0f\n\r_leader_epoch\"_\n\x15\x41ppendMirroredRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x34\n\x06ranges\x18\x02 \x03(\x0b\x32$.woodpecker.streaming.v1.CopiedRange\"\xa5\x01\n\x0c\x43opiedOffset\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x13\n\x06offset\x18\x03 \x01(\x03H\x00\x88\x01\x01\x12\x10\n\x08metadata\x18\x04 \x01(\t\x12\x15\n\x08\x65xpected\x18\x05 \x01(\x03H\x01\x88\x01\x01\x12\x12\n\nis_deleted\x18\x06 \x01(\x08\x12\x0f\n\x07is_copy\x18\x07 \x01(\x08\x42\t\n\x07_offsetB\x0b\n\t_expected\"\x84\x01\n\x15\x43ommitMirroredRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05group\x18\x02 \x01(\t\x12\x36\n\x07offsets\x18\x03 \x03(\x0b\x32%.woodpecker.streaming.v1.CopiedOffset\x12\x12\n\nsubscribes\x18\x04 \x01(\x08\"~\n\rMirroredGroup\x12\r\n\x05homes\x18\x01 \x01(\x03\x12\x11\n\thas_moved\x18\x02 \x01(\x08\x12\x36\n\x07offsets\x18\x03 \x03(\x0b\x32%.woodpecker.streaming.v1.CopiedOffset\x12\x13\n\x0bis_followed\x18\x04 \x01(\x08\"f\n\x17ListCopiedGroupsRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\x39\n\npartitions\x18\x02 \x03(\x0b\x32%.woodpecker.streaming.v1.CopiedOffset\"*\n\x0b\x43opiedGroup\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05vcids\x18\x02 \x03(\x03\"S\n\x0c\x43opiedGroups\x12\r\n\x05homes\x18\x01 \x01(\x03\x12\x34\n\x06groups\x18\x02 \x03(\x0b\x32$.woodpecker.streaming.v1.CopiedGroup\"O\n\x14PromoteMirrorRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x0c\n\x04\x65nds\x18\x03 \x03(\x03\x12\r\n\x05\x66orce\x18\x04 \x01(\x08\"Z\n\x18PromotePartitionsRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05vcids\x18\x02 \x03(\x03\x12\x0c\n\x04\x65nds\x18\x03 \x03(\x03\x12\x0f\n\x07\x64ry_run\x18\x04 \x01(\x08\"y\n\x13RevertMirrorRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x0c\n\x04vcid\x18\x02 \x01(\x03\x12\x12\n\npartitions\x18\x03 \x01(\x03\x12\x0f\n\x07servers\x18\x04 \x01(\t\x12\x10\n\x08topic_id\x18\x05 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x06 \x01(\x08\"K\n\x17RevertPartitionsRequest\x12\x10\n\x08pchannel\x18\x01 \x01(\t\x12\r\n\x05vcids\x18\x02 \x03(\x03\x12\x0f\n\x07\x64ry_run\x18\x03 \x01(\x08\x32\xd6\x06\n\rMirrorService\x12q\n\x10\x44\x65scribeMirrored\x12\x30.woodpecker.streaming.v1.DescribeMirroredRequest\x1a+.woodpecker.streaming.v1.MirroredPartitions\x12m\n\x0e\x41ppendMirrored\x12..woodpecker.streaming.v1.AppendMirroredRequest\x1a+.woodpecker.streaming.v1.MirroredPartitions\x12h\n\x0e\x43ommitMirrored\x12..woodpecker.streaming.v1.CommitMirroredRequest\x1a&.woodpecker.streaming.v1.MirroredGroup\x12k\n\x10ListCopiedGroups\x12\x30.woodpecker.streaming.v1.ListCopiedGroupsRequest\x1a%.woodpecker.streaming.v1.CopiedGroups\x12`\n\rPromoteMirror\x12-.woodpecker.streaming.v1.PromoteMirrorRequest\x1a .woodpecker.streaming.v1.Channel\x12\x65\n\x11PromotePartitions\x12\x31.woodpecker.streaming.v1.PromotePartitionsRequest\x1a\x1d.woodpecker.streaming.v1.Done\x12^\n\x0cRevertMirror\x12,.woodpecker.streaming.v1.RevertMirrorRequest\x1a .woodpecker.streaming.v1.Channel\x12\x63\n\x10RevertPartitions\x12\x30.woodpecker.streaming.v1.RevertPartitionsRequest\x1a\x1d.woodpecker.streaming.v1.Doneb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,29 +34,35 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'woodpecker.streaming.v1.mir
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_MIRROREDPARTITION']._serialized_start=147
-  _globals['_MIRROREDPARTITION']._serialized_end=406
-  _globals['_MIRROREDPARTITIONS']._serialized_start=408
-  _globals['_MIRROREDPARTITIONS']._serialized_end=492
-  _globals['_DESCRIBEMIRROREDREQUEST']._serialized_start=494
-  _globals['_DESCRIBEMIRROREDREQUEST']._serialized_end=552
-  _globals['_COPIEDRANGE']._serialized_start=555
-  _globals['_COPIEDRANGE']._serialized_end=714
-  _globals['_APPENDMIRROREDREQUEST']._serialized_start=716
-  _globals['_APPENDMIRROREDREQUEST']._serialized_end=811
-  _globals['_COPIEDOFFSET']._serialized_start=814
-  _globals['_COPIEDOFFSET']._serialized_end=942
-  _globals['_COMMITMIRROREDREQUEST']._serialized_start=945
-  _globals['_COMMITMIRROREDREQUEST']._serialized_end=1077
-  _globals['_MIRROREDGROUP']._serialized_start=1079
-  _globals['_MIRROREDGROUP']._serialized_end=1184
-  _globals['_PROMOTEMIRRORREQUEST']._serialized_start=1186
-  _globals['_PROMOTEMIRRORREQUEST']._serialized_end=1265
-  _globals['_PROMOTEPARTITIONSREQUEST']._serialized_start=1267
-  _globals['_PROMOTEPARTITIONSREQUEST']._serialized_end=1357
-  _globals['_REVERTMIRRORREQUEST']._serialized_start=1359
-  _globals['_REVERTMIRRORREQUEST']._serialized_end=1480
-  _globals['_REVERTPARTITIONSREQUEST']._serialized_start=1482
-  _globals['_REVERTPARTITIONSREQUEST']._serialized_end=1557
-  _globals['_MIRRORSERVICE']._serialized_start=1560
-  _globals['_MIRRORSERVICE']._serialized_end=2305
+  _globals['_MIRROREDPARTITION']._serialized_end=445
+  _globals['_MIRROREDPARTITIONS']._serialized_start=447
+  _globals['_MIRROREDPARTITIONS']._serialized_end=531
+  _globals['_DESCRIBEMIRROREDREQUEST']._serialized_start=533
+  _globals['_DESCRIBEMIRROREDREQUEST']._serialized_end=591
+  _globals['_COPIEDRANGE']._serialized_start=594
+  _globals['_COPIEDRANGE']._serialized_end=753
+  _globals['_APPENDMIRROREDREQUEST']._serialized_start=755
+  _globals['_APPENDMIRROREDREQUEST']._serialized_end=850
+  _globals['_COPIEDOFFSET']._serialized_start=853
+  _globals['_COPIEDOFFSET']._serialized_end=1018
+  _globals['_COMMITMIRROREDREQUEST']._serialized_start=1021
+  _globals['_COMMITMIRROREDREQUEST']._serialized_end=1153
+  _globals['_MIRROREDGROUP']._serialized_start=1155
+  _globals['_MIRROREDGROUP']._serialized_end=1281
+  _globals['_LISTCOPIEDGROUPSREQUEST']._serialized_start=1283
+  _globals['_LISTCOPIEDGROUPSREQUEST']._serialized_end=1385
+  _globals['_COPIEDGROUP']._serialized_start=1387
+  _globals['_COPIEDGROUP']._serialized_end=1429
+  _globals['_COPIEDGROUPS']._serialized_start=1431
+  _globals['_COPIEDGROUPS']._serialized_end=1514
+  _globals['_PROMOTEMIRRORREQUEST']._serialized_start=1516
+  _globals['_PROMOTEMIRRORREQUEST']._serialized_end=1595
+  _globals['_PROMOTEPARTITIONSREQUEST']._serialized_start=1597
+  _globals['_PROMOTEPARTITIONSREQUEST']._serialized_end=1687
+  _globals['_REVERTMIRRORREQUEST']._serialized_start=1689
+  _globals['_REVERTMIRRORREQUEST']._serialized_end=1810
+  _globals['_REVERTPARTITIONSREQUEST']._serialized_start=1812
+  _globals['_REVERTPARTITIONSREQUEST']._serialized_end=1887
+  _globals['_MIRRORSERVICE']._serialized_start=1890
+  _globals['_MIRRORSERVICE']._serialized_end=2744
 # @@protoc_insertion_point(module_scope)

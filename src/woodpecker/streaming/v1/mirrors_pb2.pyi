@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class MirroredPartition(_message.Message):
-    __slots__ = ("vcid", "start", "end", "is_mirrored", "promoted_at", "copied_ms", "leader_epoch", "refusal", "complete_ms")
+    __slots__ = ("vcid", "start", "end", "is_mirrored", "promoted_at", "copied_ms", "leader_epoch", "refusal", "complete_ms", "size_bytes", "oldest_ms")
     VCID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
@@ -18,6 +18,8 @@ class MirroredPartition(_message.Message):
     LEADER_EPOCH_FIELD_NUMBER: _ClassVar[int]
     REFUSAL_FIELD_NUMBER: _ClassVar[int]
     COMPLETE_MS_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    OLDEST_MS_FIELD_NUMBER: _ClassVar[int]
     vcid: int
     start: int
     end: int
@@ -27,7 +29,9 @@ class MirroredPartition(_message.Message):
     leader_epoch: int
     refusal: _values_pb2.Refusal
     complete_ms: int
-    def __init__(self, vcid: _Optional[int] = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., is_mirrored: bool = ..., promoted_at: _Optional[int] = ..., copied_ms: _Optional[int] = ..., leader_epoch: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ..., complete_ms: _Optional[int] = ...) -> None: ...
+    size_bytes: int
+    oldest_ms: int
+    def __init__(self, vcid: _Optional[int] = ..., start: _Optional[int] = ..., end: _Optional[int] = ..., is_mirrored: bool = ..., promoted_at: _Optional[int] = ..., copied_ms: _Optional[int] = ..., leader_epoch: _Optional[int] = ..., refusal: _Optional[_Union[_values_pb2.Refusal, _Mapping]] = ..., complete_ms: _Optional[int] = ..., size_bytes: _Optional[int] = ..., oldest_ms: _Optional[int] = ...) -> None: ...
 
 class MirroredPartitions(_message.Message):
     __slots__ = ("partitions",)
@@ -70,18 +74,22 @@ class AppendMirroredRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[CopiedRange, _Mapping]]] = ...) -> None: ...
 
 class CopiedOffset(_message.Message):
-    __slots__ = ("name", "vcid", "offset", "metadata", "expected")
+    __slots__ = ("name", "vcid", "offset", "metadata", "expected", "is_deleted", "is_copy")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     OFFSET_FIELD_NUMBER: _ClassVar[int]
     METADATA_FIELD_NUMBER: _ClassVar[int]
     EXPECTED_FIELD_NUMBER: _ClassVar[int]
+    IS_DELETED_FIELD_NUMBER: _ClassVar[int]
+    IS_COPY_FIELD_NUMBER: _ClassVar[int]
     name: str
     vcid: int
     offset: int
     metadata: str
     expected: int
-    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., offset: _Optional[int] = ..., metadata: _Optional[str] = ..., expected: _Optional[int] = ...) -> None: ...
+    is_deleted: bool
+    is_copy: bool
+    def __init__(self, name: _Optional[str] = ..., vcid: _Optional[int] = ..., offset: _Optional[int] = ..., metadata: _Optional[str] = ..., expected: _Optional[int] = ..., is_deleted: bool = ..., is_copy: bool = ...) -> None: ...
 
 class CommitMirroredRequest(_message.Message):
     __slots__ = ("pchannel", "group", "offsets", "subscribes")
@@ -96,14 +104,40 @@ class CommitMirroredRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., offsets: _Optional[_Iterable[_Union[CopiedOffset, _Mapping]]] = ..., subscribes: bool = ...) -> None: ...
 
 class MirroredGroup(_message.Message):
-    __slots__ = ("homes", "has_moved", "offsets")
+    __slots__ = ("homes", "has_moved", "offsets", "is_followed")
     HOMES_FIELD_NUMBER: _ClassVar[int]
     HAS_MOVED_FIELD_NUMBER: _ClassVar[int]
     OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    IS_FOLLOWED_FIELD_NUMBER: _ClassVar[int]
     homes: int
     has_moved: bool
     offsets: _containers.RepeatedCompositeFieldContainer[CopiedOffset]
-    def __init__(self, homes: _Optional[int] = ..., has_moved: bool = ..., offsets: _Optional[_Iterable[_Union[CopiedOffset, _Mapping]]] = ...) -> None: ...
+    is_followed: bool
+    def __init__(self, homes: _Optional[int] = ..., has_moved: bool = ..., offsets: _Optional[_Iterable[_Union[CopiedOffset, _Mapping]]] = ..., is_followed: bool = ...) -> None: ...
+
+class ListCopiedGroupsRequest(_message.Message):
+    __slots__ = ("pchannel", "partitions")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    partitions: _containers.RepeatedCompositeFieldContainer[CopiedOffset]
+    def __init__(self, pchannel: _Optional[str] = ..., partitions: _Optional[_Iterable[_Union[CopiedOffset, _Mapping]]] = ...) -> None: ...
+
+class CopiedGroup(_message.Message):
+    __slots__ = ("name", "vcids")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, name: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class CopiedGroups(_message.Message):
+    __slots__ = ("homes", "groups")
+    HOMES_FIELD_NUMBER: _ClassVar[int]
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    homes: int
+    groups: _containers.RepeatedCompositeFieldContainer[CopiedGroup]
+    def __init__(self, homes: _Optional[int] = ..., groups: _Optional[_Iterable[_Union[CopiedGroup, _Mapping]]] = ...) -> None: ...
 
 class PromoteMirrorRequest(_message.Message):
     __slots__ = ("name", "vcid", "ends", "force")

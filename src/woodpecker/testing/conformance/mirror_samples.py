@@ -18,6 +18,8 @@ _STATES = mirrors.MirroredPartitions(
             copied_ms=9,
             complete_ms=8,
             leader_epoch=0,
+            size_bytes=6,
+            oldest_ms=5,
         ),
         mirrors.MirroredPartition(
             vcid=8, promoted_at=0, refusal=Refusal(kind=ErrorCode.FENCED, message="promoted")
@@ -35,7 +37,7 @@ _RANGE = mirrors.CopiedRange(
 )
 _OFFSETS = (
     mirrors.CopiedOffset(name="orders", vcid=7, offset=0, metadata="m", expected=0),
-    mirrors.CopiedOffset(name="orders:1", vcid=8),
+    mirrors.CopiedOffset(name="orders:1", vcid=8, is_deleted=True, is_copy=True),
 )
 
 MIRROR_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
@@ -43,7 +45,11 @@ MIRROR_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (mirrors.AppendMirrored(pchannel="p0", ranges=(_RANGE,)), _STATES),
     (
         mirrors.CommitMirrored(pchannel="p0", group="billing", offsets=_OFFSETS, subscribes=True),
-        mirrors.MirroredGroup(homes=4, has_moved=True, offsets=_OFFSETS),
+        mirrors.MirroredGroup(homes=4, has_moved=True, is_followed=True, offsets=_OFFSETS),
+    ),
+    (
+        mirrors.ListCopiedGroups(pchannel="p0", partitions=_OFFSETS),
+        mirrors.CopiedGroups(homes=4, groups=(mirrors.CopiedGroup(name="billing", vcids=(7, 8)),)),
     ),
     (
         mirrors.PromoteMirror(name="orders", vcid=7, ends=(0, 5), force=True),

@@ -28,9 +28,11 @@ from woodpecker.streaming.requests import (
 from woodpecker.streaming.requests.mirror import (
     AppendMirrored,
     CommitMirrored,
+    CopiedGroups,
     CopiedOffset,
     CopiedRange,
     DescribeMirrored,
+    ListCopiedGroups,
     MirroredPartition,
     MirroredPartitions,
     PromoteMirror,
@@ -45,12 +47,16 @@ class GroupCopy:
     """A consumer group's offsets here, by vcid.
 
     Attributes:
-        has_moved: whether it has had a member or another commit here, which ends the copying.
+        has_moved: whether it has had a member or another commit here.
+        is_followed: whether copiers may commit where it has no offset of its own [C270].
+        own: the vcids in which its offset is not known to be a copier's.
     """
 
     name: str
     has_moved: bool
     offsets: Mapping[int, int]
+    is_followed: bool = True
+    own: frozenset[int] = frozenset()
 
 
 class Mirrors:
@@ -215,21 +221,39 @@ class Mirrors:
         asked = [CopiedOffset(name=one.name, vcid=one.vcid) for one in partitions]
         return await self._commit(name, asked)
 
+    async def copied_groups(self, partitions: Sequence[Channel]) -> dict[str, Sequence[int]]:
+        """Map each group that has copied offsets in these partitions to their vcids.
+
+        Raises:
+            InvalidRequest: the servers are of a release that cannot list them.
+        """
+        asked = [CopiedOffset(name=one.name, vcid=one.vcid) for one in partitions]
+
+        async def ask(home: int) -> CopiedGroups:
+            request = ListCopiedGroups(pchannel=f"p{home}", partitions=asked)
+            return await ask_owner(self._env, request.pchannel, request, "list the copied groups")
+
+        first = await ask(0)
+        replies = [first, *await together(ask, range(1, first.homes))]
+        return {one.name: one.vcids for reply in replies for one in reply.groups}
+
     async def commit(
         self,
         seen: GroupCopy,
         offsets: Sequence[tuple[Channel, Committed]],
         *,
         subscribes: bool = False,
+        deleted: Sequence[Channel] = (),
     ) -> GroupCopy:
         """Commit a group's offsets from the source, none of which may be beyond our end.
 
-        An offset is skipped if the group has moved here, if its topic was promoted, or if another
-        copier has changed it since ``seen``.
+        An offset is skipped if the group has its own in that partition, if its topic was promoted,
+        or if another copier has changed it since ``seen``.
 
         Args:
             seen: a result of ``group`` or ``commit`` from before the source was asked [C193].
             subscribes: whether the group's protocol type in the source is "consumer".
+            deleted: the partitions whose offsets are removed, unless the group has moved [C271].
         Returns:
             ``seen``, updated with what the group has in these partitions afterwards.
         """
@@ -243,10 +267,16 @@ class Mirrors:
             )
             for partition, one in offsets
         ]
+        asked += [
+            CopiedOffset(
+                name=one.name, vcid=one.vcid, expected=seen.offsets[one.vcid], is_deleted=True
+            )
+            for one in deleted
+        ]
         found = await self._commit(seen.name, asked, subscribes=subscribes)
         named = {one.vcid for one in asked}
         others = {vcid: offset for vcid, offset in seen.offsets.items() if vcid not in named}
-        return replace(found, offsets={**others, **found.offsets})
+        return replace(found, offsets={**others, **found.offsets}, own=seen.own - named | found.own)
 
     async def _commit(
         self, group: str, offsets: Sequence[CopiedOffset], *, subscribes: bool = False
@@ -260,8 +290,15 @@ class Mirrors:
             reply = await ask_owner(self._env, request.pchannel, request, what, changes=True)
             self._homes = reply.homes
             if home == home_of(group, reply.homes):
-                found = {one.vcid: one.offset for one in reply.offsets}
-                return GroupCopy(name=group, has_moved=reply.has_moved, offsets=found)
+                # Earlier releases report only whether the group has moved.
+                own = (one.vcid for one in reply.offsets if reply.has_moved and not one.is_copy)
+                return GroupCopy(
+                    name=group,
+                    has_moved=reply.has_moved,
+                    offsets={one.vcid: one.offset for one in reply.offsets},
+                    is_followed=reply.is_followed or not reply.has_moved,
+                    own=frozenset(own),
+                )
 
 
 def _without_overlap(copied: CopiedRange) -> CopiedRange:

@@ -196,6 +196,15 @@ def occupied_bytes(fold: Fold, vcid: int, *, earliest: int) -> int:
     return fold.archives.of(vcid).content_bytes + size_of(in_log)
 
 
+def first_tick(fold: Fold, vcid: int) -> int:
+    """Return a tick that is not later than that of a channel's oldest message."""
+    if slices := fold.archives.of(vcid).slices:
+        return slices[0].first_tick
+    # The first mark lies before all that is kept.
+    marks = fold.kept.get(vcid, ())
+    return max(fold.vchannels[vcid].tick, marks[0][1] if marks else -1)
+
+
 def _oldest_tick(fold: Fold, vcid: int, now_us: int) -> int:
     age_s, _ = limits_of(fold, vcid)
     return -1 if age_s is None else now_us - age_s * 1_000_000

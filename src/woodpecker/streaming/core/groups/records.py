@@ -64,20 +64,33 @@ class Group:
         offsets: (vcid, what was committed), sorted by vcid.
         tick: microseconds since 1970 of the newest record of it; of a group without members, its expiry counts
             from there.
+        copied: the vcids in which a group that has moved here still has the offset that a mirror's
+            copier wrote [C270].
     """
 
     generation: Generation | None = None
     offsets: tuple[tuple[int, Committed], ...] = ()
     tick: int = -1
+    copied: tuple[int, ...] = ()
 
 
-def committed(before: Group, offsets: Iterable[tuple[int, Committed]], tick: int) -> Group:
+def committed(before: Group, offsets: Sequence[tuple[int, Committed]], tick: int) -> Group:
     """After a commit; offsets of other channels stay."""
     # A group may read thousands of partitions, and commit a few of them at a time.
     merged = list(before.offsets)
     for vcid, one in offsets:
         merged[_slot_of(merged, vcid)] = [(vcid, one)]
-    return replace(before, offsets=tuple(merged), tick=tick)
+    copied = before.copied and _without(before.copied, (vcid for vcid, _ in offsets))
+    return replace(before, offsets=tuple(merged), tick=tick, copied=copied)
+
+
+def with_copies(group: Group, offsets: Iterable[tuple[int, Committed]]) -> Group:
+    """Return the group with these of its offsets marked as a copier's [C270]."""
+    return replace(group, copied=tuple(sorted({*group.copied, *(vcid for vcid, _ in offsets)})))
+
+
+def _without(vcids: Iterable[int], removed: Iterable[int]) -> tuple[int, ...]:
+    return tuple(sorted(set(vcids).difference(removed)))
 
 
 def _slot_of(offsets: Sequence[tuple[int, Committed]], vcid: int) -> slice:
@@ -147,7 +160,7 @@ def forgotten(before: Group, vcids: tuple[int, ...]) -> Group | None:
     kept = tuple((vcid, one) for vcid, one in before.offsets if vcid not in deleted)
     if not vcids or (not kept and before.generation is None):
         return None
-    return replace(before, offsets=kept)
+    return replace(before, offsets=kept, copied=_without(before.copied, deleted))
 
 
 def home_of(group: str, homes: int) -> int:

@@ -8,8 +8,12 @@ As in ``admission.py``, each decision rests on the fold with all sequenced recor
   partition ends there. Retries and second copiers then double nothing, and a lost request cannot
   be mistaken for a gap.
 - [C192] Promotion names the end that it expects, and no copier may append after it.
-- [C193] A copier commits a group's offset only while nobody else has used the group here, and only
-  in place of the offset that it saw before it asked the source.
+- [C193] A copier commits or removes a group's offset only in place of the one that it saw before
+  it asked the source.
+- [C270] A copier commits an offset only where the group has none or a copied one, so services that
+  share a group id can move one by one. Below feature level 6, any use of a group ends its copying.
+- [C271] A copier removes an offset only while nobody else has used the group here. A consumer that
+  has moved may depend on a copied offset for as long as its partition is idle.
 - [C194] Age and size remove nothing before promotion (``expiry.limits_of``), and neither do users
   (``admission.trim_refusal``), because a consumer that moves here may need all that the source keeps.
 """
@@ -20,6 +24,7 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from woodpecker.streaming.core.batch_meta import Gap, MirroredRecords, Promote
+from woodpecker.streaming.core.features import COPIES_BY_PARTITION
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed, Group, changes
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -84,10 +89,32 @@ def judge_promotion(fold: Fold, vcid: int, end: int | None) -> Promote | Refusal
 
 
 def has_moved(fold: Fold, group: str) -> bool:
-    """Return whether anybody but a copier has used a group here [C193]."""
+    """Return whether anybody but a copier has used a group here."""
     if group in fold.pending_offsets or group in fold.share_groups:
         return True
     return group in fold.groups and not fold.mirrored_groups.is_copy(group, fold.groups)
+
+
+def is_followed(fold: Fold, group: str) -> bool:
+    """Return whether copiers may commit for a group where it has no offset of its own [C270]."""
+    if fold.features < COPIES_BY_PARTITION:
+        return not has_moved(fold, group)
+    return group not in fold.share_groups
+
+
+def copies_of(fold: Fold, group: str) -> set[int]:
+    """Return the vcids in which a group's offset is known to be a copier's [C270]."""
+    if fold.mirrored_groups.is_copy(group, fold.groups):
+        return {vcid for vcid, _ in fold.groups[group].offsets}
+    return set(fold.groups[group].copied if group in fold.groups else ())
+
+
+def offsets_to_remove(fold: Fold, group: str, seen: Mapping[int, int]) -> tuple[int, ...]:
+    """Return those of the vcids in ``seen`` whose offsets a copier may remove [C193, C271]."""
+    if has_moved(fold, group):
+        return ()
+    known = fold.groups.get(group, Group()).offsets
+    return tuple(vcid for vcid, one in known if seen.get(vcid) == one.offset)
 
 
 def offsets_to_copy(
@@ -99,17 +126,23 @@ def offsets_to_copy(
     *,
     subscribes: bool = False,
 ) -> tuple[tuple[int, Committed], ...]:
-    """Return those of a copier's offsets that must be written [C193].
+    """Return those of a copier's offsets that must be written [C193, C270].
 
     Args:
         seen: by vcid, the group's offset here before the copier asked the source, or -1.
         subscribes: whether the record will say so. If that is news, unchanged offsets count too.
     """
-    if has_moved(fold, group):
+    if not is_followed(fold, group):
         return ()
     before = fold.groups.get(group)
     known = {vcid: one.offset for vcid, one in (before or Group()).offsets}
-    current = {vcid: one for vcid, one in offsets.items() if known.get(vcid, -1) == seen[vcid]}
+    own = known.keys() - copies_of(fold, group)
+    own.update(one.vcid for one in fold.pending_offsets.get(group, ()))
+    current = {
+        vcid: one
+        for vcid, one in offsets.items()
+        if vcid not in own and known.get(vcid, -1) == seen[vcid]
+    }
     gains_type = subscribes and before is not None and before.generation is None
     return changes(None if gains_type else before, current, tick)
 

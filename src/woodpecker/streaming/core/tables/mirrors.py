@@ -13,6 +13,7 @@ from woodpecker.streaming.core.batch_meta import (
     MirroredRecords,
     Rebalance,
 )
+from woodpecker.streaming.core.groups.records import with_copies
 from woodpecker.streaming.core.tables.base import CoordinatorTable, VcidTable
 from woodpecker.streaming.core.tables.groups import GroupTable
 
@@ -54,6 +55,12 @@ class MirroredGroupTable(CoordinatorTable[int]):
             self[record.group] = tick
         elif record.group not in groups:
             self.pop(record.group, None)
+
+    def hand_over(self, name: str, groups: GroupTable) -> None:
+        """Mark each offset as a copy before a group's first record of its own [C270]."""
+        if self.is_copy(name, groups):
+            groups[name] = with_copies(groups[name], groups[name].offsets)
+            del self[name]
 
     def is_copy(self, name: str, groups: GroupTable) -> bool:
         """Whether only copiers have written the group. Members and commits all change its tick."""

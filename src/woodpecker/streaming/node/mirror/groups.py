@@ -2,11 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from woodpecker.streaming.core.access.permissions import Action
-from woodpecker.streaming.core.batch_meta import MirroredCommit
+from woodpecker.streaming.core.batch_meta import Forget, MirroredCommit
 from woodpecker.streaming.core.features import MIRRORS
-from woodpecker.streaming.core.groups.records import Committed, Group, home_of, size_of_offset
-from woodpecker.streaming.core.mirror.rules import has_moved, offsets_to_copy
+from woodpecker.streaming.core.groups.records import (
+    OFFSET_BYTES,
+    Committed,
+    Group,
+    home_of,
+    size_of_offset,
+)
+from woodpecker.streaming.core.mirror.rules import (
+    copies_of,
+    has_moved,
+    is_followed,
+    offsets_to_copy,
+    offsets_to_remove,
+)
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -14,48 +28,93 @@ from woodpecker.streaming.core.txn.records import in_parts
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.node.leader import LOOK_AT_OWNER_MS, PchannelLeader
 from woodpecker.streaming.requests import Channel
-from woodpecker.streaming.requests.mirror import CommitMirrored, CopiedOffset, MirroredGroup
+from woodpecker.streaming.requests.mirror import (
+    CommitMirrored,
+    CopiedGroup,
+    CopiedGroups,
+    CopiedOffset,
+    ListCopiedGroups,
+    MirroredGroup,
+)
 
 _TO_COMMIT = (Action.READ, Action.WRITE, Action.CONFIGURE)
 
 
 class GroupRequests:
-    """Answers ``CommitMirrored`` for the leaders of one node."""
+    """Answers a copier's requests about groups for the leaders of one node."""
 
     def __init__(self) -> None:
         self._homes = 0
 
-    async def answer(self, leader: PchannelLeader, request: CommitMirrored) -> MirroredGroup:
+    async def answer(
+        self, leader: PchannelLeader, request: CommitMirrored | ListCopiedGroups
+    ) -> MirroredGroup | CopiedGroups:
         """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
-        fold, name = leader.sequencer.fold, request.group
-        commits = any(one.offset >= 0 for one in request.offsets)
-        leader.context.authorizer.check(Action.USE_GROUP if commits else Action.SEE_GROUP, name)
         self._homes = self._homes or await find_homes(leader.context.records)
         if not self._homes:
             raise Refused(Refusal(kind=ErrorCode.LATER, message="the logs are being created"))
+        if isinstance(request, ListCopiedGroups):
+            return await self._list(leader, request)
+        return await self._commit(leader, request)
+
+    async def _list(self, leader: PchannelLeader, request: ListCopiedGroups) -> CopiedGroups:
+        fold, groups = leader.sequencer.fold, []
+        asked = {one.vcid for one in request.partitions if await _topic_of(leader, one)}
+        for name in fold.groups:
+            if vcids := copies_of(fold, name) & asked:
+                with suppress(Refused):
+                    leader.context.authorizer.check(Action.SEE_GROUP, name)
+                    groups.append(CopiedGroup(name=name, vcids=sorted(vcids)))
+        await _confirm(leader)
+        return CopiedGroups(homes=self._homes, groups=groups)
+
+    async def _commit(self, leader: PchannelLeader, request: CommitMirrored) -> MirroredGroup:
+        fold, name = leader.sequencer.fold, request.group
+        commits = any(map(_is_change, request.offsets))
+        leader.context.authorizer.check(Action.USE_GROUP if commits else Action.SEE_GROUP, name)
         if leader.name != f"p{home_of(name, self._homes)}":
             return MirroredGroup(homes=self._homes)
         if commits:
             # The copy of the catalog may not know yet that a topic was promoted.
             await leader.context.catalog.sync()
         topics = {one: topic for one in request.offsets if (topic := await _topic_of(leader, one))}
-        wanted = [one for one in topics if one.offset >= 0 and source_of(topics[one].attributes)]
+        wanted = [one for one in topics if _is_change(one) and source_of(topics[one].attributes)]
         if wanted:
             await leader.require_level(MIRRORS, "a mirror")
-            _commit(leader, request, wanted)
-        stored = dict(fold.groups.get(name, Group()).offsets)
+            _remove(leader, name, [one for one in wanted if one.is_deleted])
+            _write(leader, request, [one for one in wanted if not one.is_deleted])
+        stored, copies = dict(fold.groups.get(name, Group()).offsets), copies_of(fold, name)
         offsets = [
-            CopiedOffset(name=one.name, vcid=one.vcid, offset=found.offset, metadata=found.metadata)
+            CopiedOffset(
+                name=one.name,
+                vcid=one.vcid,
+                offset=found.offset,
+                metadata=found.metadata,
+                is_copy=one.vcid in copies,
+            )
             for one in topics
             if (found := stored.get(one.vcid)) is not None
         ]
         # A user who names no topic of theirs must not learn which groups exist.
-        is_moved = bool(topics) and has_moved(fold, name)
-        await leader.settled()
-        # Copiers ask often, and each proof is a request to the store.
-        if leader.proof_age_ms >= LOOK_AT_OWNER_MS:
-            await leader.prove()
-        return MirroredGroup(homes=self._homes, has_moved=is_moved, offsets=offsets)
+        reply = MirroredGroup(
+            homes=self._homes,
+            has_moved=bool(topics) and has_moved(fold, name),
+            is_followed=not topics or is_followed(fold, name),
+            offsets=offsets,
+        )
+        await _confirm(leader)
+        return reply
+
+
+async def _confirm(leader: PchannelLeader) -> None:
+    await leader.settled()
+    # Copiers ask often, and each proof is a request to the store.
+    if leader.proof_age_ms >= LOOK_AT_OWNER_MS:
+        await leader.prove()
+
+
+def _is_change(asked: CopiedOffset) -> bool:
+    return asked.offset >= 0 or asked.is_deleted
 
 
 async def _topic_of(leader: PchannelLeader, asked: CopiedOffset) -> Channel | None:
@@ -65,7 +124,7 @@ async def _topic_of(leader: PchannelLeader, asked: CopiedOffset) -> Channel | No
         asked.name, lambda known: known.vcid == asked.vcid and known.state == Life.ACTIVE
     )
     topic = "" if partition is None else partition.topic
-    for action in _TO_COMMIT if asked.offset >= 0 else (Action.READ_OFFSETS,):
+    for action in _TO_COMMIT if _is_change(asked) else (Action.READ_OFFSETS,):
         authorizer.check(action, asked.name, topic)
     if partition is None or partition.vcid != asked.vcid:
         return None
@@ -74,8 +133,10 @@ async def _topic_of(leader: PchannelLeader, asked: CopiedOffset) -> Channel | No
     )
 
 
-def _commit(leader: PchannelLeader, request: CommitMirrored, wanted: list[CopiedOffset]) -> None:
-    group, subscribes = request.group, request.subscribes
+def _write(leader: PchannelLeader, request: CommitMirrored, wanted: list[CopiedOffset]) -> None:
+    group = request.group
+    # The flag would replace the members that a group has here.
+    subscribes = request.subscribes and not has_moved(leader.sequencer.fold, group)
     # The source's leader epoch is left out. A consumer would wait for a leader that has reached it.
     offsets = {one.vcid: Committed(offset=one.offset, metadata=one.metadata) for one in wanted}
     seen, sequencer = {one.vcid: one.expected for one in wanted}, leader.sequencer
@@ -86,3 +147,10 @@ def _commit(leader: PchannelLeader, request: CommitMirrored, wanted: list[Copied
         leader.write_records(
             MirroredCommit(group=group, offsets=part, subscribes=subscribes) for part in parts
         )
+
+
+def _remove(leader: PchannelLeader, group: str, deleted: list[CopiedOffset]) -> None:
+    seen = {one.vcid: one.expected for one in deleted}
+    if vcids := offsets_to_remove(leader.sequencer.fold, group, seen):
+        parts = in_parts(vcids, lambda _: OFFSET_BYTES)
+        leader.write_records(Forget(group=group, vcids=part) for part in parts)

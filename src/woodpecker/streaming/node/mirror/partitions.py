@@ -12,6 +12,7 @@ from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes
 from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote, Revert
 from woodpecker.streaming.core.features import REVERTS
 from woodpecker.streaming.core.mirror.reverting import judge_revert
@@ -59,7 +60,7 @@ class PartitionRequests:
             return await self._revert(request)
         if isinstance(request, DescribeMirrored):
             await self._look_up(request.vcids)
-            states = [self._state(vcid) for vcid in request.vcids]
+            states = [self._with_size(self._state(vcid)) for vcid in request.vcids]
         else:
             await self._look_up([one.vcid for one in request.ranges])
             states = await together(self._append, request.ranges)
@@ -101,6 +102,14 @@ class PartitionRequests:
             copied_ms=last.tick // 1000,
             complete_ms=last.complete_ms,
             leader_epoch=last.leader_epoch,
+        )
+
+    def _with_size(self, state: MirroredPartition) -> MirroredPartition:
+        if state.start == state.end:
+            return state
+        size_bytes = occupied_bytes(self._fold, state.vcid, earliest=0)
+        return replace(
+            state, size_bytes=size_bytes, oldest_ms=first_tick(self._fold, state.vcid) // 1000
         )
 
     # --- appending ---
