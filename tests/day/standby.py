@@ -22,7 +22,7 @@ def mirror_to_a_standby(day):
     file.write_text("".join(f"{key}={options[key]}\n" for key in wanted))
     shell = CliClient(standby, day.operator)
     shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once")
-    promoted = shell.json("mirror", "promote", "shop.*")["topics"]
+    promoted = shell.json("mirror", "promote", "shop.*", "--watch=0s")["topics"]
     assert [one["topic"] for one in promoted] == [TOPIC, NEIGHBOUR]
     for name in day.sent:
         day.assert_topic_is_whole(shell, name)

@@ -13,12 +13,12 @@ ROOT = Path(__file__).resolve().parents[2]
 RELEASED = "73890b9"
 
 
-def released_env(directory, release=RELEASED):
+def released_env(directory, release=RELEASED, folders=("src",)):
     """Where processes find the source of the released version; they run with the libraries of this one."""
     if shutil.which("git") is None or not (ROOT / ".git").exists():
         pytest.skip("needs a git clone of the project with its history")
     packed = subprocess.run(
-        ["git", "archive", release, "src"], cwd=ROOT, check=True, capture_output=True
+        ["git", "archive", release, *folders], cwd=ROOT, check=True, capture_output=True
     )
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         archive.extraction_filter = lambda member, _: member

@@ -87,7 +87,7 @@ class Copier:
         self._promoted: set[str] = set()
         self._stopped: dict[str, str] = {}
         self._vcids: dict[str, int] = {}
-        self._groups = GroupCopier(link)
+        self._groups = GroupCopier(link, warn)
         self._warned_ms: dict[str, float] = {}
         self._recheck_ms = 0.0
         self._needs_retry = False

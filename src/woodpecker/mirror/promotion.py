@@ -1,16 +1,20 @@
-"""Makes mirrored topics writable, after checking that the source has nothing that they lack."""
+"""Makes mirrored topics writable, once ``core/readiness.py`` finds nothing against it."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
 
 from woodpecker.errors import Conflict, OutcomeUnknown, Unavailable
-from woodpecker.mirror.core.rules import NOT_A_MIRROR, Selection
-from woodpecker.mirror.groups import Ends, copy_group, wanted_offsets
-from woodpecker.mirror.link import AT_ONCE, STOPPED, Compared, Link
-from woodpecker.mirror.source import SourceGroup
-from woodpecker.mirror.status import ComparedTopic, compare_topics
+from woodpecker.mirror.acls import AclCopier
+from woodpecker.mirror.core import findings as kinds
+from woodpecker.mirror.core.facts import Stage
+from woodpecker.mirror.core.readiness import Verdict, check, late_commits, quiet_readers
+from woodpecker.mirror.core.rules import Selection
+from woodpecker.mirror.groups import GroupCopier
+from woodpecker.mirror.link import AT_ONCE, STOPPED, Link
+from woodpecker.mirror.survey import WATCH_MS, Located, Scope, Survey, survey
+from woodpecker.mirror.survey_groups import read_groups
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.mirror.source import source_of
@@ -28,59 +32,81 @@ class Promoted:
     ends: Sequence[int]
 
 
-async def promote(link: Link, topics: Sequence[Channel], selection: Selection) -> list[Promoted]:
-    """Promote all of these topics, or none if anything is missing.
+async def promote(
+    link: Link,
+    topics: Sequence[Channel],
+    selection: Selection,
+    *,
+    acls: AclCopier | None = None,
+    allowed: Collection[str] = (),
+    watch_ms: int = WATCH_MS,
+    on_verdict: Callable[[Verdict], None] = lambda _: None,
+) -> list[Promoted]:
+    """Promote all of these topics, or none if the check finds anything that is not allowed.
 
     Args:
         selection: What the user has asked for. No such topic may exist in the source alone.
+        on_verdict: Gets the result of the check that decides.
 
     Raises:
-        Conflict: Something is missing, or the source was written to during the promotion.
+        Conflict: The check has failed, or the source was used during the promotion.
         OutcomeUnknown: The topics were promoted, but the source could not be checked afterwards.
     """
 
-    async def make_writable(topic: ComparedTopic) -> Promoted:
-        ends = [one.offsets.copied for one in topic.partitions]
+    async def make_writable(topic: Located) -> Promoted:
+        assert topic.here is not None
+        ends = [one.offsets.copied for one in topic.facts.partitions]
         await link.mirrors.promote(topic.here, ends)
         return Promoted(topic.here.name, ends)
 
-    complete = await link.patiently(lambda: _prepare(link, topics, selection))
-    promoted = await in_pool(make_writable, complete, AT_ONCE)
-    await check_late_writes(link, [one.name for one in topics])
+    names = [one.name for one in topics]
+    scope = Scope(mirrors=names, selection=selection, acls=acls, allowed=allowed, watch_ms=watch_ms)
+    found, verdict = await _prepare(link, scope)
+    on_verdict(verdict)
+    if problems := [one.text for one in verdict.blocking]:
+        raise Conflict(f"nothing was promoted; {_first_few(problems)}")
+    promoted = await in_pool(make_writable, found.topics.located, AT_ONCE)
+    await check_late_writes(link, names, allowed)
     return promoted
 
 
-async def check_late_writes(link: Link, names: Collection[str]) -> None:
-    """Check that the source still ends where these topics were promoted.
+async def check_late_writes(
+    link: Link, names: Collection[str], allowed: Collection[str] = ()
+) -> None:
+    """Check that the source still ends where these topics were promoted, and that no group has read on.
 
     Raises:
-        Conflict: It has more.
+        Conflict: It has more messages, or later commits.
         OutcomeUnknown: It could not be asked.
     """
 
-    async def compare() -> list[Compared]:
+    async def look() -> tuple[list[str], list[str]]:
         there = await link.source.topics()
         wanted = there.keys() & names
         topics = [one for one in await link.mirrors.topics() if one.name in wanted]
         pairs = await in_pool(lambda one: link.pairs(there[one.name], one), topics, AT_ONCE)
-        return await link.compare({one: own[one] for own in pairs for one in own})
+        channels = {(one.topic, one.number): own[one] for own in pairs for one in own}
+        groups, _ = await read_groups(link, {}, channels)
+        compared = await link.compare({one: own[one] for own in pairs for one in own})
+        writes = [
+            f"{one.there} has offsets {one.offsets.copied} to {one.offsets.end - 1} only in the source"
+            for one in compared
+            if one.offsets.end > one.offsets.copied
+        ]
+        ends = {(one.there.topic, one.there.number): one.offsets.copied for one in compared}
+        return writes, late_commits(groups.values(), ends, allowed)
 
     try:
-        after = await link.patiently(compare)
+        writes, commits = await link.patiently(look)
     except Unavailable as error:
         raise OutcomeUnknown(
             f"the topics are promoted, but the source could not be checked for late writes: {error}"
         ) from error
-    late = [
-        f"{one.there} has offsets {one.offsets.copied} to {one.offsets.end - 1} only in the source"
-        for one in after
-        if one.offsets.end > one.offsets.copied
-    ]
-    if late:
-        raise Conflict(
-            "the topics are promoted, but a producer still wrote to the source; stop it, and send "
-            f"these messages again: {'; '.join(late)}"
-        )
+    if writes:
+        advice = "a producer still wrote to the source; stop it, and send these messages again"
+        commits = [f"{advice}: {'; '.join(writes)}", *commits]
+    if commits:
+        raise Conflict(f"the topics are promoted, but {'; '.join(commits)}")
 
 
 async def force(mirrors: Mirrors, topics: Sequence[Channel]) -> list[Promoted]:
@@ -115,92 +141,62 @@ async def promoted_earlier(mirrors: Mirrors, selection: Selection) -> list[Promo
     return [one for found in await in_pool(look_up, topics, AT_ONCE) for one in found]
 
 
-async def _prepare(
-    link: Link, topics: Sequence[Channel], selection: Selection
-) -> list[ComparedTopic]:
-    """Check the messages, and copy the latest settings, starts and group offsets."""
-    known = {one.name: one for one in await link.mirrors.topics()}
-
-    async def why_not_copied(name: str) -> str:
-        if name not in known:
-            return f"{name} exists only in the source: mirror it, or leave it out with --exclude"
-        # A client that was moved too early may have created an empty topic of this name.
-        is_copy = source_of(known[name].attributes) or await link.is_promoted(known[name])
-        return "" if is_copy else f"{name}: {NOT_A_MIRROR}"
-
-    selected = [name for name in await link.source.topics() if name in selection]
-    _refuse(await in_pool(why_not_copied, selected, AT_ONCE))
-    compared = await _complete(link, topics)
-    await in_pool(lambda topic: _align(link, topic), compared, AT_ONCE)
-    ends = {
-        (one.there.topic, one.there.number): (one.here, one.offsets.copied)
-        for topic in compared
-        for one in topic.partitions
+async def _prepare(link: Link, scope: Scope) -> tuple[Survey, Verdict]:
+    """Copy the latest settings, starts, group offsets and ACLs between two checks."""
+    first = await survey(link, scope, Stage.COPY)
+    verdict = check(first.facts, scope.allowed)
+    # A copy may be within its limits once its start has followed the source's.
+    if any(one.kind not in (kinds.RETENTION, kinds.OLD_MESSAGES) for one in verdict.blocking):
+        return first, verdict
+    if quiet_readers(first.facts):
+        await link.runtime.sleep_ms(scope.watch_ms)
+    errors = await link.patiently(lambda: _copy_the_rest(link, scope, first))
+    # That took time, in which a producer or a consumer that is still running shows itself.
+    last = await survey(link, scope, Stage.FINAL, first.facts)
+    groups = {
+        name: replace(one, copy_error=errors.get(name, ""))
+        for name, one in last.facts.groups.items()
     }
-    groups = await link.source.groups()
-    _refuse(await in_pool(lambda group: _finish_group(link, group, ends), groups, AT_ONCE))
-    # That took time, in which a producer that is still running is likely to show itself.
-    again = await _complete(link, topics)
-    _refuse(
-        [
-            f"{one.there} is still being written to in the source: stop its producers"
-            for topic in again
-            for one in topic.partitions
-            if one.offsets.copied != ends[one.there.topic, one.there.number][1]
-        ]
-    )
-    return again
+    return last, check(replace(last.facts, groups=groups), scope.allowed)
 
 
-async def _complete(link: Link, topics: Sequence[Channel]) -> list[ComparedTopic]:
-    compared = await compare_topics(link, topics)
-    _refuse([f"{one.here.name}: {one.problem}" for one in compared if one.problem])
-    return compared
+async def _copy_the_rest(link: Link, scope: Scope, found: Survey) -> dict[str, str]:
+    """Return the errors of single groups, which the check then reports."""
+    topics = found.topics.located
+    await in_pool(lambda topic: _align(link, topic), topics, AT_ONCE)
+    if scope.acls is not None:
+        await scope.acls.copy([one.facts.name for one in topics])
+    ends = {
+        key: (channel, found.facts.topics[key[0]].partitions[key[1]].offsets.copied)
+        for key, channel in found.topics.channels.items()
+    }
+    return {name: str(error) for name, error in (await GroupCopier(link).copy_each(ends)).items()}
 
 
-async def _align(link: Link, topic: ComparedTopic) -> None:
+async def _align(link: Link, topic: Located) -> None:
     assert topic.there is not None
-    await link.align(topic.there, topic.here, await link.settings_for(topic.there))
+    await link.align(topic.there, topic.here, topic.facts.settings)
+    channels = list(topic.channels.values())
+    states = await link.mirrors.describe(channels)
     trims = [
         (
-            one.here,
+            channel,
             CopiedRange(
-                vcid=one.here.vcid,
-                expected_end=one.state.end,
-                end=one.state.end,
-                start=one.offsets.start,
-                leader_epoch=one.state.leader_epoch,
+                vcid=channel.vcid,
+                expected_end=state.end,
+                end=state.end,
+                start=facts.offsets.start,
+                leader_epoch=state.leader_epoch,
             ),
         )
-        for one in topic.partitions
-        if one.state.is_mirrored and one.state.start < one.offsets.start
+        for channel, state, facts in zip(channels, states, topic.facts.partitions, strict=True)
+        if state.is_mirrored and state.start < facts.offsets.start
     ]
     for state in await link.mirrors.append(trims):
         if state.refusal is not None:
             raise Unavailable(state.refusal.message)
 
 
-async def _finish_group(link: Link, group: SourceGroup, ends: Ends) -> str:
-    """Copy a group's offsets for the last time, and say why they may not be final, if so."""
-    own = {key: ends[key] for key in await wanted_offsets(link, group, ends)}
-    if not own:
-        return ""
-    topics = {topic for topic, _ in own}
-    is_pending = not topics.isdisjoint(await link.source.pending_topics(group))
-    is_active = await link.source.has_members(group)
-    state, arrived = await copy_group(link, group, own)
-    if state.has_moved:
-        return ""
-    if len(arrived) < len(own):
-        raise Unavailable(f"the offsets of group {group.name} changed while they were copied")
-    if is_pending:
-        return f"group {group.name} has offsets in an open transaction: wait until it ends"
-    if is_active and any(one.offset < own[key][1] for key, one in arrived.items()):
-        return f"group {group.name} still reads from the source: stop its consumers, or let them reach the end"
-    return ""
-
-
-def _refuse(problems: Sequence[str]) -> None:
-    if found := list(filter(None, problems)):
-        more = [f"and {len(found) - SHOWN_PROBLEMS} more"] if len(found) > SHOWN_PROBLEMS else []
-        raise Conflict("; ".join(["nothing was promoted", *found[:SHOWN_PROBLEMS], *more]))
+def _first_few(problems: Sequence[str]) -> str:
+    more = [f"and {len(problems) - SHOWN_PROBLEMS} more"] if len(problems) > SHOWN_PROBLEMS else []
+    return "; ".join([*problems[:SHOWN_PROBLEMS], *more])

@@ -1,17 +1,21 @@
-"""Compares mirrored topics and their groups with the source. It needs no running copier."""
+"""Shows how mirrored topics and their groups compare with the source. It needs no running copier."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 
-from woodpecker.mirror.core.rules import START_AGAIN, Selection, copy_problem, promotion_problem
-from woodpecker.mirror.link import AT_ONCE, Compared, Link, topic_problem
-from woodpecker.mirror.source import SourceGroup, SourcePartition, SourceTopic
+from woodpecker.mirror.core.facts import Facts, GroupFacts, PartitionFacts, Stage
+from woodpecker.mirror.core.readiness import Verdict, check, copy_lacks
+from woodpecker.mirror.core.rules import Selection
+from woodpecker.mirror.link import AT_ONCE, Link
+from woodpecker.mirror.survey import Located, Scope, watched
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import Channel
+from woodpecker.streaming.requests.mirror import MirroredPartition
 
 CAUGHT_UP, BEHIND, STOPPED, UNKNOWN, MOVED = "caught up", "behind", "stopped", "unknown", "moved"
 
@@ -23,7 +27,9 @@ class TopicStatus:
     Attributes:
         lag: The number of offsets that remain to be copied, or None if that is unknown.
         copied_ms: When something was last copied, in milliseconds since 1970, or 0.
-        problem: Why it cannot be promoted now, or "".
+        complete_ms: When a copier last found that it lacked nothing, or 0.
+        problem: What its copy lacks, or "".
+        is_ready: Whether no finding holds up its promotion.
     """
 
     topic: str
@@ -32,51 +38,26 @@ class TopicStatus:
     partitions: int
     lag: int | None
     copied_ms: int
+    complete_ms: int
     problem: str
+    is_ready: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupStatus:
-    """The state of a group. ``lag`` is the distance between its offsets here and in the source."""
+    """The state of a group.
+
+    Attributes:
+        lag: The distance between its copied offsets and the source's, or None once it has moved.
+        unmirrored_topics: The topics in which it has offsets that nothing copies.
+    """
 
     group: str
     source: str
     state: str
     lag: int | None
     is_active_in_source: bool
-
-
-@dataclass(frozen=True, slots=True)
-class ComparedTopic:
-    """A topic on both sides. ``partitions`` is empty if the source no longer has the same topic."""
-
-    here: Channel
-    there: SourceTopic | None
-    partitions: list[Compared] = field(default_factory=list)
-
-    @property
-    def stop_reason(self) -> str:
-        """Why copying cannot continue, or ""."""
-        return topic_problem(self.here, self.there) or self._first(
-            [copy_problem(one.offsets) for one in self.partitions]
-        )
-
-    @property
-    def problem(self) -> str:
-        """Why the topic cannot be promoted, or ""."""
-        if self.stop_reason or self.there is None:
-            return self.stop_reason
-        here, there = self.here.partitions, len(self.there.partitions)
-        counts = f"it has {here} partitions here and {there} in the source"
-        if 0 < there < here:
-            return f"{counts}: add the others to the source too, or {START_AGAIN}"
-        if here != there:
-            return f"{counts}: let `mirror run` catch up"
-        return self._first([promotion_problem(one.offsets) for one in self.partitions])
-
-    @staticmethod
-    def _first(problems: Sequence[str]) -> str:
-        return next((f"partition {at}: {one}" for at, one in enumerate(problems) if one), "")
+    unmirrored_topics: Sequence[str] = ()
 
 
 async def mirrored_topics(mirrors: Mirrors, selection: Selection) -> dict[str, list[Channel]]:
@@ -88,48 +69,29 @@ async def mirrored_topics(mirrors: Mirrors, selection: Selection) -> dict[str, l
     return found
 
 
-async def compare_topics(link: Link, topics: Sequence[Channel]) -> list[ComparedTopic]:
-    """Look up the offsets of all partitions of these topics on both sides."""
-    there = await link.source.topics()
-    found = {one.name: ComparedTopic(one, there.get(one.name)) for one in topics}
-    intact = [one for one in topics if not topic_problem(one, there.get(one.name), allow_gaps=True)]
-    pairs: dict[SourcePartition, Channel] = {}
-    for own in await in_pool(lambda one: link.pairs(there[one.name], one), intact, AT_ONCE):
-        pairs.update(own)
-    for partition in await link.compare(pairs):
-        found[partition.there.topic].partitions.append(partition)
-    return list(found.values())
-
-
 async def status_of(
-    link: Link, topics: Sequence[Channel]
-) -> tuple[list[TopicStatus], list[GroupStatus]]:
-    """Return the state of these topics, and of the groups that have offsets in them."""
-    compared = await compare_topics(link, topics)
-    channels = {
-        (one.there.topic, one.there.number): one.here
-        for topic in compared
-        for one in topic.partitions
-    }
+    link: Link, scope: Scope
+) -> tuple[list[TopicStatus], list[GroupStatus], Verdict]:
+    """Return the state of the mirrored topics, that of their groups, and the check's findings."""
+    found, servers = await watched(link, scope, Stage.COPY), link.source.servers
+    facts, verdict = found.facts, check(found.facts, scope.allowed)
+    waiting = {name for one in verdict.blocking for name in one.topics}
 
-    async def group_status(group: SourceGroup) -> GroupStatus | None:
-        committed = {} if group.is_share_group else await link.source.committed(group)
-        offsets = [(channels[key], one.offset) for key, one in committed.items() if key in channels]
-        if not offsets:
-            return None
-        here = await link.mirrors.group(group.name, [one for one, _ in offsets])
-        is_equal = all(here.offsets.get(one.vcid) == offset for one, offset in offsets)
-        lag = sum(abs(offset - here.offsets.get(one.vcid, 0)) for one, offset in offsets)
-        return GroupStatus(
-            group=group.name,
-            source=link.source.servers,
-            state=MOVED if here.has_moved else CAUGHT_UP if is_equal else BEHIND,
-            lag=None if here.has_moved else lag,
-            is_active_in_source=await link.source.has_members(group),
+    async def status(topic: Located) -> TopicStatus:
+        own = topic.facts
+        assert topic.here is not None
+        problem = own.stop_reason or copy_lacks(facts, own)
+        return replace(
+            await _known_here(link.mirrors, topic.here, servers, own.partitions),
+            state=STOPPED if own.stop_reason else BEHIND if problem else CAUGHT_UP,
+            lag=own.lag,
+            problem=problem,
+            is_ready=own.name not in waiting,
         )
 
-    groups = await in_pool(group_status, await link.source.groups(), AT_ONCE)
-    return [_status(one, link.source.servers) for one in compared], list(filter(None, groups))
+    mirrors = [one for one in found.topics.located if one.facts.is_mirror]
+    groups = [_group_status(facts, one, servers) for one in facts.groups.values()]
+    return await in_pool(status, mirrors, AT_ONCE), list(filter(None, groups)), verdict
 
 
 async def status_without_source(
@@ -138,28 +100,64 @@ async def status_without_source(
     """Return what is known here about topics whose source cannot be asked."""
 
     async def status(topic: Channel) -> TopicStatus:
-        states = await mirrors.describe(await mirrors.partitions(topic))
-        return TopicStatus(
-            topic=topic.name,
-            source=servers,
-            state=UNKNOWN,
-            partitions=topic.partitions,
-            lag=None,
-            copied_ms=max(one.copied_ms for one in states),
-            problem=problem,
-        )
+        reason = health.stop_reason_of(topic.attributes)
+        known = await _known_here(mirrors, topic, servers, ())
+        return replace(known, state=STOPPED if reason else UNKNOWN, problem=reason or problem)
 
     return await in_pool(status, topics, AT_ONCE)
 
 
-def _status(topic: ComparedTopic, servers: str) -> TopicStatus:
-    is_whole = topic.there is not None and len(topic.partitions) == len(topic.there.partitions)
+def alarms(topics: Sequence[TopicStatus], now_ms: int, max_age_ms: int) -> list[str]:
+    """Describe each topic that is stopped, or has not been complete for too long."""
+
+    def alarm(topic: TopicStatus) -> str:
+        if topic.state == STOPPED:
+            return f"{topic.topic} is stopped: {topic.problem}"
+        age_ms = now_ms - topic.complete_ms
+        if age_ms <= max_age_ms:
+            return ""
+        when = (
+            f"was last complete {age_ms // 1000:,} s ago"
+            if topic.complete_ms
+            else "is not complete yet"
+        )
+        return f"{topic.topic} {when}: check that `mirror run` is running and keeps up"
+
+    return list(filter(None, map(alarm, topics)))
+
+
+async def _known_here(
+    mirrors: Mirrors, topic: Channel, servers: str, compared: Sequence[PartitionFacts]
+) -> TopicStatus:
+    states: Sequence[PartitionFacts | MirroredPartition] = compared
+    if len(compared) < topic.partitions:
+        states = await mirrors.describe(await mirrors.partitions(topic))
     return TopicStatus(
-        topic=topic.here.name,
+        topic=topic.name,
         source=servers,
-        state=STOPPED if topic.stop_reason else BEHIND if topic.problem else CAUGHT_UP,
-        partitions=topic.here.partitions,
-        lag=sum(one.offsets.lag for one in topic.partitions) if is_whole else None,
-        copied_ms=max((one.state.copied_ms for one in topic.partitions), default=0),
-        problem=topic.problem,
+        state=UNKNOWN,
+        partitions=topic.partitions,
+        lag=None,
+        copied_ms=max(one.copied_ms for one in states),
+        complete_ms=health.last_complete_ms(one.complete_ms for one in states),
+        problem="",
+    )
+
+
+def _group_status(facts: Facts, group: GroupFacts, servers: str) -> GroupStatus | None:
+    there, here = facts.checked(group.there), facts.checked(group.here)
+    if not (there or here):
+        return None
+    # A group that has moved keeps the copies that the source has deleted [C271].
+    followed = (there.keys() if group.has_moved else there.keys() | here.keys()) - group.own
+    is_equal = all(here.get(key) == there.get(key) for key in followed)
+    state = BEHIND if not is_equal else MOVED if group.has_moved else CAUGHT_UP
+    lag = sum(abs(there.get(key, 0) - here.get(key, 0)) for key in followed)
+    return GroupStatus(
+        group=group.name,
+        source=servers,
+        state=state,
+        lag=None if state == MOVED else lag,
+        is_active_in_source=group.has_members or bool(facts.changed(group)),
+        unmirrored_topics=facts.unmirrored_topics(group),
     )

@@ -16,6 +16,7 @@ from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.link import Link
 from woodpecker.mirror.source import Source
 from woodpecker.mirror.status import status_of
+from woodpecker.mirror.survey import Scope
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 
@@ -65,9 +66,9 @@ class Pair:
         router = Router([(name, 9092) for name in self.brokers], connect)
         return Link(Source("source:9092", router), self.mirrors, self.target.runtime)
 
-    async def copy(self, **options):
+    async def copy(self, selection=ALL, **options):
         async with asyncio.timeout(120):
-            await Copier(self.link, ALL, self.warnings.append, **options).run(once=True)
+            await Copier(self.link, selection, self.warnings.append, **options).run(once=True)
 
     @asynccontextmanager
     async def running(self, selection=ALL, *, once=False):
@@ -79,11 +80,20 @@ class Pair:
         finally:
             await cancel_and_wait(copier.task)
 
-    async def promote(self):
-        return await promotion.promote(self.link, await self.mirrors.topics(), ALL)
+    async def promote(self, selection=ALL, **options):
+        topics = [one for one in await self.mirrors.topics() if one.name in selection]
+        return await promotion.promote(self.link, topics, selection, **options)
 
-    async def status(self):
-        return await status_of(self.link, await self.mirrors.topics())
+    async def status(self, **options):
+        """Return the states of the topics and of the groups."""
+        return (await self._status(**options))[:2]
+
+    async def verdict(self, **options):
+        return (await self._status(**options))[2]
+
+    async def _status(self, **options):
+        names = [one.name for one in await self.mirrors.topics()]
+        return await status_of(self.link, Scope(mirrors=names, **options))
 
     async def messages(self, topic):
         return await messages_of(self.target, topic)

@@ -2,26 +2,19 @@
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers
-from woodpecker.cli.common.output import counted, print_json, print_table, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_admin
-from woodpecker.core.text import one_line
-from woodpecker.errors import InvalidRequest, NotFound, Unavailable
+from woodpecker.core.amounts import seconds_in
+from woodpecker.errors import InvalidRequest
+from woodpecker.mirror.core.findings import GAPS, OF_DRY_RUN, OF_PROMOTION, allowed_keys
 from woodpecker.mirror.core.rules import Selection
-
-if TYPE_CHECKING:
-    from woodpecker.mirror.promotion import Promoted
-    from woodpecker.mirror.status import GroupStatus, TopicStatus
-    from woodpecker.streaming.client.cluster.admin import AdminClient
-    from woodpecker.streaming.requests import Channel
 
 PATTERNS = "Names or patterns such as 'orders*'."
 ConfigFile = Annotated[
@@ -43,6 +36,33 @@ SourceOption = Annotated[
         help="The source's address. [default: the one that `mirror run` used]",
     ),
 ]
+SourceArgument = Annotated[
+    str | None,
+    typer.Argument(
+        metavar="[SOURCE]", help="HOST:PORT of the source's brokers, separated by commas."
+    ),
+]
+Topics = Annotated[
+    list[str] | None,
+    typer.Option("--topics", metavar="PATTERN", help=f"{PATTERNS} Can be repeated. [default: all]"),
+]
+AllowGaps = Annotated[
+    bool,
+    typer.Option(
+        "--allow-gaps",
+        help="Continue if the source has deleted messages before they were copied.",
+    ),
+]
+Allowed = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow",
+        metavar="KIND:NAME",
+        help="Override one finding on one topic, group or user. Can be repeated.",
+    ),
+]
+CheckAcls = Annotated[bool, typer.Option("--acls", help="Also check the ACLs and their users.")]
+WATCH = "How long to wait for a commit of groups that have messages left, but no members."
 Excluded = Annotated[
     list[str] | None,
     typer.Option("--exclude", metavar="PATTERN", help="Leave out these topics. Can be repeated."),
@@ -60,31 +80,16 @@ def add_to(app: typer.Typer) -> None:
 
 def run(
     ctx: typer.Context,
-    source: Annotated[
-        str | None,
-        typer.Argument(
-            metavar="[SOURCE]", help="HOST:PORT of the source's brokers, separated by commas."
-        ),
-    ] = None,
-    topics: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--topics", metavar="PATTERN", help=f"{PATTERNS} Can be repeated. [default: all]"
-        ),
-    ] = None,
+    source: SourceArgument = None,
+    topics: Topics = None,
     exclude: Excluded = None,
     client_config: ConfigFile = None,
     acls: Annotated[bool, typer.Option("--acls", help="Also copy ACLs.")] = False,
     once: Annotated[
         bool, typer.Option("--once", help="Copy what the source holds now, and exit.")
     ] = False,
-    allow_gaps: Annotated[
-        bool,
-        typer.Option(
-            "--allow-gaps",
-            help="Continue if the source has deleted messages before they were copied.",
-        ),
-    ] = False,
+    allow_gaps: AllowGaps = False,
+    allow: Allowed = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only list what would be copied, and what cannot be.")
     ] = False,
@@ -101,8 +106,10 @@ def run(
     session: Session = ctx.obj
     if not dry_run:
         session.writable()
-    if kafka and not acls:
-        raise InvalidRequest("--kafka names this service's Kafka port, which only --acls needs")
+    _check_kafka(kafka, acls=acls)
+    if allow and not dry_run:
+        raise InvalidRequest("--allow overrides the findings of --dry-run: add that")
+    allowed = allowed_keys(allow or (), OF_DRY_RUN if dry_run else (GAPS,))
     servers, config = find_source(source, client_config)
     if dry_run:
         plan = DryRun(
@@ -113,6 +120,7 @@ def run(
             with_acls=acls,
             kafka=kafka,
             allow_gaps=allow_gaps,
+            allowed=allowed,
         )
         with_admin(session, plan)
         return
@@ -135,38 +143,45 @@ def status(
     patterns: Annotated[
         list[str] | None, typer.Argument(metavar="[TOPIC]...", help=f"{PATTERNS} [default: all]")
     ] = None,
+    exclude: Excluded = None,
     source: SourceOption = None,
     client_config: ConfigFile = None,
+    check: Annotated[
+        bool,
+        typer.Option("--check", help="Exit with code 6 if a topic is stopped or out of date."),
+    ] = False,
+    max_age: Annotated[
+        str | None,
+        typer.Option(
+            metavar="DURATION",
+            help="For --check, how long ago a topic may last have been complete. [default: 5m]",
+        ),
+    ] = None,
+    allow: Allowed = None,
+    watch: Annotated[str, typer.Option(metavar="DURATION", help=WATCH)] = "0s",
+    acls: CheckAcls = False,
+    kafka: Brokers = None,
 ) -> None:
-    """Show how far each mirrored topic and each consumer group lags behind the source."""
-    from woodpecker.cli.channel.mirror_source import find_source, open_link
-    from woodpecker.mirror.status import mirrored_topics, status_of, status_without_source
+    """Show how far each mirrored topic and group lags, and what would hold up a promotion."""
+    from woodpecker.cli.channel.mirror_check import CheckOptions
+    from woodpecker.cli.channel.mirror_status import show_status
+    from woodpecker.streaming.core.mirror.health import LATE_MS
 
-    session: Session = ctx.obj
-    topics: list[TopicStatus] = []
-    groups: list[GroupStatus] = []
-    errors: list[Exception] = []
-
-    async def work(admin: AdminClient) -> None:
-        for servers, own in (await mirrored_topics(admin.mirrors, _selection(patterns))).items():
-            try:
-                async with open_link(
-                    admin.mirrors, *find_source(source, client_config, servers)
-                ) as link:
-                    own_topics, own_groups = await link.patiently(partial(status_of, link, own))
-                topics.extend(own_topics)
-                groups.extend(own_groups)
-            except (Unavailable, InvalidRequest) as error:
-                errors.append(error)
-                topics.extend(await status_without_source(admin.mirrors, own, servers, str(error)))
-
-    with_admin(session, work)
-    if session.is_json:
-        print_json({"topics": topics, "groups": groups})
-    else:
-        _print_status(topics, groups)
-    if errors:
-        raise errors[0]
+    _check_kafka(kafka, acls=acls)
+    if max_age is not None and not check:
+        raise InvalidRequest("--max-age sets the limit of --check: add that")
+    options = CheckOptions(
+        session=ctx.obj,
+        selection=_selection(patterns, exclude),
+        source=source,
+        client_config=client_config,
+        with_acls=acls,
+        kafka=kafka,
+        allowed=allowed_keys(allow or (), OF_PROMOTION),
+        watch_ms=_milliseconds("--watch", watch),
+    )
+    max_age_ms = LATE_MS if max_age is None else _milliseconds("--max-age", max_age)
+    show_status(options, is_named=bool(patterns), max_age_ms=max_age_ms if check else None)
 
 
 def promote(
@@ -175,84 +190,57 @@ def promote(
     exclude: Excluded = None,
     source: SourceOption = None,
     client_config: ConfigFile = None,
+    allow: Allowed = None,
+    watch: Annotated[
+        str | None, typer.Option(metavar="DURATION", help=f"{WATCH} [default: 10s]")
+    ] = None,
+    acls: Annotated[
+        bool,
+        typer.Option("--acls", help="Copy the ACLs once more, and check them and their users."),
+    ] = False,
+    kafka: Brokers = None,
     force: Force = False,
 ) -> None:
-    """Check that nothing is missing, and make mirrored topics writable.
+    """Check that every group would read here what it would read from the source, and allow writes.
 
-    Stop the producers first. A promoted topic cannot become a mirror again.
+    Stop the producers first.
     """
-    from woodpecker.cli.channel.mirror_source import find_source, open_link
-    from woodpecker.mirror import promotion
-    from woodpecker.mirror.status import mirrored_topics
+    from woodpecker.cli.channel.mirror_check import CheckOptions
+    from woodpecker.cli.channel.mirror_promote import promote_topics
+    from woodpecker.mirror.survey import WATCH_MS
 
     session: Session = ctx.obj
     session.writable()
+    _check_kafka(kafka, acls=acls)
     if force and (source or client_config):
         raise InvalidRequest(
             "--force does not ask the source: leave out --source and --client-config"
         )
-    selection = _selection(patterns, exclude)
-
-    async def check_again(admin: AdminClient, names: list[str], stored: str) -> None:
-        # A promoted topic no longer names its source.
-        if source or client_config:
-            async with open_link(
-                admin.mirrors, *find_source(source, client_config, stored or source or "")
-            ) as link:
-                await promotion.check_late_writes(link, names)
-        else:
-            warn(
-                f"did not check the source for late writes to {counted(len(names), 'topic')} promoted "
-                "earlier: to do that, add --source HOST:PORT"
-            )
-
-    async def work(admin: AdminClient) -> list[Promoted]:
-        found = await mirrored_topics(admin.mirrors, selection)
-        topics = [one for own in found.values() for one in own]
-        earlier = await promotion.promoted_earlier(admin.mirrors, selection)
-        names = [*(one.name for one in topics), *(one.topic for one in earlier)]
-        if unmatched := selection.unmatched(names):
-            raise NotFound(
-                f"no mirrored topic matches {unmatched[0]!r}: see `woodpecker mirror status`"
-            )
-        if force:
-            return earlier + await promotion.force(admin.mirrors, topics)
-        promoted = []
-        if found:
-            promoted = await _promote_checked(admin, found, selection, source, client_config)
-        if earlier:
-            await check_again(admin, [one.topic for one in earlier], min(found, default=""))
-        return earlier + promoted
-
-    promoted = sorted(with_admin(session, work), key=lambda one: one.topic)
-    lines = [
-        f"{one.topic} is promoted and writable ({counted(len(one.ends), 'partition')})"
-        for one in promoted
-    ]
-    session.report({"topics": promoted, "forced": force}, "\n".join(lines))
+    if force and (allow or watch or acls):
+        raise InvalidRequest("--force checks nothing: leave out --allow, --watch and --acls")
+    options = CheckOptions(
+        session=session,
+        selection=_selection(patterns, exclude),
+        source=source,
+        client_config=client_config,
+        with_acls=acls,
+        kafka=kafka,
+        allowed=allowed_keys(allow or (), OF_PROMOTION),
+        watch_ms=WATCH_MS if watch is None else _milliseconds("--watch", watch),
+    )
+    promote_topics(options, force=force)
 
 
-async def _promote_checked(
-    admin: AdminClient,
-    found: dict[str, list[Channel]],
-    selection: Selection,
-    source: str | None,
-    client_config: Path | None,
-) -> list[Promoted]:
-    from woodpecker.cli.channel.mirror_source import find_source, open_link
-    from woodpecker.mirror import promotion
+def _check_kafka(kafka: str | None, *, acls: bool) -> None:
+    if kafka and not acls:
+        raise InvalidRequest("--kafka names this service's Kafka port, which only --acls needs")
 
-    if len(found) > 1 and not source:
-        raise InvalidRequest(
-            f"these topics come from {' and '.join(found)}: promote them separately, or give --source if that is one cluster"
-        )
-    async with open_link(admin.mirrors, *find_source(source, client_config, min(found))) as link:
-        try:
-            await link.source.topics()
-        except Unavailable as error:
-            raise Unavailable(f"{error}; if the source is gone for good, use --force") from error
-        topics = [one for own in found.values() for one in own]
-        return await promotion.promote(link, topics, selection)
+
+def _milliseconds(option: str, text: str) -> int:
+    seconds = 0 if text == "0" else seconds_in(text)
+    if seconds is None or not 0 <= seconds < 1 << 32:
+        raise typer.BadParameter(f"{text!r} is not a duration such as 30s or 5m", param_hint=option)
+    return round(seconds * 1000)
 
 
 def _selection(patterns: list[str] | None, excluded: list[str] | None = None) -> Selection:
@@ -260,31 +248,3 @@ def _selection(patterns: list[str] | None, excluded: list[str] | None = None) ->
         return [one.strip() for value in values for one in value.split(",")]
 
     return Selection(split(patterns or ["*"]), split(excluded or []))
-
-
-def _print_status(topics: list[TopicStatus], groups: list[GroupStatus]) -> None:
-    from woodpecker.mirror.status import STOPPED
-
-    if not topics:
-        print("no topic is being mirrored")
-        return
-    print_table(
-        ("topic", "source", "state", "partitions", "lag", "last copied"),
-        [
-            (one.topic, one.source, one.state, one.partitions, one.lag, time_text(one.copied_ms))
-            for one in topics
-        ],
-    )
-    if groups:
-        print()
-        print_table(
-            ("group", "state", "lag", "active in source"),
-            [
-                (one.group, one.state, one.lag, "yes" if one.is_active_in_source else "no")
-                for one in groups
-            ],
-        )
-    for one in topics:
-        # Without a lag, the table does not show why a topic is behind.
-        if one.state == STOPPED or (one.problem and one.lag == 0):
-            print(f"\n{one.topic}: {one_line(one.problem)}")

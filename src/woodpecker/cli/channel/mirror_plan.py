@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
+from woodpecker.cli.channel.mirror_check import as_json, joined, print_verdict
 from woodpecker.cli.channel.mirror_source import open_acls, open_link
 from woodpecker.cli.common.output import counted, print_json, print_table
 from woodpecker.cli.common.session import Session
-from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest
-from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.client_config import ClientConfig
+from woodpecker.mirror.core.acls import ChosenAcls
+from woodpecker.mirror.core.facts import Stage
+from woodpecker.mirror.core.findings import NO_ACLS, WARNINGS
+from woodpecker.mirror.core.readiness import Verdict, check
 from woodpecker.mirror.core.rules import Selection
-from woodpecker.mirror.link import Link
-from woodpecker.mirror.plan import PROMOTED, PlannedTopic, no_match, plan_groups, plan_topics
+from woodpecker.mirror.plan import PlannedTopic, no_match, planned_topics, scope_of
+from woodpecker.mirror.survey import survey
 from woodpecker.streaming.client.cluster.admin import AdminClient
 
 
@@ -28,58 +31,51 @@ class DryRun:
     with_acls: bool
     kafka: str | None
     allow_gaps: bool
+    allowed: frozenset[str]
 
     async def __call__(self, admin: AdminClient) -> None:
         async with (
             open_link(admin.mirrors, self.servers, self.config) as link,
             open_acls(self.session, link, self.kafka, is_wanted=self.with_acls) as acls,
         ):
-            topics = await link.patiently(
-                lambda: plan_topics(
-                    link, self.selection, is_thorough=True, allow_gaps=self.allow_gaps
-                )
-            )
-            await self._show_plan(link, topics, acls)
+            scope = await link.patiently(lambda: scope_of(link, self.selection))
+            scope = replace(scope, acls=acls, allowed=self.allowed, allow_gaps=self.allow_gaps)
+            found = await survey(link, scope, Stage.PLAN)
+            facts, chosen = found.facts, None
+            verdict = joined([check(facts, self.allowed)], self.allowed)
+            if acls is not None and all(one.kind != NO_ACLS for one in verdict.findings):
+                copied = [name for name, one in facts.topics.items() if not one.stop_reason]
+                chosen = await link.patiently(lambda: acls.plan(copied))
+        groups = [
+            name
+            for name, one in facts.groups.items()
+            if any(topic in facts.topics for topic, _ in one.there)
+        ]
+        self._show(planned_topics(found.topics), groups, chosen, verdict)
 
-    async def _show_plan(
-        self, link: Link, topics: list[PlannedTopic], acls: AclCopier | None
+    def _show(
+        self,
+        topics: list[PlannedTopic],
+        groups: list[str],
+        acls: ChosenAcls | None,
+        verdict: Verdict,
     ) -> None:
-        groups, share_groups = await link.patiently(lambda: plan_groups(link, self.selection))
+        # A pattern without a topic is no error, because such a topic may be created later.
         patterns = self.selection.unmatched([one.topic for one in topics])
         notes = [no_match(self.servers, patterns)] if patterns else []
         notes += [f"{one.topic}: {note}" for one in topics for note in one.notes]
-        notes += [f"the state of share group {name} is not copied" for name in share_groups]
-        problems, acl_count = [f"{one.topic}: {one.problem}" for one in topics if one.problem], 0
-        if acls is None:
-            notes.append("ACLs are copied only with --acls")
-        else:
-            try:
-                chosen = await acls.plan(
-                    [one.topic for one in topics if one.action != PROMOTED and not one.problem]
-                )
-                notes += dict.fromkeys(chosen.notes)
-                acl_count = len(chosen.denials) + len(chosen.grants)
-            except InvalidRequest as error:
-                problems.append(str(error))
-        notes.append("users, passwords and quotas are not copied")
+        notes += [*verdict.notes, *dict.fromkeys(acls.notes if acls else ())]
+        notes += [] if self.with_acls else ["ACLs are copied only with --acls"]
+        verdict = replace(verdict, notes=[*notes, "users, passwords and quotas are not copied"])
+        problems = [one.text for one in verdict.blocking if one.kind not in WARNINGS]
+        acl_count = len(acls.denials) + len(acls.grants) if acls else 0
         if self.session.is_json:
-            print_json(
-                {
-                    "topics": topics,
-                    "groups": groups,
-                    "acls": acl_count,
-                    "notes": notes,
-                    "problems": problems,
-                }
-            )
+            plan = {"topics": topics, "groups": groups, "acls": acl_count, "problems": problems}
+            print_json({**plan, **as_json(verdict)})
         else:
             rows = [(one.topic, one.action, one.partitions, one.lag) for one in topics]
             print_table(("topic", "action", "partitions", "offsets to copy"), rows)
             print(f"\nwould copy {counted(len(groups), 'group')} and {counted(acl_count, 'ACL')}")
-            for line in [
-                *(f"note: {one}" for one in notes),
-                *(f"problem: {one}" for one in problems),
-            ]:
-                print(one_line(line))
+            print_verdict(verdict, WARNINGS)
         if problems:
             raise InvalidRequest(f"the dry run found {counted(len(problems), 'problem')}")

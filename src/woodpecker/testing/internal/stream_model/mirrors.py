@@ -25,6 +25,7 @@ from woodpecker.streaming.core.write.admission import meta_of, write_refusal
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 from woodpecker.testing.internal.stream_model import (
+    mirror_groups,
     mirror_reverts,
     mirror_starts,
     mirror_tombstones,
@@ -229,6 +230,7 @@ MIRRORS = cases.Part(
         cases.World(name="a mirrored partition", make=PartitionModel),
         cases.World(name="a mirrored group", make=GroupModel),
         mirror_tombstones.WORLD,
+        *mirror_groups.WORLDS,
         mirror_starts.WORLD,
         mirror_reverts.WORLD,
     ),
@@ -236,6 +238,7 @@ MIRRORS = cases.Part(
         *(cases.Mutant(name=n, make=partial(PartitionModel, r)) for n, r in _OF_PARTITIONS.items()),
         *(cases.Mutant(name=n, make=partial(GroupModel, r)) for n, r in _OF_GROUPS.items()),
         *mirror_tombstones.MUTANTS,
+        *mirror_groups.MUTANTS,
         *mirror_starts.MUTANTS,
         *mirror_reverts.MUTANTS,
     ),

@@ -1,0 +1,62 @@
+"""The options of the mirror's check, and the way in which commands print its findings."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection, Iterable
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from woodpecker.cli.common.session import Session
+from woodpecker.core.text import one_line
+from woodpecker.mirror.core.findings import FINAL, GAPS, STOPPED
+from woodpecker.mirror.core.readiness import Verdict
+from woodpecker.mirror.core.rules import Selection
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckOptions:
+    """Holds the options that ``status`` and ``promote`` share."""
+
+    session: Session
+    selection: Selection
+    source: str | None
+    client_config: Path | None
+    with_acls: bool
+    kafka: str | None
+    allowed: frozenset[str]
+    watch_ms: int
+
+
+def joined(verdicts: Collection[Verdict], allowed: Iterable[str]) -> Verdict:
+    """Join the results for several sources, and note each override that had no effect."""
+    findings = [one for verdict in verdicts for one in verdict.findings]
+    unused = sorted(set(allowed) - {one.key for one in findings})
+    notes = [note for verdict in verdicts for note in verdict.notes]
+    # An allowed gap is no longer found.
+    notes += [
+        f"--allow {key} matches no finding" for key in unused if not key.startswith(f"{GAPS}:")
+    ]
+    return Verdict(findings, notes)
+
+
+def as_json(verdict: Verdict) -> dict[str, object]:
+    """Return the fields ``findings`` and ``notes``."""
+    findings = [
+        {**asdict(one), "allow": None if one.kind in FINAL else one.key} for one in verdict.findings
+    ]
+    return {"findings": findings, "notes": verdict.notes}
+
+
+def print_verdict(verdict: Verdict, warnings: Collection[str] = ()) -> None:
+    """Print the notes, and each finding with its remedy. ``warnings`` are kinds that fail nothing."""
+    for note in verdict.notes:
+        print(one_line(f"note: {note}"))
+    for one in verdict.findings:
+        label = "allowed" if one.is_allowed else "warning" if one.kind in warnings else "problem"
+        print(one_line(f"{label}: {one.problem}"))
+        # The reason for a stop ends with its own remedy.
+        if not one.is_allowed and one.kind != STOPPED:
+            print(f"  remedy: {one_line(one.remedy)}")
+        if not one.is_allowed and one.kind not in FINAL:
+            print(f"  or accept it: --allow {one_line(shlex.quote(one.key))}")

@@ -1,0 +1,35 @@
+"""Random moves in waves, which ``moves.py`` describes."""
+
+from __future__ import annotations
+
+import inspect
+import subprocess
+import sys
+from collections import Counter
+
+import pytest
+from tests.integration.released_kit import released_env
+from tests.tiers import seeds
+from tests.unit.mirror import moves
+
+
+@pytest.mark.parametrize("seed", seeds(9, fast=1))
+def test_each_promotion_keeps_every_group_where_it_was_or_is_refused(seed):
+    assert moves.run_seed(seed)["promoted"] >= 2
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_800)
+def test_many_moves_meet_the_findings_and_their_remedies():
+    counts = sum(map(moves.run_seed, range(100, 220)), Counter())
+    kinds = {"stopped", "behind", "retention", "old-messages", "compaction", "group-active"}
+    assert counts.keys() >= kinds | {"group-diverged", "group-deleted", "group-beyond-end"}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_800)
+def test_the_moves_find_three_known_faults_of_release_6b252928(tmp_path):
+    env = released_env(tmp_path, "6b252928", folders=("src", "tests"))
+    old = tmp_path / "released"
+    (old / "moves.py").write_text(inspect.getsource(moves))
+    subprocess.run([sys.executable, "moves.py", "--known-faults"], cwd=old, env=env, check=True)
