@@ -6,26 +6,39 @@ The copier has no state of its own, so it can be killed at any time, and several
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from woodpecker.errors import Conflict, Unavailable, WoodpeckerError
-from woodpecker.mirror.core.rules import TOMBSTONES_LOST, Selection, copy_problem
+from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
+from woodpecker.mirror.contents import has_diverged, keys_problem
+from woodpecker.mirror.core.completeness import Watch
+from woodpecker.mirror.core.rules import (
+    DELETED,
+    TOMBSTONES,
+    TRUNCATED,
+    Selection,
+    copy_problem,
+    truncation_problem,
+)
 from woodpecker.mirror.core.settings import CopiedSettings
 from woodpecker.mirror.groups import GroupCopier
-from woodpecker.mirror.link import AT_ONCE, STOPPED, TRANSIENT, Link, topic_problem
+from woodpecker.mirror.link import AT_ONCE, TRANSIENT, Compared, Link, topic_problem
 from woodpecker.mirror.pipeline import Pipeline, Position
 from woodpecker.mirror.source import SourcePartition, SourceTopic, grouped
+from woodpecker.mirror.stops import Stops
 from woodpecker.runtime.waves import in_pool, together
+from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.mirror.source import source_of
-from woodpecker.streaming.requests import ChangeChannel, Channel
+from woodpecker.streaming.requests import Channel
 
 TICK_MS = 50
 RETRY_MS = 500
 SURVEY_MS = 5_000
 SETTINGS_MS = 30_000
-RECHECK_MS = 60_000
+# A broker that is starting may refuse a valid login, until it has loaded its users.
+REFUSED_MS = 30_000
 REPEAT_WARNING_MS = 60_000
 
 
@@ -55,6 +68,7 @@ class _Followed:
 
     settings: CopiedSettings
     read_ms: float
+    watch: Watch
     positions: list[Position]
 
 
@@ -64,6 +78,7 @@ class Copier:
     Args:
         warn: Is told of errors. One that repeats is passed on once a minute.
         allow_gaps: Whether to continue after the source has deleted what was not yet copied.
+        gaps_in: The topics for which to do so in any case.
         copy_acls: Is called regularly with the names of the copied topics.
     """
 
@@ -74,22 +89,26 @@ class Copier:
         warn: Callable[[str], None],
         *,
         allow_gaps: bool = False,
+        gaps_in: Collection[str] = (),
         copy_acls: Callable[[Collection[str]], Awaitable[None]] | None = None,
     ) -> None:
         self._link = link
         self._selection = selection
         self._on_warning = warn
         self._allow_gaps = allow_gaps
+        self._gaps_in = gaps_in
         self._copy_acls = copy_acls
         self._tasks = asyncio.TaskGroup()
-        self._pipeline = Pipeline(link, self._tasks, self._on_leave)
+        self._pipeline = Pipeline(link, self._tasks, self._on_leave, self._warn)
         self._topics: dict[str, _Followed] = {}
         self._promoted: set[str] = set()
-        self._stopped: dict[str, str] = {}
+        # These ordinary topics may have been promoted, but their logs could not be asked.
+        self._undecided: set[str] = set()
+        self._stops = Stops(link, self._warn)
         self._vcids: dict[str, int] = {}
         self._groups = GroupCopier(link, warn)
         self._warned_ms: dict[str, float] = {}
-        self._recheck_ms = 0.0
+        self._refused_ms: float | None = None
         self._needs_retry = False
 
     @property
@@ -106,7 +125,7 @@ class Copier:
                 str(one.there) for one in positions if one.copied >= one.stable < one.end
             ],
             promoted=sorted(self._promoted),
-            stopped=dict(self._stopped),
+            stopped=self._stops.reasons,
         )
 
     async def run(self, *, once: bool = False) -> None:
@@ -119,42 +138,68 @@ class Copier:
         try:
             async with self._tasks:
                 groups = self._tasks.create_task(self._follow_groups(), name="mirror groups")
+                checks = self._tasks.create_task(self._check_keys(), name="mirror keys")
                 await self._follow_topics(once=once)
                 groups.cancel()
+                checks.cancel()
                 for position in self._positions:
                     self._pipeline.remove(position)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         if self._topics:
             await self._link.patiently(self._copy_groups)
-        if self._stopped:
-            name, reason = min(self._stopped.items())
-            raise Conflict(f"{len(self._stopped)} of the topics stopped; {name}: {reason}")
+            await self._link.patiently(self._copy_all_acls)
+        if stopped := self._stops.reasons:
+            name, reason = min(stopped.items())
+            raise Conflict(f"{len(stopped)} of the topics stopped; {name}: {reason}")
 
     @property
     def _positions(self) -> list[Position]:
         return [one for topic in self._topics.values() for one in topic.positions]
+
+    def _allows_gaps(self, name: str) -> bool:
+        return self._allow_gaps or name in self._gaps_in
 
     # --- topics ---
 
     async def _follow_topics(self, *, once: bool) -> None:
         while True:
             self._needs_retry = False
-            with self._retrying():
-                await self._survey()
+            await self._try_survey()
             for waited_ms in range(0, SURVEY_MS, TICK_MS):
                 if self._needs_retry:
                     if waited_ms >= RETRY_MS:
                         break
-                elif not self._topics or (once and all(map(_has_caught_up, self._positions))):
+                elif self._is_done(once=once):
                     return
                 await self._link.runtime.sleep_ms(TICK_MS)
 
+    def _is_done(self, *, once: bool) -> bool:
+        if self._topics and not (once and all(map(_has_caught_up, self._positions))):
+            return False
+        return self._stops.is_settled and self._refused_ms is None
+
+    async def _try_survey(self) -> None:
+        now_ms = self._link.runtime.monotonic_ms()
+        try:
+            await self._survey()
+        except TRANSIENT as error:
+            self._on_error("", error)
+        except WoodpeckerError as error:
+            if self._refused_ms is None:
+                self._refused_ms = now_ms
+            if now_ms - self._refused_ms >= REFUSED_MS:
+                raise
+            self._warn(f"still trying: {error}")
+            return
+        self._refused_ms = None
+
     async def _survey(self) -> None:
-        here = {one.name: one for one in await self._link.mirrors.topics()}
+        topics = await self._link.mirrors.topics()
+        here = {one.name: one for one in topics if one.name in self._selection}
         # This comes before the source is asked, which may be gone after a forced promotion.
         await self._notice_changes_here(here)
-        if self._promoted and not self._topics:
+        if self._promoted and not self._topics and self._stops.is_settled:
             with suppress(Unavailable):
                 await self._survey_source(here)
         else:
@@ -166,42 +211,48 @@ class Copier:
                 # Deleting a topic here is the way to have it copied again.
                 self._forget(name)
                 del self._vcids[name]
-        for name, topic in here.items():
-            if name not in self._selection or name in self._promoted:
-                continue
-            is_new = name not in self._vcids
-            if source_of(topic.attributes) is None:
-                if (
-                    is_new or name in self._topics or name in self._stopped
-                ) and await self._link.is_promoted(topic):
-                    self._forget(name)
-                    self._promoted.add(name)
-            elif self._stopped.get(name) == TOMBSTONES_LOST and STOPPED not in dict(
-                topic.attributes
-            ):
-                await self._link.mirrors.change(
-                    ChangeChannel(name=name, attributes=((STOPPED, TOMBSTONES_LOST),))
-                )
+
+        async def notice(topic: Channel) -> None:
+            name = topic.name
+            is_known = name in self._topics or name in self._stops.names
+            if source_of(topic.attributes) is not None:
+                # A promotion can be reverted.
+                self._promoted.discard(name)
+            elif name not in self._promoted and (is_known or name not in self._vcids):
+                try:
+                    if await self._link.is_promoted(topic):
+                        self._forget(name)
+                        self._promoted.add(name)
+                except WoodpeckerError as error:
+                    self._undecided.add(name)
+                    self._on_error("", Unavailable(str(error)))
+                    return
             self._vcids[name] = topic.vcid
+
+        self._undecided.clear()
+        await in_pool(notice, list(here.values()), AT_ONCE)
 
     async def _survey_source(self, here: dict[str, Channel]) -> None:
         there = await self._link.source.topics()
+        copies = self._copies_among(here, there)
+        for topic in copies.values():
+            self._stops.adopt(topic)
+        for name in {*self._stops.names, *self._topics} - there.keys() - here.keys():
+            self._forget(name)
 
         async def follow(name: str) -> None:
             try:
+                self._stops.look(name)
                 await self._follow(there.get(name), here.get(name))
             except WoodpeckerError as error:
                 self._on_error(name, error)
 
-        names = {name for name in there if name in self._selection} | set(self._topics)
-        if self._link.runtime.monotonic_ms() >= self._recheck_ms:
-            # A permission may have been restored. Only lost tombstones could not be found again.
-            self._recheck_ms = self._link.runtime.monotonic_ms() + RECHECK_MS
-            names |= self._stopped.keys() & here.keys()
-            self._stopped = {
-                name: why for name, why in self._stopped.items() if why == TOMBSTONES_LOST
-            }
-        await in_pool(follow, sorted(names - self._promoted - set(self._stopped)), AT_ONCE)
+        names = {name for name in there if name in self._selection}
+        names.update(copies, self._topics, self._stops.names)
+        names -= self._promoted | self._undecided
+        await in_pool(
+            follow, sorted(one for one in names if not self._stops.is_paused(one)), AT_ONCE
+        )
         waiting = {
             partition: position
             for name, topic in self._topics.items()
@@ -213,18 +264,40 @@ class Copier:
         # Each leader is asked separately, so that one that is down holds up no other.
         led = grouped(waiting, lambda one: one.leader).values()
         await together(self._resume, [{one: waiting[one] for one in own} for own in led])
+        for name in self._stops.names & self._topics.keys():
+            if self._has_healed(name):
+                self._stops.heal(name)
+        await self._stops.save(copies)
+
+    def _copies_among(
+        self, here: dict[str, Channel], there: dict[str, SourceTopic]
+    ) -> dict[str, Channel]:
+        """Leave out ordinary topics, and the mirrors that other copiers fill from other clusters."""
+        clusters = {one.id.rpartition("/")[0] for one in there.values()}
+        return {
+            name: topic
+            for name, topic in here.items()
+            if (source := source_of(topic.attributes))
+            and (
+                source.servers == self._link.source.servers
+                or source.topic_id.rpartition("/")[0] in clusters
+            )
+        }
+
+    def _has_healed(self, name: str) -> bool:
+        positions = self._topics[name].positions
+        if self._stops.mentions(name, TOMBSTONES) and any(one.is_unchecked for one in positions):
+            return False
+        return all(one.is_working for one in positions)
 
     async def _follow(self, topic: SourceTopic | None, here: Channel | None) -> None:
         link, now_ms = self._link, self._link.runtime.monotonic_ms()
-        if here is not None and (
-            problem := topic_problem(here, topic, allow_gaps=self._allow_gaps)
-        ):
+        # A stored reason is not taken on trust, because its cause may be gone.
+        if here is not None and (problem := topic_problem(here, topic, allow_gaps=True)):
             raise Conflict(problem)
         assert topic is not None
         if not topic.partitions:
             raise Unavailable(f"the source does not list the partitions of {topic.name}")
-        if here is not None and STOPPED in dict(here.attributes):
-            await link.mirrors.change(ChangeChannel(name=topic.name, without=(STOPPED,)))
         known = self._topics.get(topic.name)
         if (
             known
@@ -233,57 +306,137 @@ class Copier:
         ):
             return
         settings = await link.settings_for(topic)
+        watch = self._watch(topic, here, settings)
         here = await link.align(topic, here, settings)
         pairs = list((await link.pairs(topic, here)).items())
-        if topic.name in self._stopped:
+        if self._topics.get(topic.name) is not known:
             return
         for note in settings.notes:
             if known is None or note not in known.settings.notes:
                 self._warn(f"{topic.name}: {note}")
         positions = known.positions if known else []
-        positions += [
-            Position(there=one, here=own, topic_id=topic.id) for one, own in pairs[len(positions) :]
-        ]
         for position in positions:
-            position.tombstones_kept_ms = settings.tombstones_kept_ms
-            position.allows_gaps = self._allow_gaps
-        self._topics[topic.name] = _Followed(settings, now_ms, positions)
+            position.owes_mark |= watch.has_misled(position.watch, position.hole_ms)
+            position.watch = watch
+        allows_gaps = self._allows_gaps(topic.name)
+        positions += [
+            Position(there=one, here=own, topic_id=topic.id, watch=watch, allows_gaps=allows_gaps)
+            for one, own in pairs[len(positions) :]
+        ]
+        self._topics[topic.name] = _Followed(settings, now_ms, watch, positions)
         self._vcids[topic.name] = here.vcid
 
-    async def _resume(self, waiting: dict[SourcePartition, Position]) -> None:
-        with self._retrying():
-            for found in await self._link.compare({one: waiting[one].here for one in waiting}):
-                name = found.there.topic
-                if name not in self._topics:
-                    continue
-                if problem := copy_problem(found.offsets, allow_gaps=self._allow_gaps):
-                    self._on_error(name, Conflict(f"partition {found.there.number}: {problem}"))
-                elif found.state.is_mirrored:
-                    self._pipeline.add(waiting[found.there], found)
-                else:
-                    self._warn(
-                        f"{name} is partly promoted: `woodpecker mirror promote` finishes that"
-                    )
+    def _watch(self, topic: SourceTopic, here: Channel | None, settings: CopiedSettings) -> Watch:
+        """Account for settings that were read just now, before ``here`` has got them."""
+        kept_ms, now_ms = settings.tombstones_kept_ms, self._link.runtime.now_us() // 1000
+        if known := self._topics.get(topic.name):
+            return known.watch.after_reading(kept_ms, now_ms)
+        cluster, _, topic_id = topic.id.rpartition("/")
+        return Watch(
+            kept_ms,
+            since_ms=now_ms,
+            read_ms=now_ms,
+            skips_markers=vcid_in(cluster, bytes.fromhex(topic_id)) != FOREIGN,
+            was_compacted=here is not None and policy_of(here.attributes).compact,
+        )
 
-    def _forget(self, name: str) -> None:
-        self._stopped.pop(name, None)
+    async def _resume(self, waiting: dict[SourcePartition, Position]) -> None:
+        """Compare the partitions of one leader, and add them to the pipeline."""
+        link, began_ms = self._link, self._link.runtime.monotonic_ms()
+        topics = grouped(waiting, lambda one: one.topic)
+        try:
+            compared = await link.compare({one: waiting[one].here for one in waiting})
+        except WoodpeckerError as error:
+            if len(topics) == 1:
+                self._on_error(next(iter(topics)), error)
+            elif link.runtime.monotonic_ms() - began_ms < SURVEY_MS and await self._answers(
+                waiting
+            ):
+                # The error of one topic fails the whole comparison.
+                apart = [{one: waiting[one] for one in own} for own in topics.values()]
+                await in_pool(self._resume, apart, AT_ONCE)
+            else:
+                self._on_error("", Unavailable(str(error)))
+            return
+        for found in compared:
+            try:
+                await self._add(waiting[found.there], found)
+            except WoodpeckerError as error:
+                self._on_error(found.there.topic, error)
+
+    async def _answers(self, led: Collection[SourcePartition]) -> bool:
+        try:
+            await self._link.source.ids_at(next(iter(led)).leader, [])
+        except WoodpeckerError:
+            return False
+        return True
+
+    async def _add(self, position: Position, found: Compared) -> None:
+        name = found.there.topic
+        if name not in self._topics:
+            return
+        problem = copy_problem(found.offsets, allow_gaps=position.allows_gaps)
+        # [C284] Offsets alone cannot tell a source that is back from one that was filled again.
+        may_differ = not problem and self._stops.mentions(name, TRUNCATED, DELETED)
+        if may_differ and await has_diverged(self._link, found):
+            problem = truncation_problem(found.offsets.copied)
+        if problem:
+            raise Conflict(f"partition {found.there.number}: {problem}")
+        if not found.state.is_mirrored:
+            self._warn(f"{name} is partly promoted: `woodpecker mirror promote` finishes that")
+        elif name in self._topics:
+            self._pipeline.add(position, found)
+
+    def _drop(self, name: str) -> None:
         if topic := self._topics.pop(name, None):
             self._groups.forget()
             for position in topic.positions:
                 self._pipeline.remove(position)
+
+    def _forget(self, name: str) -> None:
+        self._stops.forget(name)
+        self._drop(name)
+
+    # --- keys ---
+
+    async def _check_keys(self) -> None:
+        """Check one marked partition at a time, which bounds the memory [C281]."""
+        while True:
+            await self._link.runtime.sleep_ms(RETRY_MS)
+            for position in [one for one in self._positions if one.can_be_checked]:
+                if position.can_be_checked and position in self._pipeline:
+                    await self._check(position)
+
+    async def _check(self, position: Position) -> None:
+        there, mark = position.there, position.stored_ms
+        try:
+            if not position.allows_gaps:
+                self._warn(
+                    f"comparing the keys of {there.topic} with the source's, which has compacted "
+                    "messages before they were copied"
+                )
+                if problem := await keys_problem(self._link, there, position.here):
+                    raise Conflict(f"partition {there.number}: {problem}")
+        except WoodpeckerError as error:
+            self._on_leave(position, error)
+        else:
+            position.checked = mark
 
     # --- groups and ACLs ---
 
     async def _follow_groups(self) -> None:
         while True:
             await self._link.runtime.sleep_ms(SURVEY_MS)
-            try:
-                await self._copy_groups()
-                if self._copy_acls is not None:
-                    await self._copy_acls(list(self._topics))
-            except WoodpeckerError as error:
-                # Promotion checks the groups itself, so this need not stop the messages.
-                self._warn(f"still trying: {error}")
+            for copy in (self._copy_groups, self._copy_all_acls):
+                try:
+                    await copy()
+                except WoodpeckerError as error:
+                    # Promotion checks both itself, so this need not stop the messages.
+                    self._warn(f"still trying: {error}")
+
+    async def _copy_all_acls(self) -> None:
+        if self._copy_acls is not None:
+            await self._copy_acls(list(self._topics))
 
     async def _copy_groups(self) -> None:
         placed = [one for one in self._positions if one.first_end >= 0]
@@ -293,26 +446,20 @@ class Copier:
 
     # --- errors ---
 
-    @contextmanager
-    def _retrying(self) -> Iterator[None]:
-        try:
-            yield
-        except TRANSIENT as error:
-            self._on_error("", error)
-
     def _on_leave(self, position: Position, error: WoodpeckerError | None) -> None:
         self._needs_retry = True
-        if error is not None and position.there.topic in self._topics:
+        topic = self._topics.get(position.there.topic)
+        # An error from before the topic was paused is no second look.
+        if error is not None and topic is not None and position in topic.positions:
             self._on_error(position.there.topic, error)
 
     def _on_error(self, name: str, error: WoodpeckerError) -> None:
+        self._needs_retry = True
         if isinstance(error, TRANSIENT):
-            self._needs_retry = True
             self._warn(f"still trying: {error}")
         else:
-            self._forget(name)
-            self._stopped[name] = str(error)
-            self._warn(f"stopped copying {name}: {error}")
+            self._drop(name)
+            self._stops.report(name, str(error))
 
     def _warn(self, text: str) -> None:
         now_ms = self._link.runtime.monotonic_ms()
@@ -330,6 +477,7 @@ def _has_caught_up(position: Position) -> bool:
         position.has_fetched
         and position.first_end <= position.copied
         and position.sent_start >= position.start
+        and not position.is_unchecked
         # An empty partition must be durably marked as seen [C196].
-        and (position.copied > 0 or (position.stored_ms > 0 and not position.writes))
+        and (position.copied > 0 or position.durable_ms > 0)
     )

@@ -134,9 +134,12 @@ class Link:
 
 
 def topic_problem(here: Channel, topic: SourceTopic | None, *, allow_gaps: bool = False) -> str:
-    """Say why a topic here cannot continue as the copy of ``topic``, or return "" if it can."""
+    """Say why a topic here cannot continue as the copy of ``topic``, or return "" if it can.
+
+    With ``allow_gaps``, a reason that a copier has stored does not count.
+    """
     mirrored = source_of(here.attributes)
     if mirrored is None:
         return NOT_A_MIRROR
-    stopped = "" if allow_gaps else dict(here.attributes).get(STOPPED, "")
+    stopped = "" if allow_gaps else health.stop_reason_of(here.attributes)
     return identity_problem(mirrored.topic_id, None if topic is None else topic.id) or stopped

@@ -8,25 +8,21 @@ leaves the pipeline, and the copier adds it again when it has compared both side
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
-from woodpecker.errors import Conflict, Corrupt, InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.kafka.wire.records_api import FetchPartitionResponse
-from woodpecker.mirror.core.batches import pick_committed
-from woodpecker.mirror.core.rules import (
-    TOMBSTONES_LOST,
-    Freshness,
-    identity_problem,
-    must_mark_as_seen,
-    resumed_freshness,
-)
-from woodpecker.mirror.link import Compared, Link
-from woodpecker.mirror.source import SourcePartition, error_of
+from woodpecker.mirror.core.batches import aborts_in, longer_wait, pick_committed
+from woodpecker.mirror.core.completeness import Freshness, Watch, resumed_freshness, value_to_store
+from woodpecker.mirror.core.rules import identity_problem, must_mark_as_seen
+from woodpecker.mirror.link import TRANSIENT, Compared, Link
+from woodpecker.mirror.source import FETCH_WAIT_MS, SourcePartition, error_of
 from woodpecker.streaming.client.connection.failures import as_error
+from woodpecker.streaming.core.mirror.health import BEGUN, is_mark, mark_for
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.requests import Channel
-from woodpecker.streaming.requests.mirror import CopiedRange
+from woodpecker.streaming.requests.mirror import CopiedRange, MirroredPartition
 
 # No Fetch begins while this much is being written. Encoding a request copies it several times.
 WINDOW_BYTES = 24 << 20
@@ -34,6 +30,7 @@ WINDOW_WRITES = 64
 FETCH_BYTES = 2 << 20
 ALL_FETCHES_BYTES = 16 << 20
 EMPTY_PAUSE_MS = 10
+STALLED_MS = 30_000
 # These mean that another copier, a promotion or a deletion came first.
 OVERTAKEN = (ErrorCode.CONDITION, ErrorCode.FENCED, ErrorCode.GONE)
 
@@ -44,21 +41,34 @@ class Position:
 
     Attributes:
         stored_ms: The ``complete_ms`` that was last sent, or was found here.
+        durable_ms: The ``complete_ms`` that the partition is known to have.
+        marked_end: The offset below which lie all the holes that the stored mark refers to.
+        checked: The last mark for which the keys were found to agree with the source's.
+        hole_ms: When a hole was last passed without a mark, or 0.
+        owes_mark: Whether such a hole needs a mark after all.
+        stalled_ms: Since when the source returns nothing although it has more, or 0.
         sent: The end of the last range that was sent, where the next one begins.
         copied: The end that is durable here.
         sent_start: The source's start as far as it has been passed on.
         start, stable, end: The source's offsets, when it was last asked.
         first_end: The source's end when it was first asked, or -1 before that.
+        first_copied: The copy's end at that time.
         writes: The number of ranges that await their answer.
     """
 
     there: SourcePartition
     here: Channel
     topic_id: str
-    tombstones_kept_ms: int | None = None
+    watch: Watch
     allows_gaps: bool = False
     freshness: Freshness | None = None
     stored_ms: int = 0
+    durable_ms: int = 0
+    marked_end: int = 0
+    checked: int = 0
+    hole_ms: int = 0
+    owes_mark: bool = False
+    stalled_ms: int = 0
     has_fetched: bool = False
     leader_epoch: int = -1
     sent: int = 0
@@ -68,12 +78,29 @@ class Position:
     stable: int = 0
     end: int = 0
     first_end: int = -1
+    first_copied: int = 0
     writes: int = 0
 
     @property
     def next(self) -> int:
         """The offset from which to fetch."""
         return max(self.sent, self.start)
+
+    @property
+    def is_working(self) -> bool:
+        """Whether something was copied, or there is nothing to copy."""
+        return self.has_fetched and (self.copied > self.first_copied or self.copied >= self.stable)
+
+    @property
+    def is_unchecked(self) -> bool:
+        """Whether the partition has a mark, or is about to get one."""
+        return self.owes_mark or is_mark(self.stored_ms) or is_mark(self.durable_ms)
+
+    @property
+    def can_be_checked(self) -> bool:
+        """Whether the keys must be checked, and all the holes in question have been copied."""
+        is_due = is_mark(self.stored_ms) and self.checked != self.stored_ms
+        return is_due and self.copied >= self.marked_end
 
 
 class Pipeline:
@@ -82,6 +109,7 @@ class Pipeline:
     Args:
         tasks: Owns the tasks that fetch and write.
         on_leave: Is told of a partition that has left, with the error if there was one.
+        warn: Is told of a partition that makes no progress.
     """
 
     def __init__(
@@ -89,11 +117,14 @@ class Pipeline:
         link: Link,
         tasks: asyncio.TaskGroup,
         on_leave: Callable[[Position, WoodpeckerError | None], None],
+        warn: Callable[[str], None],
     ) -> None:
         self.copied_bytes = 0
         self._link = link
         self._tasks = tasks
         self._on_leave = on_leave
+        self._warn = warn
+        self._waits_ms: dict[int, int] = {}
         # The partitions of each leader, in the order in which they take turns.
         self._led: dict[int, dict[Position, None]] = {}
         self._fetching: set[Position] = set()
@@ -112,14 +143,16 @@ class Pipeline:
         """Copy a partition from where the comparison has found its end."""
         state, offsets, leader = found.state, found.offsets, found.there.leader
         position.there, position.leader_epoch = found.there, state.leader_epoch
-        position.stored_ms = min(state.complete_ms, self._now_ms())
+        if state.complete_ms != position.stored_ms:
+            position.marked_end = offsets.stable
+        position.stored_ms = position.durable_ms = min(state.complete_ms, self._now_ms())
         position.freshness = resumed_freshness(
             position.freshness, position.sent, state.end, position.stored_ms
         )
         position.sent, position.copied, position.sent_start = state.end, state.end, state.start
         position.start, position.stable, position.end = offsets.start, offsets.stable, offsets.end
         if position.first_end < 0:
-            position.first_end = offsets.end
+            position.first_end, position.first_copied = offsets.end, state.end
         if leader not in self._led:
             self._led[leader] = {}
             self._tasks.create_task(self._follow(leader), name=f"mirror broker {leader}")
@@ -149,15 +182,18 @@ class Pipeline:
             try:
                 await self._fetch(leader, positions)
             except WoodpeckerError as error:
+                # The failure of a whole request is no reason to stop any of its topics.
                 for position in positions:
-                    self._leave(position, error)
+                    self._leave(position, Unavailable(str(error)))
             self._fetching.difference_update(positions)
         del self._led[leader]
 
     async def _fetch(self, leader: int, positions: Sequence[Position]) -> None:
         source, asked_ms = self._link.source, self._now_ms()
         max_bytes = min(FETCH_BYTES, ALL_FETCHES_BYTES // len(self._led))
-        answers = await source.fetch({one.there: one.next for one in positions}, max_bytes)
+        offsets = {one.there: one.next for one in positions}
+        wait_ms = self._waits_ms.get(leader, FETCH_WAIT_MS)
+        answers = await source.fetch(offsets, max_bytes, wait_ms=wait_ms)
         served = [
             one for one in positions if one.there in answers and any(answers[one.there].records)
         ]
@@ -178,10 +214,34 @@ class Pipeline:
                         ranges[position] = copied
                 except WoodpeckerError as error:
                     self._leave(position, error)
+        self._notice_stall(leader, positions, offsets)
         if ranges:
             self._send(leader, ranges)
         else:
             await self._link.runtime.sleep_ms(EMPTY_PAUSE_MS)
+
+    def _notice_stall(
+        self, leader: int, positions: Sequence[Position], offsets: Mapping[SourcePartition, int]
+    ) -> None:
+        """Adjust the wait after a Fetch from these offsets, and warn of a partition that is stuck."""
+        behind = [one for one in positions if offsets[one.there] < one.stable]
+        if all(one.next >= one.stable for one in behind):
+            self._waits_ms.pop(leader, None)
+            return
+        # Only the first partition that has more is sure to be served, whatever its batch's size.
+        topics = dict.fromkeys(one.topic for one in offsets)
+        ranks = {topic: rank for rank, topic in enumerate(topics)}
+        first = min(behind, key=lambda one: ranks[one.there.topic])
+        if first.next > offsets[first.there] or not self._is_active(first):
+            return
+        self._waits_ms[leader] = longer_wait(self._waits_ms.get(leader, FETCH_WAIT_MS))
+        self._take_turns(leader, [first])
+        first.stalled_ms = first.stalled_ms or self._now_ms()
+        if self._now_ms() - first.stalled_ms >= STALLED_MS:
+            self._warn(
+                f"{first.there} makes no progress: the source returns nothing at offset {first.next}, "
+                f"although it has more; check the log of broker {leader}, and its tiered storage"
+            )
 
     def _advance(
         self, position: Position, answer: FetchPartitionResponse, asked_ms: int
@@ -193,19 +253,19 @@ class Pipeline:
         # A response that is already full may say nothing about the remaining partitions.
         if answer.high_watermark < 0:
             return None
-        aborts = [(one.first_offset, one.producer_id) for one in answer.aborted_transactions or ()]
-        picked = pick_committed(b"".join(answer.records), position.next, aborts)
-        kept_ms, was_empty = position.tombstones_kept_ms, position.sent <= position.start
-        if was_empty:
-            position.freshness = Freshness(asked_ms)
-        elif (
-            picked.has_holes
-            and not position.allows_gaps
-            and position.freshness.may_miss_tombstones(kept_ms, self._now_ms())
-        ):
-            raise Conflict(TOMBSTONES_LOST)
+        picked = pick_committed(b"".join(answer.records), position.next, aborts_in(answer))
+        needs_mark = position.owes_mark
+        if position.sent <= position.start:
+            # An empty copy holds no value that a tombstone could delete.
+            position.freshness = position.freshness._replace(began_ms=asked_ms)
+        elif picked.has_holes and not position.allows_gaps:
+            if position.watch.may_hide_tombstone(position.freshness, self._now_ms()):
+                needs_mark = True
+            else:
+                position.hole_ms = self._now_ms()
         position.has_fetched = True
         if picked.end > position.next:
+            position.stalled_ms = 0
             # The marker with which a Woodpecker closes a gap has no epoch.
             is_known = picked.leader_epoch >= 0
             position.leader_epoch = picked.leader_epoch if is_known else position.there.leader_epoch
@@ -213,14 +273,19 @@ class Pipeline:
         position.freshness = position.freshness.after_fetch(picked.end, position.stable, asked_ms)
         position.start = max(position.start, min(answer.log_start_offset, picked.end))
         is_idle = picked.end == position.sent and position.start <= position.sent_start
-        stores_time = must_mark_as_seen(picked.end, position.stored_ms) or (
-            picked.end > position.start
-            and position.freshness.should_store(position.stored_ms, kept_ms, is_idle=is_idle)
-        )
-        if stores_time:
-            position.stored_ms = position.freshness.complete_ms
-        elif is_idle:
+        if needs_mark:
+            position.marked_end = max(position.stable, picked.end)
+            value = mark_for(position.marked_end)
+        else:
+            value = value_to_store(
+                position.stored_ms,
+                position.freshness.complete_ms,
+                position.checked,
+                is_idle=is_idle,
+            ) or (BEGUN if must_mark_as_seen(picked.end, position.stored_ms) else 0)
+        if is_idle and not value:
             return None
+        position.stored_ms = value or position.stored_ms
         copied = CopiedRange(
             vcid=position.here.vcid,
             expected_end=position.sent,
@@ -228,18 +293,20 @@ class Pipeline:
             batches=picked.batches,
             start=position.start,
             leader_epoch=position.leader_epoch,
-            complete_ms=position.stored_ms if stores_time else 0,
+            complete_ms=value,
         )
         position.sent, position.sent_start = picked.end, position.start
         return copied
 
-    def _send(self, leader: int, ranges: dict[Position, CopiedRange]) -> None:
-        turns = self._led[leader]
+    def _take_turns(self, leader: int, served: Collection[Position]) -> None:
         # Topics take turns as well, because a request lists the partitions of each one together.
-        topics = {one.there.topic for one in ranges}
+        topics = {one.there.topic for one in served}
         self._led[leader] = dict.fromkeys(
-            sorted(turns, key=lambda one: (one.there.topic in topics, one in ranges))
+            sorted(self._led[leader], key=lambda one: (one.there.topic in topics, one in served))
         )
+
+    def _send(self, leader: int, ranges: dict[Position, CopiedRange]) -> None:
+        self._take_turns(leader, ranges)
         for position in ranges:
             position.writes += 1
         weight = max(sum(map(_size_of, ranges.values())), WINDOW_BYTES // WINDOW_WRITES)
@@ -248,26 +315,42 @@ class Pipeline:
 
     async def _write(self, ranges: dict[Position, CopiedRange], weight: int) -> None:
         try:
-            states = await self._link.mirrors.append([(one.here, ranges[one]) for one in ranges])
-        except WoodpeckerError as error:
-            for position in ranges:
-                self._leave(position, error)
-            return
+            await self._append(ranges)
         finally:
             for position in ranges:
                 position.writes -= 1
             self._writing_bytes -= weight
             self._has_written.set()
-        for position, state in zip(ranges, states, strict=True):
-            if state.refusal is None:
-                position.copied = max(position.copied, ranges[position].end)
-                self.copied_bytes += _size_of(ranges[position])
-            elif state.refusal.kind in OVERTAKEN:
-                self._leave(position, None)
+
+    async def _append(self, ranges: dict[Position, CopiedRange]) -> None:
+        try:
+            states = await self._link.mirrors.append([(one.here, ranges[one]) for one in ranges])
+        except WoodpeckerError as error:
+            if len(ranges) == 1 or isinstance(error, TRANSIENT):
+                for position in ranges:
+                    self._leave(position, error)
             else:
-                error_here = as_error(state.refusal, f"write to {position.there.topic}")
-                is_final = isinstance(error_here, InvalidRequest | Corrupt)
-                self._leave(position, error_here if is_final else Unavailable(str(error_here)))
+                # One damaged batch fails the whole call, and must not stop the other topics.
+                for position, copied in ranges.items():
+                    await self._append({position: copied})
+        else:
+            for (position, copied), state in zip(ranges.items(), states, strict=True):
+                self._on_written(position, copied, state)
+
+    def _on_written(
+        self, position: Position, copied: CopiedRange, state: MirroredPartition
+    ) -> None:
+        if state.refusal is None:
+            if copied.end >= position.copied:
+                position.copied, position.durable_ms = copied.end, state.complete_ms
+            position.owes_mark &= not is_mark(copied.complete_ms)
+            self.copied_bytes += _size_of(copied)
+        elif state.refusal.kind in OVERTAKEN:
+            self._leave(position, None)
+        else:
+            error = as_error(state.refusal, f"write to {position.there.topic}")
+            is_final = isinstance(error, InvalidRequest | Corrupt)
+            self._leave(position, error if is_final else Unavailable(str(error)))
 
 
 def _size_of(copied: CopiedRange) -> int:

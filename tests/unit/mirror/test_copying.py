@@ -155,7 +155,7 @@ async def test_a_topic_that_is_recreated_during_a_fetch_stops_until_its_copy_is_
 
         async with pair.running() as copier:
             pair.before_request = recreate
-            await asyncio.sleep(3)
+            await asyncio.sleep(8)
             assert "created it again" in copier.progress.stopped["t"]
             assert await pair.messages("t") == {0: b"old"}
             await pair.target.context.topics.delete("t")

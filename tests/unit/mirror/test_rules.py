@@ -8,7 +8,8 @@ from woodpecker.codec.kafka_records import BATCH_MAX_BYTES, CONTROL, HEAD, TRANS
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.mirror.core.batches import pick_committed
-from woodpecker.mirror.core.rules import Comparison, Freshness, copy_problem, identity_problem
+from woodpecker.mirror.core.completeness import Freshness, Watch
+from woodpecker.mirror.core.rules import Comparison, copy_problem, identity_problem, slow_first_copy
 from woodpecker.mirror.core.settings import copied_settings
 
 
@@ -63,13 +64,33 @@ def test_a_source_may_gain_topic_ids_but_must_stay_the_same_cluster():
     assert "cluster two" in identity_problem("one/", "two/")
 
 
-def test_only_a_lag_that_lasts_endangers_tombstones():
-    steady = falling = Freshness(0)
+def test_a_steady_load_keeps_a_copy_complete_but_a_growing_lag_does_not():
+    steady = falling = Freshness()
     for now in range(100):
         steady = steady.after_fetch(10 * now, 10 * now + 15, now)
         falling = falling.after_fetch(now, 1_000, now)
-    assert not steady.may_miss_tombstones(10, 100)
-    assert falling.may_miss_tombstones(10, 100)
+    assert (steady.complete_ms, falling.complete_ms) == (96, 0)
+
+
+def test_settings_vouch_for_a_hole_only_while_they_are_watched():
+    watch, first = Watch(500_000, since_ms=10, read_ms=10), Freshness(began_ms=10)
+    assert not watch.may_hide_tombstone(first, 20)
+    assert watch.may_hide_tombstone(Freshness(complete_ms=19), 20)
+    assert watch.may_hide_tombstone(first, 200_000)
+    assert watch.after_reading(500_000, 200_000).may_hide_tombstone(first, 200_000)
+    assert not watch.after_reading(500_000, 30).has_misled(watch, hole_ms=20)
+    assert watch.after_reading(1, 30).has_misled(watch, hole_ms=20)
+
+
+def test_the_holes_of_markers_are_no_alarm_in_a_topic_that_was_never_compacted():
+    plain = Watch(None, since_ms=10, read_ms=10, skips_markers=True)
+    assert not plain.may_hide_tombstone(Freshness(), 20)
+    assert plain.after_reading(5, 11).after_reading(None, 12).may_hide_tombstone(Freshness(), 20)
+
+
+def test_only_a_large_topic_with_short_lived_tombstones_is_warned_of():
+    assert "raise delete.retention.ms" in slow_first_copy("t", 100, 120_000).remedy
+    assert not any(slow_first_copy("t", *one) for one in ((None, 10**9), (86_400_000, 120_000)))
 
 
 def test_inherited_settings_are_copied_if_they_have_an_effect():

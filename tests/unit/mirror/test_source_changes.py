@@ -76,7 +76,7 @@ async def test_a_tombstone_that_was_fetched_but_never_written_counts_as_lost(mon
             await until_removed(pair, 1)
             del pair.mirrors.append
             with pytest.raises(Conflict, match="tombstones"):
-                await asyncio.wait_for(running.task, 20)
+                await asyncio.wait_for(running.task, 40)
 
 
 @pytest.mark.deep
@@ -119,7 +119,7 @@ async def test_a_restored_source_stops_the_copy_even_after_it_has_grown_again(tm
             for name in ("grown", "whole"):
                 await source.connect().produce(name, batch(b"new", b"new"))
             pair.brokers["localhost"] = source
-            await asyncio.sleep(3)
+            await asyncio.sleep(8)
             assert sorted(running.progress.stopped) == ["grown", "short"]
             for attempt in (pair.copy, pair.promote):
                 with pytest.raises(Conflict, match=r"grown: .*truncated"):

@@ -3,19 +3,21 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from woodpecker.cli.channel.mirror_source import open_acls, open_link, remember
 from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.session import Session
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.client_config import ClientConfig
 from woodpecker.mirror.copier import Copier, Progress
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.link import Link
 from woodpecker.mirror.plan import (
+    CREATE,
     PROMOTED,
     REFUSE,
     PlannedTopic,
@@ -42,33 +44,55 @@ class MirrorRun:
     kafka: str | None
     once: bool
     allow_gaps: bool
+    gaps_in: Sequence[str] = ()
 
     async def __call__(self, admin: AdminClient) -> None:
         async with (
             open_link(admin.mirrors, self.servers, self.config) as link,
             open_acls(self.session, link, self.kafka, is_wanted=self.with_acls) as acls,
         ):
+            await self._prepare(link, acls)
+            await self._copy(link, acls)
+
+    async def _prepare(self, link: Link, acls: AclCopier | None) -> None:
+        """Fail early if nothing can be copied. The copier reports the trouble of single topics."""
+        try:
             topics = await link.patiently(
                 lambda: plan_topics(link, self.selection, allow_gaps=self.allow_gaps)
             )
-            await self._copy(link, topics, acls)
-
-    async def _copy(self, link: Link, topics: list[PlannedTopic], acls: AclCopier | None) -> None:
-        if refused := [one for one in topics if one.action == REFUSE]:
+        except Unavailable:
+            # If both clusters answer, only some topic is unavailable.
+            if not (link.source.router.brokers and await link.source.topics()):
+                raise
+            await link.mirrors.topics()
+            remember(self.servers, self.file)
+            return
+        if all(one.action == REFUSE for one in topics):
             raise InvalidRequest(
-                f"{counted(len(refused), 'topic')} cannot be mirrored (see --dry-run and --exclude); "
-                f"{refused[0].topic}: {refused[0].problem}"
+                f"{counted(len(topics), 'topic')} cannot be mirrored (see --dry-run and --exclude); "
+                f"{topics[0].topic}: {topics[0].problem}"
             )
         for note in self._unmatched(topics):
             warn(note)
+        for name in sorted(set(self.gaps_in).difference(one.topic for one in topics)):
+            warn(f"--allow gaps:{name} names none of the selected topics in the source")
         remember(self.servers, self.file)
-        if acls is not None:
-            await acls.copy(_copied(topics))
+        try:
+            if acls is not None:
+                await acls.copy(_copied(topics))
+        except (InvalidRequest, Unavailable) as error:
+            # A mirror that was running would only warn, and so does one that is restarted.
+            if all(one.action in (CREATE, REFUSE) for one in topics):
+                raise
+            warn(f"still trying: {error}")
+
+    async def _copy(self, link: Link, acls: AclCopier | None) -> None:
         copier = Copier(
             link,
             self.selection,
             warn,
             allow_gaps=self.allow_gaps,
+            gaps_in=self.gaps_in,
             copy_acls=acls.copy if acls else None,
         )
         reporting = link.runtime.spawn(self._report(copier, link.runtime), "mirror progress")

@@ -9,10 +9,13 @@ from msgspec import Struct
 
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES, CONTROL, HEAD, MAGIC, TRANSACTIONAL
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.kafka.wire.records_api import FetchPartitionResponse
 
 # Every format that Kafka has had begins with an offset and a length, and has its number here.
 _PREFIX = struct.Struct(">qi4xb")
 _LENGTH_FROM = 12
+LONGEST_WAIT_MS = 10_000
+SKIP = "delete the messages up to it in the source, or wait until they expire, and then run the mirror with `--allow gaps:TOPIC`"
 
 
 class Picked(Struct, kw_only=True):
@@ -27,6 +30,19 @@ class Picked(Struct, kw_only=True):
     end: int
     leader_epoch: int = -1
     has_holes: bool = False
+
+
+def longer_wait(wait_ms: int) -> int:
+    """Return the wait for the Fetch after one that brought nothing, although the source has more.
+
+    Kafka 3.6 and 3.7 give up a read from tiered storage when the wait ends, and report no error.
+    """
+    return min(2 * wait_ms, LONGEST_WAIT_MS)
+
+
+def aborts_in(answer: FetchPartitionResponse) -> list[tuple[int, int]]:
+    """Return the ``aborts`` of a response for ``pick_committed``."""
+    return [(one.first_offset, one.producer_id) for one in answer.aborted_transactions or ()]
 
 
 def pick_committed(data: bytes, offset: int, aborts: Iterable[tuple[int, int]]) -> Picked:
@@ -60,7 +76,7 @@ def pick_committed(data: bytes, offset: int, aborts: Iterable[tuple[int, int]]) 
         if size > BATCH_MAX_BYTES:
             raise InvalidRequest(
                 f"the batch at offset {base} has {size} bytes, and the limit is {BATCH_MAX_BYTES}: "
-                "mirror the topic once that batch has expired or was deleted"
+                f"{SKIP}"
             )
         picked.batches.append(data[begin:at])
     return picked
@@ -76,8 +92,7 @@ def _size_at(data: bytes, at: int) -> int:
         return 0
     if magic < MAGIC:
         raise InvalidRequest(
-            f"offset {offset} is in the message format from before Kafka 0.11: mirror the topic once "
-            "such messages have expired or were deleted"
+            f"offset {offset} is in the message format from before Kafka 0.11: {SKIP}"
         )
     if magic > MAGIC or size < HEAD.size:
         raise Corrupt(f"the source sent a damaged batch at offset {offset}")

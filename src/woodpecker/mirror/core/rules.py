@@ -9,22 +9,14 @@ from fnmatch import fnmatchcase
 from woodpecker.mirror.core.findings import Finding
 
 START_AGAIN = "delete the topic here to copy it again"
-OR_ALLOW_GAPS = f"{START_AGAIN}, or accept the loss with `mirror run --allow-gaps`"
+OR_ALLOW_GAPS = f"{START_AGAIN}, or accept the loss with `mirror run --allow gaps:TOPIC`"
 OR_FORCE = f"{START_AGAIN}, or keep the copy with `mirror promote --force`"
 NOT_A_MIRROR = (
     "a topic of this name exists here and is not a mirror: check that the source is not this "
     "service, then leave the topic out with --exclude, or delete it here if nobody needs its messages"
 )
-TOMBSTONES_LOST = (
-    "the copy has lagged for longer than delete.retention.ms, so it may hold keys whose tombstones "
-    f"the source has removed: {OR_ALLOW_GAPS}"
-)
-# Any topic may become a compacted one, with this default.
-DEFAULT_KEPT_MS = 86_400_000
-# The stored time is renewed this often within delete.retention.ms, but with these pauses at least.
-RENEWALS = 10
-BUSY_RENEWAL_MS = 1_000
-IDLE_RENEWAL_MS = 60_000
+# A stop heals only after further checks if its stored reason has one of these phrases.
+TRUNCATED, DELETED, TOMBSTONES = "was truncated", "has deleted the topic", "keys whose tombstones"
 # A slow link copies 10 MB/s, which other partitions share.
 SLOW_BYTES_PER_MS = 1_000
 USUAL_MESSAGE_BYTES = 1_000
@@ -54,7 +46,7 @@ class Comparison:
         stable: The last stable offset, which is below ``end`` while a transaction is open.
         epoch: The leader epoch of the last copied batch, or -1.
         epoch_end: The newest epoch up to that one which the source has, and where it ends there.
-        was_seen: Whether a copier has stored a time at which the copy was complete.
+        was_seen: Whether a copier has stored a ``complete_ms``.
         is_added: Whether the partition was added after the mirror was created.
         is_unchecked: Whether its keys have yet to be compared with the source's [C281].
     """
@@ -82,7 +74,7 @@ def identity_problem(copied_id: str, source_id: str | None) -> str:
     be empty.
     """
     if source_id is None:
-        return "the source has deleted the topic, or hides it from this user: delete it here too, or keep the copy with `mirror promote --force`"
+        return f"the source {DELETED}, or hides it from this user: delete it here too, or keep the copy with `mirror promote --force`"
     (cluster, _, topic), (other_cluster, _, other) = (
         copied_id.rpartition("/"),
         source_id.rpartition("/"),
@@ -90,7 +82,7 @@ def identity_problem(copied_id: str, source_id: str | None) -> str:
     if cluster != other_cluster:
         return f"it was copied from cluster {cluster}, but the source is cluster {other_cluster}: check the address"
     if topic and other and topic != other:
-        return f"the source has deleted the topic and created it again: {OR_FORCE}"
+        return f"the source {DELETED} and created it again: {OR_FORCE}"
     return ""
 
 
@@ -99,10 +91,7 @@ def copy_problem(found: Comparison, *, allow_gaps: bool = False) -> str:
     epoch, epoch_end = found.epoch_end
     shared_end = found.end if epoch_end < 0 else min(found.end, epoch_end)
     if shared_end < found.copied or 0 <= epoch < found.epoch:
-        return (
-            f"the source was truncated, and has lost messages below offset {found.copied} that were "
-            f"already copied: {OR_FORCE}"
-        )
+        return truncation_problem(found.copied)
     # [C196] Only the first copy of a new mirror may begin wherever its source does.
     has_begun = found.copied > 0 or found.was_seen or found.is_added
     if has_begun and found.copied < found.start and not allow_gaps:
@@ -113,8 +102,25 @@ def copy_problem(found: Comparison, *, allow_gaps: bool = False) -> str:
     return ""
 
 
+def truncation_problem(copied: int) -> str:
+    """Describe a source that lacks messages below this end of the copy."""
+    return (
+        f"the source {TRUNCATED}, and has lost messages below offset {copied} that were already "
+        f"copied: {OR_FORCE}"
+    )
+
+
+def stale_keys_problem(offset: int) -> str:
+    """Describe a copy that keeps deleted keys, one of which has its value at this offset."""
+    return (
+        f"the copy holds {TOMBSTONES} expired in the source before they were copied, such as the key "
+        f"at offset {offset}: raise delete.retention.ms in the source, and then either delete those "
+        f"keys there again, or {START_AGAIN}; to keep them, use `mirror run --allow gaps:TOPIC`"
+    )
+
+
 def must_mark_as_seen(fetched: int, stored_ms: int) -> bool:
-    """Return whether to store a time because nothing else would show that a copy has begun [C196]."""
+    """Return whether to store a value because nothing else would show that a copy has begun [C196]."""
     return fetched == 0 and not stored_ms
 
 
@@ -157,54 +163,3 @@ def slow_first_copy(
         ),
         remedy="raise delete.retention.ms in the source before the copy begins",
     )
-
-
-@dataclass(frozen=True, slots=True)
-class Freshness:
-    """Tracks how far a copy lags in time, by our own clock, because producers choose timestamps.
-
-    [C195] A hole stops the copy if a tombstone from after ``complete_ms`` could have expired. The
-    partition's log stores that time behind the records that make it true, so a copier that resumes
-    may assume too early a time, but never too late a one.
-
-    Attributes:
-        complete_ms: What has been fetched lacks no deletion that the source had made by then.
-        goal: The source's end at ``goal_ms``. Reaching it makes that time the new ``complete_ms``.
-    """
-
-    complete_ms: int
-    goal: int = 0
-    goal_ms: int = 0
-
-    def after_fetch(self, fetched: int, stable: int, asked_ms: int) -> Freshness:
-        """Account for a Fetch that was sent at ``asked_ms`` and reached the offset ``fetched``."""
-        if fetched >= stable:
-            return Freshness(asked_ms)
-        if fetched >= self.goal:
-            return Freshness(max(self.complete_ms, self.goal_ms), stable, asked_ms)
-        return self
-
-    def should_store(self, stored_ms: int, kept_ms: int | None, *, is_idle: bool) -> bool:
-        """Return whether the stored time is due for renewal.
-
-        The periods follow the clock, so that idle partitions share one write.
-        """
-        period_ms = max(
-            (DEFAULT_KEPT_MS if kept_ms is None else kept_ms) // RENEWALS,
-            IDLE_RENEWAL_MS if is_idle else BUSY_RENEWAL_MS,
-        )
-        return not stored_ms or self.complete_ms // period_ms > stored_ms // period_ms
-
-    def may_miss_tombstones(self, kept_ms: int | None, now_ms: int) -> bool:
-        """Return whether a hole may have held a tombstone, if the source keeps those so long."""
-        return kept_ms is not None and now_ms - self.complete_ms > kept_ms
-
-
-def resumed_freshness(known: Freshness | None, sent: int, copied: int, stored_ms: int) -> Freshness:
-    """Return what a copier may assume if it has sent up to ``sent`` and resumes at ``copied``.
-
-    What it knows holds only if exactly what it has fetched was written [C195].
-    """
-    if known is None or copied != sent or known.complete_ms < stored_ms:
-        return Freshness(stored_ms)
-    return known

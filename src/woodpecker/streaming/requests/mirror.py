@@ -62,8 +62,8 @@ class CopiedRange:
             All other offsets of the range become gaps.
         start: the source's first offset. Our start follows it, but not beyond ``end``.
         leader_epoch: the source's leader epoch at the last offset of the range.
-        complete_ms: with this range, the copy lacks no deletion that the source had made by this
-            time [C195]. With 0, the stored time stays.
+        complete_ms: with this range, the copy has all that the source had committed by this time
+            [C195], or another value of ``core/mirror/health.py``. With 0, the stored value stays.
     """
 
     vcid: int

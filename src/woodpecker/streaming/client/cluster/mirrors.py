@@ -70,6 +70,11 @@ class Mirrors:
         self._env = env
         self._homes = 1
 
+    @property
+    def environment(self) -> Environment:
+        """What is needed to read the copies."""
+        return self._env
+
     # --- topics ---
 
     async def create(self, request: CreateChannel, source: MirrorSource) -> Channel:

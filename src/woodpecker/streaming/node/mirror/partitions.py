@@ -15,6 +15,7 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes
 from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote, Revert
 from woodpecker.streaming.core.features import REVERTS
+from woodpecker.streaming.core.mirror.health import is_mark
 from woodpecker.streaming.core.mirror.reverting import judge_revert
 from woodpecker.streaming.core.mirror.rules import Copied, copy_refusal, judge_promotion, with_gaps
 from woodpecker.streaming.core.offsets import Offsets
@@ -137,7 +138,8 @@ class PartitionRequests:
         # The time follows the records that make it true [C195]. An empty copy lacks no deletion,
         # so its time follows the first record, in case the rest of the range is refused.
         needed = min(1, len(records)) if copied.expected_end <= copied.start else len(records)
-        if not needed:
+        # A mark must be there before the hole to which it refers [C281].
+        if not needed or is_mark(copied.complete_ms):
             self._store_time(copied)
         for number, (offset, body, payload) in enumerate(records, 1):
             await self._wait_until_admitted(vcid, offset, len(payload))
