@@ -100,6 +100,23 @@ groups:
         annotations:
           summary: "The last successful backup began {{ $value | humanizeDuration }} ago"
 
+      # --- mirrors ---
+
+      - alert: WoodpeckerMirrorStopped
+        expr: max by (job, topic) (woodpecker_mirror_stopped) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of {{ $labels.topic }} has stopped"
+      - alert: WoodpeckerMirrorIsLate
+        expr: |
+          max by (job, topic) (woodpecker_mirror_complete_age_seconds) > 300
+          unless max by (job, topic) (woodpecker_mirror_stopped) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The mirror of {{ $labels.topic }} has not been complete for {{ $value | humanizeDuration }}"
+
       # --- consumers ---
 
       - record: woodpecker:kafka_group_lag_messages:sum

@@ -8,9 +8,10 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from woodpecker.observability.prometheus import PREFIX
-from woodpecker.streaming.meters.board import summed
+from woodpecker.streaming.meters.board import highest, summed
 from woodpecker.streaming.meters.service import Meters
 
+MIRROR_AGE = "mirror_complete_age_seconds"
 # The help text and the labels of each metric.
 GAUGES = {
     "topic_size_bytes": ("size of the stored messages in the partitions led here", ("topic",)),
@@ -21,6 +22,11 @@ GAUGES = {
     "subscription_lag_messages": (
         "messages that a subscription has not acknowledged, in the partitions led here",
         ("subscription", "topic", "kind"),
+    ),
+    "mirror_stopped": ("1 if a mirrored topic is no longer copied, otherwise 0", ("topic",)),
+    MIRROR_AGE: (
+        "time since the mirrored partitions led here had all that their source had",
+        ("topic",),
     ),
 }
 # These are in the order of ``Totals``.
@@ -36,7 +42,13 @@ class NamedCollector(Collector):
     """The meters' results for one scrape. Create it on the event loop, and collect in any thread."""
 
     def __init__(self, meters: Meters) -> None:
-        boards = (meters.topics.sizes, meters.groups.lags, meters.subscriptions.lags)
+        boards = (
+            meters.topics.sizes,
+            meters.groups.lags,
+            meters.subscriptions.lags,
+            meters.mirrors.stops,
+            meters.mirrors.ages,
+        )
         self._gauges = [(board.current(), board.named) for board in boards]
         self._totals = meters.topics.totals
         self._missing_logs = meters.groups.missing_logs
@@ -45,7 +57,7 @@ class NamedCollector(Collector):
         """Yield all families."""
         for (name, (meaning, labels)), found in zip(GAUGES.items(), self._gauges, strict=True):
             gauge = GaugeMetricFamily(PREFIX + name, meaning, labels=labels)
-            for values, value in summed(*found).items():
+            for values, value in (highest if name == MIRROR_AGE else summed)(*found).items():
                 gauge.add_metric(values, value)
             yield gauge
         for column, (name, meaning) in enumerate(COUNTERS.items()):

@@ -47,6 +47,11 @@ WRITTEN = on("a", "topic_messages_total", topic="t")
 USED = on("a", "disk_used_bytes", use="store")
 FREE = on("a", "disk_free_bytes", use="store")
 ERRORS = on("a", "background_errors_total", exported_job="seal")
+MIRROR_STOPPED = on("a", "mirror_stopped", topic="t")
+
+
+def mirror_age(instance):
+    return on(instance, "mirror_complete_age_seconds", topic="t")
 
 
 def subscription(instance):
@@ -85,6 +90,7 @@ SILENT = {
         on("a", "backup_age_seconds"): rising(60),
         on("b", "backup_age_seconds"): always(200_000),
     },
+    "a mirror that restarts": {MIRROR_STOPPED: always(0), mirror_age("a"): rising(60, 20, 26)},
     "a backlog that stays": {GROUP: always(100_000)},
     "a backlog that shrinks": {GROUP: rising(5_000)[::-1]},
     "a burst": {GROUP: between(30, 121, 100_000)},
@@ -111,6 +117,8 @@ FIRING = [
     ("UpkeepFails", {ERRORS: [min(minute, 60) for minute in range(121)]}),
     ("ArchiveFallsBehind", {on("a", "stream_archive_lag_ms", pchannel="p0"): rising(60_000, 0, 60)}),
     ("BackupIsOld", {on(name, "backup_age_seconds"): between(20, 60, 95_000, 600) for name in "ab"}),
+    ("MirrorStopped", {MIRROR_STOPPED: between(20, 60, 1), mirror_age("b"): rising(60, 20, 60)}),
+    ("MirrorIsLate", {MIRROR_STOPPED: always(0), mirror_age("a"): always(30), mirror_age("b"): rising(60, 20, 60)}),
     ("GroupLagGrows", {GROUP: rising(600, 20, 60)}),
     ("GroupLagGrows", {GROUP: rising(1, 20, 60), WRITTEN: rising(1)}),
     ("SubscriptionLagGrows", {subscription(name): rising(200, 20, 60) for name in "ab"}),

@@ -122,10 +122,10 @@ def status(ctx: typer.Context) -> None:
     async def work(client: Client) -> dict[str, Any]:
         cluster = await look(session, client)
         segments = await open_segments(client, cluster)
-        state = await _ask_leader(session, client, cluster)
-        exposed = await open_ports(session, client, cluster.members)
+        state, of_mirrors = await _ask_leader(session, client, cluster)
+        more = [*of_mirrors, *await open_ports(session, client, cluster.members)]
         kinds = await _modes(client, cluster, segments)
-        facts = _facts(client, cluster, kinds, state, exposed, _promise(client, cluster, kinds))
+        facts = _facts(client, cluster, kinds, state, more, _promise(client, cluster, kinds))
         backup = await load_last_backup(client.environment.catalog.store)
         return {**facts, "last_backup_at_ms": backup and backup.started_ms}
 
@@ -156,20 +156,28 @@ def _promise(client: Client, cluster: Cluster, kinds: set[Kind]) -> str:
     return promise(kinds, len(cluster.answering - drained), in_bucket=in_bucket)
 
 
-async def _ask_leader(session: Session, client: Client, cluster: Cluster) -> ClusterState | None:
-    """What the coordinator knows; None: no member answers, so nobody could relay the question."""
+async def _ask_leader(
+    session: Session, client: Client, cluster: Cluster
+) -> tuple[ClusterState | None, list[Need]]:
+    """What the coordinator knows, or None if no member answers, and what the mirrors need."""
     from woodpecker.cli.cluster.assignments import cluster_state
     from woodpecker.cli.common.stream_session import access_from_store, work_with_admin
+    from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
 
-    addresses = [member["address"] for member in cluster.members if member["answers"]]
-    if not addresses:
-        return None
-    try:
-        access = await access_from_store(client, session.access)
-        async with asyncio.timeout(5):
-            return await work_with_admin(addresses, access, cluster_state)
-    except (WoodpeckerError, TimeoutError):
-        return None
+    state, needs = None, []
+
+    async def work(admin: AdminClient) -> None:
+        nonlocal state, needs
+        state, now_ms = await cluster_state(admin), client.environment.runtime.now_us() // 1000
+        topics = await admin.mirrors.topics()
+        needs = mirror_needs(await mirrors_among(admin.mirrors, topics, now_ms), now_ms)
+
+    if addresses := [member["address"] for member in cluster.members if member["answers"]]:
+        with suppress(WoodpeckerError, TimeoutError):
+            access = await access_from_store(client, session.access)
+            async with asyncio.timeout(5):
+                await work_with_admin(addresses, access, work)
+    return state, needs
 
 
 def _facts(
@@ -177,15 +185,15 @@ def _facts(
     cluster: Cluster,
     kinds: set[Kind],
     state: ClusterState | None,
-    exposed: Sequence[Need],
+    more_needs: Sequence[Need],
     survives: str,
 ) -> dict[str, Any]:
-    from woodpecker.server.console.attention import needs_of
+    from woodpecker.server.console.attention import by_level, needs_of
 
     journals = {record.node: record for record in cluster.journals}
     unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
     needs = [] if state is None else needs_of(state, cluster.journals)
-    needs += exposed
+    needs = by_level([*needs, *more_needs])
     statuses = [one.status for one in state.pchannels if one.status] if state else []
     bill = None if state is None else state.bill
     members = [

@@ -189,12 +189,27 @@ class Setting(Answer):
     is_default: bool
 
 
+class Mirror(Answer):
+    """The state of a mirrored channel.
+
+    ``complete_at_ms`` is when all its partitions last had everything that the source had. ``state`` is
+    ``current`` if that was within five minutes, and otherwise ``late``, or ``stopped`` with a
+    ``stop_reason``. The time is null during the first copy (``copying``), while the keys are compared
+    with the source's (``checking``), and if a leader does not respond (``unknown``).
+    """
+
+    state: str
+    complete_at_ms: int | None
+    stop_reason: str
+
+
 class ChannelDetail(Answer):
     """A channel with its settings, and the state of the requested partition.
 
     ``member`` leads that partition, and ``tail`` is the position of its next message. ``stored_bytes`` is
     the size of its messages, of which ``archived_bytes`` are in the archive. ``bytes_s`` and ``lag_ms``
     describe its whole log. ``not_enforced`` maps each Kafka setting that has no effect to the reason.
+    ``mirror`` is null unless the channel is a mirror.
     """
 
     channel: Channel
@@ -207,6 +222,7 @@ class ChannelDetail(Answer):
     archived_bytes: int
     settings: list[Setting] = []
     may_change: bool = False
+    mirror: Mirror | None = None
 
 
 class Message(msgspec.Struct, kw_only=True, omit_defaults=True):

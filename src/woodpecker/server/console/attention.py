@@ -28,7 +28,12 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
     found += cost_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]
-    return sorted(found, key=lambda need: need.level != PROBLEM)
+    return by_level(found)
+
+
+def by_level(needs: Iterable[Need]) -> list[Need]:
+    """Put problems before notices."""
+    return sorted(needs, key=lambda need: need.level != PROBLEM)
 
 
 def open_to_all(address: str) -> Need:
@@ -122,7 +127,7 @@ def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     if minutes >= ARCHIVE_LATE_MIN:
         yield Need(
             level=NOTICE,
-            text=f"Archiving on {pchannel} is {_span(minutes)} behind, so its log cannot be trimmed. "
+            text=f"Archiving on {pchannel} is {span_text(minutes)} behind, so its log cannot be trimmed. "
             f"Either producers write faster than {node} can copy, or archiving fails. Check that member's output.",
             command=f"woodpecker node show {node}",
         )
@@ -135,20 +140,21 @@ def _of_clocks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
     if ahead[0] > 0:
         yield Need(
             level=NOTICE,
-            text=f"Member {ahead[1]} stamps messages {_span(ahead[0])} ahead of its clock. If that clock is "
+            text=f"Member {ahead[1]} stamps messages {span_text(ahead[0])} ahead of its clock. If that clock is "
             "right, a clock was ahead earlier: nothing is lost, and the gap closes by 36 s an hour.",
             command=f"woodpecker node show {ahead[1]}",
         )
     if behind[0] < 0:
         yield Need(
             level=NOTICE,
-            text=f"Member {behind[1]} stamps messages {_span(-behind[0])} behind its clock, which has "
+            text=f"Member {behind[1]} stamps messages {span_text(-behind[0])} behind its clock, which has "
             "jumped. It catches up within a minute if most members agree; otherwise correct its clock.",
             command=f"woodpecker node show {behind[1]}",
         )
 
 
-def _span(minutes: int) -> str:
+def span_text(minutes: int) -> str:
+    """Format a duration for a finding."""
     return f"{minutes} min" if minutes < 120 else f"{minutes / 60:.1f} h"
 
 

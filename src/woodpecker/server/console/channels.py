@@ -13,9 +13,11 @@ from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Counting, Listing, OfPartition
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.messages import place_text
+from woodpecker.server.console.mirrors import mirrors_among
 from woodpecker.server.console.partitions import AT_ONCE, WAIT_S, gather_some, read_point_of
 from woodpecker.streaming.auth.requests import without_settings
 from woodpecker.streaming.client.channel import Channel
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.queues.state import QueueState, total_of
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.default_retention import inherited_ms
@@ -53,6 +55,8 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
     async with backend.service() as client:
         channel = (await client.open_channel(asked.name)).partition(asked.partition)
         point = await read_point_of(backend, channel)
+        now_ms = backend.runtime.now_us() // 1000
+        mirrors = await mirrors_among(Mirrors(client.environment), [info], now_ms)
     state = await backend.cluster()
     owner = next((each for each in state.pchannels if each.pchannel == channel.pchannel), None)
     status = None if owner is None else owner.status
@@ -67,6 +71,7 @@ async def describe_channel(backend: Backend, asked: OfPartition) -> answers.Chan
         not_enforced=caveats_of(info),
         settings=[] if info.settings_withheld else _settings(info),
         may_change=backend.view.may_change,
+        mirror=mirrors.get(info.name),
     )
 
 

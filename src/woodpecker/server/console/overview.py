@@ -18,14 +18,15 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
-from woodpecker.server.console.attention import is_served, needs_of, survival_of, why_not
+from woodpecker.server.console.attention import by_level, is_served, needs_of, survival_of, why_not
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.history import SAMPLE_MS, History
+from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.requests import (
     ClusterState,
     DescribeCluster,
-    ListChannels,
     NodeInfo,
     PchannelInfo,
 )
@@ -47,6 +48,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         return _of_store(store, backup_ms)
     state, journals = await _look(backend, store)
     serving = [each.status for each in state.pchannels if each.status is not None]
+    channels, of_mirrors = await backend.shared("channels", COUNT_MS, lambda: _channels(backend))
     return answers.Overview(
         version=__version__,
         store=store.environment.url,
@@ -55,7 +57,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         coordinator=state.coordinator,
         members=sum(node.is_alive for node in state.nodes),
         members_gone=sum(not node.is_alive for node in state.nodes),
-        channels=await backend.shared("channels", COUNT_MS, lambda: _count_channels(backend)),
+        channels=channels,
         partitions=sum(status.vchannels for status in serving),
         bytes_s=sum(status.bytes_s for status in serving),
         lag_ms=max((status.lag_ms for status in serving), default=0),
@@ -66,7 +68,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
             ),
             in_bucket=not store.environment.url.startswith("file:"),
         ),
-        needs=needs_of(state, journals),
+        needs=by_level([*needs_of(state, journals), *of_mirrors]),
         counters=_counters(backend),
         messages_s=sum(status.messages_s for status in serving),
         delivered_s=sum(status.delivered_s for status in serving),
@@ -76,13 +78,12 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     )
 
 
-async def _count_channels(backend: Backend) -> int:
-    count, after, more = 0, "", True
-    while more:
-        page = await backend.ask(ListChannels(start_after=after), "count channels")
-        count += len(page.channels)
-        after, more = page.channels[-1].name if page.channels else "", page.more
-    return count
+async def _channels(backend: Backend) -> tuple[int, list[answers.Need]]:
+    """Return the number of channels, and what the mirrors among them need."""
+    async with backend.service() as client:
+        mirrors, now_ms = Mirrors(client.environment), backend.runtime.now_us() // 1000
+        topics = await mirrors.topics()
+        return len(topics), mirror_needs(await mirrors_among(mirrors, topics, now_ms), now_ms)
 
 
 async def history(backend: Backend, _: Asked) -> History:

@@ -46,6 +46,16 @@ def summed(readings: Iterable[Reading], named: frozenset[Labels]) -> Reading:
     return total
 
 
+def highest(readings: Iterable[Reading], named: frozenset[Labels]) -> Reading:
+    """Like ``summed``, but keep the highest value of each name."""
+    found: dict[Labels, int] = {}
+    for reading in readings:
+        for name, value in reading.items():
+            shown = shown_as(name, named)
+            found[shown] = max(found.get(shown, value), value)
+    return found
+
+
 class Turns:
     """Lets other tasks run during a long count."""
 

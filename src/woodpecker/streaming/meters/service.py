@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.groups import GroupMeter
+from woodpecker.streaming.meters.mirrors import MirrorMeter
 from woodpecker.streaming.meters.subscriptions import SubscriptionMeter
 from woodpecker.streaming.meters.topics import TopicMeter
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -32,6 +33,7 @@ class Meters:
         self.topics = TopicMeter(limit, runtime)
         self.groups = GroupMeter(limit, env)
         self.subscriptions = SubscriptionMeter(limit, runtime)
+        self.mirrors = MirrorMeter(limit, runtime)
         self._node = node
         self._env = env
         self._interval_ms = settings.metrics_interval_ms
@@ -40,6 +42,7 @@ class Meters:
             "measure groups": self.groups.measure,
             "locate subscriptions": self.subscriptions.locate,
             "measure subscriptions": self.subscriptions.measure,
+            "measure mirrors": self.mirrors.measure,
         }
         self._tasks: list[asyncio.Task[None]] = [
             runtime.spawn(self._repeat(what, work), what) for what, work in rounds.items()

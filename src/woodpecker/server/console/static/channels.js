@@ -5,9 +5,9 @@ import { path, usePoll } from "./api.js";
 import { Listing } from "./listing.js";
 import { MessagesPart } from "./messages.js";
 import { PartitionsPart, SettingsPart } from "./partitions.js";
-import { ChannelLink, Facts, Text, Trouble, channelLink } from "./parts.js";
+import { ChannelLink, Facts, State, Text, Trouble, channelLink } from "./parts.js";
 import { SubscriptionsPart } from "./subscriptions.js";
-import { bytes, count, span } from "./text.js";
+import { bytes, count, moment, span } from "./text.js";
 import { TopicTransactions } from "./transactions.js";
 
 const TABS = [
@@ -26,6 +26,20 @@ function kept(channel) {
     channel.compact && "compacted",
   ];
   return limits.filter(Boolean).join(", ") || "forever";
+}
+
+const MIRROR_STATES = {
+  current: ["good", "current"],
+  copying: ["notice", "first copy"],
+  checking: ["notice", "checking keys"],
+  late: ["problem", "late"],
+  stopped: ["problem", "stopped"],
+  unknown: ["notice", "unknown"],
+};
+
+function MirrorState({ mirror }) {
+  const [kind, text] = MIRROR_STATES[mirror.state];
+  return html`<${State} kind=${kind}>${text}<//>`;
 }
 
 export const ChannelsPage = () => html`
@@ -58,6 +72,8 @@ export function ChannelPage({ name, part = "" }) {
       facts=${[
         ["Partitions", html`<a href=${channelLink(name, "partitions")}>${count(found.channel.partitions)}</a>`],
         ["Read-only mirror of", found.channel.mirror_of && html`<${Text} value=${found.channel.mirror_of} />`],
+        ["Mirror", found.mirror && html`<${MirrorState} mirror=${found.mirror} />`],
+        ["Last complete", found.mirror && moment(found.mirror.complete_at_ms)],
         ["Retention", kept(found.channel)],
         ["Protection", found.channel.protected && "cannot be deleted"],
         ["Leader", isSingle && found.member],
@@ -69,6 +85,7 @@ export function ChannelPage({ name, part = "" }) {
         ],
       ]}
     />`}
+    ${found?.mirror?.stop_reason && html`<p class="trouble">The mirror has stopped: <${Text} value=${found.mirror.stop_reason} />.</p>`}
     <${TopicTransactions} topic=${name} />
     <nav class="tabs" aria-label="Parts of the channel">
       ${TABS.map(
