@@ -18,6 +18,7 @@ from woodpecker.mirror import copier, pipeline
 from woodpecker.mirror.core import batches, keys, trouble
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.streaming.core.mirror.health import last_complete_ms, stop_reason_of
+from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -246,6 +247,21 @@ async def test_no_reason_is_stored_in_an_ordinary_topic_of_the_same_name():
         with pytest.raises(Conflict, match="is not a mirror"):
             await pair.copy()
         assert await stored_reason(pair) == ""
+
+
+@on_virtual_time
+async def test_a_running_mirror_resumes_a_topic_whose_promotion_was_reverted():
+    async with a_pair() as pair:
+        await begin(pair)
+        async with pair.running() as running:
+            topic, _ = await pair.mirrors.topics()
+            await pair.mirrors.promote(topic, None)
+            await asyncio.sleep(5)
+            assert running.progress.promoted == ["t"]
+            await pair.mirrors.revert(topic, source_of(topic.attributes))
+            await pair.there.produce("t", batch(b"2"))
+            await asyncio.sleep(7)
+            assert (running.progress.promoted, list(await pair.messages("t"))) == ([], [0, 1, 2])
 
 
 @pytest.mark.parametrize("needed_ms", [3_000, 60_000])

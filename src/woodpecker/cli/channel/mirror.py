@@ -107,8 +107,6 @@ def run(
     if not dry_run:
         session.writable()
     _check_kafka(kafka, acls=acls)
-    if allow and not dry_run:
-        raise InvalidRequest("--allow overrides the findings of --dry-run: add that")
     allowed = allowed_keys(allow or (), OF_DRY_RUN if dry_run else (GAPS,))
     servers, config = find_source(source, client_config)
     if dry_run:
@@ -134,6 +132,7 @@ def run(
         kafka=kafka,
         once=once,
         allow_gaps=allow_gaps,
+        gaps_in=[key.partition(":")[2] for key in allowed],
     )
     with_admin(session, work)
 
