@@ -52,6 +52,7 @@ THIRD_PARTY = {
     "woodpecker.kafka": {"msgspec"},
     "woodpecker.kafka.topic_matching": {"re2"},
     "woodpecker.mirror": {"msgspec"},
+    "woodpecker.mirror.msk": {"aws_msk_iam_sasl_signer", "botocore"},
     "woodpecker.schemas": {"msgspec"},
     "woodpecker.rpc": {"msgspec"},
     "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection"},

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import ssl
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Any, Self
@@ -29,6 +30,9 @@ TIMEOUT_S = 30.0
 MECHANISM = "SCRAM-SHA-256"
 PLAIN = "PLAIN"
 MECHANISMS = (PLAIN, *HASHES)
+OAUTHBEARER = "OAUTHBEARER"
+# A connection is replaced after this part of the session lifetime that the broker has given it.
+REPLACE_AFTER = 0.7
 # The first bytes of a TLS alert or an HTTP response would be read as a larger size than this.
 RESPONSE_MAX_BYTES = 256 << 20
 _BY_REQUEST = {api.request: api for api in APIS.values()}
@@ -65,9 +69,6 @@ class KafkaClient:
     """Holds one connection to one broker: ``async with KafkaClient(host, port) as broker``.
 
     Every method raises Unavailable if the broker is unreachable, does not respond, or disconnects.
-
-    Attributes:
-        is_broken: A request has failed or was cancelled, so no later response can be read.
     """
 
     def __init__(
@@ -84,7 +85,8 @@ class KafkaClient:
         self._name = name
         self._tls = tls
         self._timeout_s = timeout_s
-        self.is_broken = False
+        self._has_failed = False
+        self._replace_at_s = math.inf
         self._offered: dict[int, range] | None = None
         self._reading = asyncio.Lock()
         self._numbers = itertools.count(1)
@@ -103,12 +105,46 @@ class KafkaClient:
             ) from error
         return self
 
+    @property
+    def is_broken(self) -> bool:
+        """Whether a request has failed or was cancelled, or the broker will soon end the session."""
+        return self._has_failed or asyncio.get_running_loop().time() >= self._replace_at_s
+
     async def __aexit__(self, *exc: object) -> None:
-        if self._writer is not None:
-            # No request is under way, and an orderly end of TLS would wait for the broker.
+        if self._writer is None:
+            return
+        try:
+            if self.is_broken and not self._has_failed:
+                # The session still lasts for the requests that are under way.
+                async with self._reading:
+                    pass
+        finally:
+            # An orderly end of TLS would wait for the broker.
             self._writer.transport.abort()
-            with suppress(OSError):
-                await self._writer.wait_closed()
+        with suppress(OSError):
+            await self._writer.wait_closed()
+
+    async def log_in_with_token(self, token: str, extensions: Mapping[str, str]) -> None:
+        """Log in with OAUTHBEARER. Raises: as ``log_in``."""
+        await self._choose(OAUTHBEARER)
+        pairs = {"auth": f"Bearer {token}", **extensions}
+        fields = "".join(f"{name}={value}\x01" for name, value in pairs.items())
+        try:
+            # By RFC 7628, the broker sends its objection as a challenge, which must be answered.
+            if objection := await self._exchange(f"n,,\x01{fields}\x01"):
+                await self._exchange("\x01")
+                raise ScramError(objection)
+        except ScramError as error:
+            why = str(error).replace(token, "(the token)")
+            raise InvalidRequest(f"cannot log in to Kafka at {self.address}: {why}") from None
+
+    async def _choose(self, mechanism: str) -> None:
+        handshake = await self.ask(SaslHandshakeRequest(mechanism=mechanism))
+        if handshake.error_code:
+            offered = ", ".join(handshake.mechanisms) or "no SASL login on this port"
+            raise InvalidRequest(
+                f"the Kafka server at {self.address} does not offer {mechanism}: it has {offered}"
+            )
 
     async def log_in(self, login: Login, nonce: str) -> None:
         """Log in with SASL.
@@ -117,12 +153,7 @@ class KafkaClient:
             InvalidRequest: The broker rejected the login, and the connection cannot be used any
                 more.
         """
-        handshake = await self.ask(SaslHandshakeRequest(mechanism=login.mechanism))
-        if handshake.error_code:
-            offered = ", ".join(handshake.mechanisms) or "no SASL login on this port"
-            raise InvalidRequest(
-                f"the Kafka server at {self.address} does not offer {login.mechanism}: it has {offered}"
-            )
+        await self._choose(login.mechanism)
         try:
             if login.mechanism == PLAIN:
                 await self._exchange(f"\0{login.user}\0{login.password.decode()}")
@@ -141,6 +172,9 @@ class KafkaClient:
         answer = await self.ask(SaslAuthenticateRequest(auth_bytes=text.encode()))
         if answer.error_code:
             raise ScramError(answer.error_message or f"error {answer.error_code}")
+        if answer.session_lifetime_ms > 0:
+            lasts_s = REPLACE_AFTER * answer.session_lifetime_ms / 1000
+            self._replace_at_s = asyncio.get_running_loop().time() + lasts_s
         return bytes(answer.auth_bytes).decode(errors="replace")
 
     async def negotiate(self) -> None:
@@ -173,8 +207,8 @@ class KafkaClient:
         api = _BY_REQUEST[type(request)]
         version = self._version_of(api) if version is None else version
         if self._writer.is_closing():
-            self.is_broken = True
-        if not self.is_broken:
+            self._has_failed = True
+        if not self._has_failed:
             number = next(self._numbers)
             self._writer.write(write_request(api.key, version, number, self._name, request))
         try:
@@ -182,13 +216,13 @@ class KafkaClient:
             async with self._reading:
                 return await self._receive(api, version, getattr(request, "max_wait_ms", 0))
         except BaseException:
-            self.is_broken = True
+            self._has_failed = True
             raise
 
     async def _receive(self, api: Api, version: int, wait_ms: int) -> Any:  # noqa: ANN401  any message
         assert self._reader is not None
         try:
-            if self.is_broken:
+            if self._has_failed:
                 raise ConnectionError("the connection was lost")
             async with asyncio.timeout(self._timeout_s + wait_ms / 1000):
                 (size,) = SIZE.unpack(await self._reader.readexactly(SIZE.size))

@@ -5,28 +5,42 @@ Each setting is removed when it is applied, and any that remain are refused by n
 
 from __future__ import annotations
 
+import re
 import ssl
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from urllib.parse import quote_plus, urlsplit
+from urllib.request import url2pathname
 
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.admin import Address
-from woodpecker.kafka.client import MECHANISMS, TIMEOUT_S, KafkaClient, Login
+from woodpecker.kafka.client import MECHANISMS, OAUTHBEARER, TIMEOUT_S, KafkaClient, Login
 from woodpecker.mirror.core.properties import parse_jaas, parse_properties
+from woodpecker.mirror.msk import MskSigner
+from woodpecker.mirror.tokens import TokenEndpoint, TokenFile, TokenLogin
 from woodpecker.runtime.runtime import Runtime
 
 FILE_MAX_BYTES = 1 << 20
 CLIENT_ID = "woodpecker-mirror"
 PROTOCOLS = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 LIBRDKAFKA_ONLY = (
+    "https.ca.location",
+    "sasl.oauthbearer.client.id",
+    "sasl.oauthbearer.client.secret",
     "sasl.username",
     "sasl.password",
     "ssl.ca.location",
     "ssl.certificate.location",
     "ssl.key.location",
 )
+MSK_IAM = "AWS_MSK_IAM"
+# An option of the login module becomes a setting with this after its name.
+IN_JAAS = " in sasl.jaas.config"
+ENDPOINT = "sasl.oauthbearer.token.endpoint.url"
+OAUTH_HANDLER = "OAuthBearerLoginCallbackHandler"
+MSK_HANDLERS = ("IAMClientCallbackHandler", "IAMOAuthBearerLoginCallbackHandler")
 TLS_VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 CONVERSIONS = {
     "truststore": "`keytool -list -rfc -keystore FILE > ca.pem`",
@@ -42,18 +56,41 @@ class ClientConfig:
     client_id: str = CLIENT_ID
     timeout_s: float = TIMEOUT_S
     tls: ssl.SSLContext | None = None
-    login: Login | None = None
+    login: Login | TokenLogin | None = None
+    _accepted_at: set[Address] = field(default_factory=set, compare=False, repr=False)
 
     async def connect(
         self, stack: AsyncExitStack, address: Address, runtime: Runtime
     ) -> KafkaClient:
-        """Open a connection that closes with ``stack``. Raises: Unavailable, InvalidRequest."""
+        """Open a connection that closes with ``stack``.
+
+        Raises:
+            InvalidRequest: The login was refused, and has never been accepted.
+            Unavailable: Any other failure.
+        """
         client = KafkaClient(*address, name=self.client_id, tls=self.tls, timeout_s=self.timeout_s)
         await stack.enter_async_context(client)
         await client.negotiate()
-        if self.login is not None:
-            await client.log_in(self.login, runtime.token())
+        try:
+            await self._log_in(client, address[0], runtime)
+        except InvalidRequest as error:
+            # A token can be revoked, and a broker that has just started may lack its keys.
+            if self._accepted_at:
+                raise Unavailable(str(error)) from None
+            raise
+        self._accepted_at.add(address)
         return client
+
+    async def _log_in(self, client: KafkaClient, host: str, runtime: Runtime) -> None:
+        if isinstance(self.login, TokenLogin):
+            token = await self.login.token(host, runtime)
+            try:
+                await client.log_in_with_token(token, self.login.extensions)
+            except InvalidRequest:
+                self.login.discard(token)
+                raise
+        elif self.login is not None:
+            await client.log_in(self.login, runtime.token())
 
 
 def load_client_config(path: Path) -> ClientConfig:
@@ -75,22 +112,17 @@ def _config_of(settings: dict[str, str]) -> ClientConfig:
     # These describe what the mirror does anyway.
     _choice(settings, "client.dns.lookup", "use_all_dns_ips")
     _choice(settings, "isolation.level", "read_committed")
-    timeout_ms = _take(settings, "request.timeout.ms", "socket.timeout.ms")
-    if timeout_ms and not (
-        timeout_ms.isdecimal() and len(timeout_ms) < 10 and int(timeout_ms) >= 1000
-    ):
-        raise InvalidRequest("request.timeout.ms must be a number of milliseconds, at least 1000")
     config = ClientConfig(
         servers=_take(settings, "bootstrap.servers", "metadata.broker.list"),
         client_id=_take(settings, "client.id") or CLIENT_ID,
-        timeout_s=int(timeout_ms) / 1000 if timeout_ms else TIMEOUT_S,
+        timeout_s=_seconds(settings, "request.timeout.ms", "socket.timeout.ms") or TIMEOUT_S,
         tls=_tls_of(settings) if protocol.endswith("SSL") else None,
         login=_login_of(settings) if protocol.startswith("SASL") else None,
     )
     if settings:
         raise InvalidRequest(
-            f"with security.protocol={protocol}, the mirror cannot apply {', '.join(settings)}: "
-            "remove each of these, or see `woodpecker docs mirror` for the settings that it takes"
+            f"with security.protocol={protocol}, the mirror cannot apply {', '.join(settings)}: remove "
+            "each of these, or see `woodpecker docs mirror-sources` for the settings that it takes"
         )
     return config
 
@@ -113,24 +145,155 @@ def _choice(settings: dict[str, str], key: str, *choices: str) -> str:
     )
 
 
-def _login_of(settings: dict[str, str]) -> Login:
+def _seconds(settings: dict[str, str], *synonyms: str) -> float:
+    """Take a number of milliseconds, and return 0 if there is none."""
+    text = _take(settings, *synonyms)
+    if text and not (text.isdecimal() and len(text) < 10 and int(text) >= 1000):
+        raise InvalidRequest(f"{synonyms[0]} must be a number of milliseconds, at least 1000")
+    return int(text or 0) / 1000
+
+
+def _class_name(settings: dict[str, str], key: str, *choices: str) -> str:
+    """Take the name of a Java class without its package, which differs between versions."""
+    name = _take(settings, key).rpartition(".")[2]
+    if name and name not in choices:
+        raise InvalidRequest(f"{key} names {name}: use {' or '.join(choices)}")
+    return name
+
+
+# --- logins ---
+
+
+def _login_of(settings: dict[str, str]) -> Login | TokenLogin:
     # Kerberos is the default of both clients.
     settings["sasl.mechanism"] = _take(settings, "sasl.mechanism", "sasl.mechanisms") or "GSSAPI"
-    mechanism = _choice(settings, "sasl.mechanism", *MECHANISMS)
+    mechanism = _choice(settings, "sasl.mechanism", *MECHANISMS, OAUTHBEARER, MSK_IAM)
+    modules = {OAUTHBEARER: ["OAuthBearerLoginModule"], MSK_IAM: ["IAMLoginModule"]}.get(
+        mechanism, ["PlainLoginModule", "ScramLoginModule"]
+    )
     if jaas := _take(settings, "sasl.jaas.config"):
         module, options = parse_jaas(jaas)
-        if module not in ("PlainLoginModule", "ScramLoginModule"):
+        if module not in modules:
             raise InvalidRequest(
-                f"sasl.jaas.config names {module}: use PlainLoginModule or ScramLoginModule"
+                f"sasl.jaas.config names {module}, but {mechanism} needs {' or '.join(modules)}"
             )
-        settings.update({f"{name} in sasl.jaas.config": value for name, value in options.items()})
-    user = _take(settings, "sasl.username", "username in sasl.jaas.config")
-    password = _take(settings, "sasl.password", "password in sasl.jaas.config")
+        settings.update({name + IN_JAAS: value for name, value in options.items()})
+    if mechanism not in MECHANISMS:
+        handlers = [
+            _class_name(
+                settings, f"sasl.{role}.callback.handler.class", OAUTH_HANDLER, *MSK_HANDLERS
+            )
+            for role in ("login", "client")
+        ]
+        is_msk = mechanism == MSK_IAM or any(one in MSK_HANDLERS for one in handlers)
+        return _msk_login(settings) if is_msk else _oauth_login(settings)
+    user = _take(settings, "sasl.username", "username" + IN_JAAS)
+    password = _take(settings, "sasl.password", "password" + IN_JAAS)
     if not user or not password:
         raise InvalidRequest(
             "SASL needs sasl.username and sasl.password, or both in sasl.jaas.config"
         )
     return Login(user, password.encode(), mechanism)
+
+
+def _msk_login(settings: dict[str, str]) -> TokenLogin:
+    """MSK takes IAM through OAUTHBEARER on the port that also offers Java's AWS_MSK_IAM."""
+    role = _take(settings, "awsRoleArn" + IN_JAAS)
+    if role:
+        signer = MskSigner(
+            role_arn=role, session_name=_take(settings, "awsRoleSessionName" + IN_JAAS)
+        )
+    else:
+        signer = MskSigner(profile=_take(settings, "awsProfileName" + IN_JAAS))
+    return TokenLogin(signer)
+
+
+def _oauth_login(settings: dict[str, str]) -> TokenLogin:
+    _choice(settings, "sasl.oauthbearer.method", "oidc")
+    _choice(settings, "sasl.oauthbearer.grant.type", "client_credentials")
+    retrievers = ("DefaultJwtRetriever", "ClientCredentialsJwtRetriever", "FileJwtRetriever")
+    _class_name(settings, "sasl.oauthbearer.jwt.retriever.class", *retrievers)
+    url, extensions = _take(settings, ENDPOINT), _extensions(settings)
+    if url.startswith("file:"):
+        path = url2pathname(re.sub(r"^file:(//(localhost)?(?=/))?", "", url))
+        return TokenLogin(TokenFile(Path(path)), extensions)
+    if not _is_endpoint(url):
+        # The URL is not quoted, because a part of it might be a secret.
+        raise InvalidRequest(
+            f"OAUTHBEARER needs {ENDPOINT}=https://HOST/PATH without a login in it, or MSK's "
+            f"sasl.login.callback.handler.class={MSK_HANDLERS[1]}"
+        )
+    client_id, secret = (
+        _take(
+            settings,
+            f"sasl.oauthbearer.client.{part}",
+            f"sasl.oauthbearer.client.credentials.client.{part}",
+            f"client{part.title()}{IN_JAAS}",
+        )
+        for part in ("id", "secret")
+    )
+    if not client_id or not secret:
+        raise InvalidRequest(
+            "OAUTHBEARER needs sasl.oauthbearer.client.id and sasl.oauthbearer.client.secret, or "
+            "clientId and clientSecret in sasl.jaas.config"
+        )
+    is_encoded = _choice(settings, "sasl.oauthbearer.header.urlencode", "false", "true") == "true"
+    timeouts_s = [
+        _seconds(settings, f"sasl.login.{step}.timeout.ms") for step in ("connect", "read")
+    ]
+    endpoint = TokenEndpoint(
+        url=url,
+        client_id=quote_plus(client_id) if is_encoded else client_id,
+        secret=quote_plus(secret) if is_encoded else secret,
+        scope=_take(settings, "sasl.oauthbearer.scope", "scope" + IN_JAAS),
+        timeout_s=max(timeouts_s) or TIMEOUT_S,
+        tls=_endpoint_tls(settings) if urlsplit(url).scheme == "https" else None,
+    )
+    return TokenLogin(endpoint, extensions, client_id)
+
+
+def _is_endpoint(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        has_host = bool((parts.hostname or "").encode("idna")) and parts.port != 0
+    except ValueError:
+        return False
+    is_plain = re.fullmatch(r"[!-~]+", url) and "@" not in url
+    return parts.scheme in ("http", "https") and has_host and bool(is_plain)
+
+
+def _extensions(settings: dict[str, str]) -> dict[str, str]:
+    listed = filter(str.strip, _take(settings, "sasl.oauthbearer.extensions").split(","))
+    found = {
+        name.strip(): value.strip() for name, _, value in (one.partition("=") for one in listed)
+    }
+    for key in [one for one in settings if one.startswith("extension_") and one.endswith(IN_JAAS)]:
+        found[key.removeprefix("extension_").removesuffix(IN_JAAS)] = settings.pop(key)
+    for name, value in found.items():
+        # This is the grammar of RFC 7628, in which "auth" holds the token.
+        if name == "auth" or not re.fullmatch(r"[A-Za-z]+=[ -~]+", f"{name}={value}"):
+            raise InvalidRequest(
+                "an extension of OAUTHBEARER needs a name of letters other than auth, and a value: "
+                "write sasl.oauthbearer.extensions=NAME=VALUE,NAME=VALUE"
+            )
+    return found
+
+
+def _endpoint_tls(settings: dict[str, str]) -> ssl.SSLContext:
+    """Both clients keep the authorities of the token endpoint apart from those of the brokers."""
+    names = ("ssl.truststore.type", "ssl.truststore.location", "ssl.truststore.certificates")
+    own = {name: settings.pop(name + IN_JAAS) for name in names if name + IN_JAAS in settings}
+    own |= {
+        f"ssl.ca.{form}": text
+        for form in ("location", "pem")
+        if (text := _take(settings, f"https.ca.{form}"))
+    }
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    _trust(context, own)
+    return context
+
+
+# --- TLS ---
 
 
 def _tls_of(settings: dict[str, str]) -> ssl.SSLContext:

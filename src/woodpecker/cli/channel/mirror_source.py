@@ -52,7 +52,7 @@ def find_source(typed: str | None, file: Path | None, stored: str = "") -> tuple
         )
     if config.login is not None:
         raise InvalidRequest(
-            f"{file} has a password but no bootstrap.servers: to log in at {stored}, add --source {stored}"
+            f"{file} has a login but no bootstrap.servers: to log in at {stored}, add --source {stored}"
         )
     return stored, config
 

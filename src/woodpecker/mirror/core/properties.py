@@ -11,7 +11,7 @@ from woodpecker.errors import InvalidRequest
 _ENTRY = re.compile(r"([A-Za-z][\w.-]*)\s*[=:]\s*(.*)|([a-z]+(?:\.[a-z]+)+)\s+(.*)")
 _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
 _CONTROLS = {"n": "\n", "r": "\r", "t": "\t", "f": "\f"}
-_JAAS_OPTION = r"""(\w+)\s*=\s*("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[\w.$-]+(?![\w.$-]))"""
+_JAAS_OPTION = r"""([\w.]+)\s*=\s*("(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*'|[\w.$-]+(?![\w.$-]))"""
 _JAAS = re.compile(
     rf"([\w.]+)\s+(?i:required|requisite|sufficient|optional)((?:\s+{_JAAS_OPTION})*)\s*;?"
 )
