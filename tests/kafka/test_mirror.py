@@ -115,8 +115,8 @@ def to_the_end(consumer, topic):
     return found
 
 
-def contents(address, topic, isolation="read_committed"):
-    with consumer_of(address, **{"isolation.level": isolation}) as consumer:
+def contents(address, topic, isolation="read_committed", **more):
+    with consumer_of(address, **{"isolation.level": isolation}, **more) as consumer:
         consumer.assign(
             [TopicPartition(topic, at, OFFSET_BEGINNING) for at in range(PARTITIONS[topic])]
         )
