@@ -105,7 +105,7 @@ def test_a_copy_matches_the_source_and_leaves_promoted_topics_as_they_are():
         third = choose_acls(source_with(*there), after, mirrored, promoted)
         assert (third.denials, third.grants) == ([], []), seed
         assert all(
-            one.startswith(("no-acl", "frozen"))
+            one.startswith(("unusable", "frozen"))
             for one in keys(source_with(*there), after, mirrored, promoted)
         ), seed
 
@@ -128,7 +128,7 @@ FREEZE = acls("*", "deny write topic orders")
         (READER, READER + acls("*", "deny read group g*"), ["denied-here:*"]),
         (READER, READER + acls("ann", "deny write topic *"), []),
         (READER + FREEZE, READER + FREEZE, ["frozen:orders"]),
-        ([], [], ["no-acl:orders"]),
+        ([], [], ["unusable:orders"]),
     ],
 )
 def test_a_finding_names_the_user_who_would_fare_differently(there, here, expected):

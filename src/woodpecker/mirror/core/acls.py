@@ -27,7 +27,7 @@ USER, ANONYMOUS = "User:", "User:ANONYMOUS"
 
 # The kinds of findings. The first three are about a user, and the others about a topic.
 NO_USER, MISSING_ACL, DENIED_HERE = "no-user", "missing-acl", "denied-here"
-NO_ACL, FROZEN = "no-acl", "frozen"
+UNUSABLE, FROZEN = "unusable", "frozen"
 
 
 class LeftOut(NamedTuple):
@@ -273,7 +273,7 @@ def _unusable_topics(names: Sequence[str], acls: Sequence[Acl]) -> Iterator[Find
     usable = {name for one in acls if not one.is_deny for name in _covered(one, names)}
     for name in sorted(set(names) - usable):
         yield Finding(
-            kind=NO_ACL,
+            kind=UNUSABLE,
             subject=name,
             problem=f"no ACL allows the use of {name}, so its clients in the source are super "
             "users or rely on allow.everyone.if.no.acl.found",

@@ -17,7 +17,7 @@ GAPS, SLOW_COPY = "gaps", "slow-copy"
 ACTIVE, PENDING, DIVERGED = "group-active", "group-pending", "group-diverged"
 UNCOPIED, DELETED, BEYOND_END = "group-uncopied", "group-deleted", "group-beyond-end"
 UNKNOWN, SHARE_GROUP = "group-unknown", "share-group"
-OF_ACLS = ("no-user", "missing-acl", "denied-here", "no-acl", "frozen")
+OF_ACLS = ("no-user", "missing-acl", "denied-here", "unusable", "frozen")
 
 OF_PROMOTION = (
     *(RETENTION, OLD_MESSAGES, COMPACTION),

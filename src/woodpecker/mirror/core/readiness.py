@@ -355,7 +355,7 @@ def _places(keys: Iterable[Key]) -> str:
 
 
 def _topics_of(facts: Facts, about_acls: Finding) -> tuple[str, ...]:
-    is_of_topic = about_acls.kind in ("no-acl", "frozen")
+    is_of_topic = about_acls.kind in ("unusable", "frozen")
     return (about_acls.subject,) if is_of_topic else tuple(facts.topics)
 
 
