@@ -1,4 +1,4 @@
-"""The step that mirrors the day's topics to a second service, and promotes them there."""
+"""The step that mirrors the day's topics to a second service, and promotes them twice."""
 
 from __future__ import annotations
 
@@ -22,6 +22,9 @@ def mirror_to_a_standby(day):
     file.write_text("".join(f"{key}={options[key]}\n" for key in wanted))
     shell = CliClient(standby, day.operator)
     shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once")
+    shell.run("mirror", "promote", "shop.*", "--watch=0s")
+    reverted = shell.json("mirror", "revert", "shop.*")["topics"]
+    assert [one["action"] for one in reverted] == ["revert", "revert"]
     promoted = shell.json("mirror", "promote", "shop.*", "--watch=0s")["topics"]
     assert [one["topic"] for one in promoted] == [TOPIC, NEIGHBOUR]
     for name in day.sent:

@@ -31,7 +31,7 @@ class CliClient(Client):
 
     def _invoke(self, *words):
         env = {f"WOODPECKER_{name.upper()}": value for name, value in self.login.settings.items()}
-        is_for_kafka = "group" in words or "transaction" in words
+        is_for_kafka = not {"group", "transaction", "revert"}.isdisjoint(words)
         # A user with a key has no access to the store, where the others find the addresses.
         if self.login.key:
             env["WOODPECKER_STREAMING_ADDRESS"] = ",".join(self.addresses("channels"))

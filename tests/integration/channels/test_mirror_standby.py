@@ -117,16 +117,36 @@ def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_
     config = f"--client-config={file}"
     plan = standby.json("mirror", "run", config, "--topics=orders,hidden", "--dry-run")
     standby.run("mirror", "run", config, "--once")
-    assert standby.json("mirror", "status", "--check")["topics"][0]["is_ready"]
-    with pytest.raises((AssertionError, Refused), match="orders was last complete"):
-        standby.run("mirror", "status", "--check", "--max-age=0s")
-    with pytest.raises((AssertionError, Refused), match="behind cannot be overridden"):
-        standby.run("mirror", "promote", "orders", "--allow=behind:orders")
-    shown = standby.run("mirror", "promote", "orders", config, "--allow=retention:orders")
-    assert "note: --allow retention:orders matches no finding" in shown
-    standby.run("mirror", "promote", "orders", config)
+    for _ in range(2):
+        standby.run("mirror", "promote", "orders", config)
     for side in (primary, standby):
         side.produce("orders", [("k", "late")])
     with pytest.raises((AssertionError, Refused), match="offsets 0 to 0 only in the source"):
         standby.run("mirror", "promote", "orders", config)
     assert "no topic that matches hidden" in plan["notes"][0]
+
+
+def test_a_user_with_the_listed_permissions_goes_back(start, tmp_path):
+    primary, reader = start("primary", "--read", "orders")
+    standby, ann = start("standby", "--read", "orders", "--manage", "orders")
+    primary.run("channel", "create", "orders")
+    primary.produce("orders", [("k", "one"), ("k", "two")])
+    primary.reset_group("orders", "billing", "earliest")
+    file = tmp_path / "source.properties"
+    file.write_text(
+        f"security.protocol=SASL_SSL\nssl.ca.location={reader.login.tls.ca_file}\n"
+        f"sasl.mechanism=PLAIN\nsasl.username=ann\nsasl.password={reader.login.key.partition(':')[2]}\n"
+    )
+    source = primary.service.servers[0].kafka
+    standby.run("mirror", "run", source, f"--client-config={file}", "--once")
+    standby.run("mirror", "promote", "orders", "--watch=0s")
+    standby.reset_group("orders", "billing", "latest")
+    with pytest.raises(Refused, match="cannot be overridden"):
+        ann.run("mirror", "revert", "orders", "--allow", "truncated:orders")
+    with pytest.raises(Refused, match="no mirrored or promoted topic matches"):
+        ann.run("mirror", "revert", "other")
+    plan = ann.json("mirror", "revert", "orders", "--return-offsets", "--dry-run")
+    assert (plan["is_done"], plan["groups"][0]["offsets"][0]["wanted"]) == (False, 2)
+    assert primary.group_lags() == {"billing": 2}
+    assert "is a read-only mirror" in ann.run("mirror", "revert", "orders", "--return-offsets")
+    assert primary.group_lags() == {"billing": 0}

@@ -1,12 +1,20 @@
-"""``woodpecker mirror run|status|promote``, which copy topics from another cluster."""
+"""``woodpecker mirror run|status|promote|revert``, which copy topics from another cluster."""
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from woodpecker.cli.channel.mirror_options import (
+    PATTERNS,
+    Allowed,
+    ConfigFile,
+    Excluded,
+    SourceOption,
+    selection_of,
+)
+from woodpecker.cli.channel.mirror_revert import revert
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.kafka_session import Brokers
 from woodpecker.cli.common.session import Session
@@ -14,27 +22,9 @@ from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.core.amounts import seconds_in
 from woodpecker.errors import InvalidRequest
 from woodpecker.mirror.core.findings import GAPS, OF_DRY_RUN, OF_PROMOTION, allowed_keys
-from woodpecker.mirror.core.rules import Selection
 
-PATTERNS = "Names or patterns such as 'orders*'."
-ConfigFile = Annotated[
-    Path | None,
-    typer.Option(
-        "--client-config",
-        metavar="FILE",
-        help="A Kafka client's properties file, with the TLS and SASL settings for the source.",
-    ),
-]
 Force = Annotated[
     bool, typer.Option("--force", help="Do not ask the source. Whatever was not copied is lost.")
-]
-SourceOption = Annotated[
-    str | None,
-    typer.Option(
-        "--source",
-        metavar="HOST:PORT",
-        help="The source's address. [default: the one that `mirror run` used]",
-    ),
 ]
 SourceArgument = Annotated[
     str | None,
@@ -53,20 +43,8 @@ AllowGaps = Annotated[
         help="Continue if the source has deleted messages before they were copied.",
     ),
 ]
-Allowed = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--allow",
-        metavar="KIND:NAME",
-        help="Override one finding on one topic, group or user. Can be repeated.",
-    ),
-]
 CheckAcls = Annotated[bool, typer.Option("--acls", help="Also check the ACLs and their users.")]
 WATCH = "How long to wait for a commit of groups that have messages left, but no members."
-Excluded = Annotated[
-    list[str] | None,
-    typer.Option("--exclude", metavar="PATTERN", help="Leave out these topics. Can be repeated."),
-]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -75,6 +53,7 @@ def add_to(app: typer.Typer) -> None:
     group.command("run")(run)
     group.command("status")(status)
     group.command("promote")(promote)
+    group.command("revert")(revert)
     app.add_typer(group, name="mirror")
 
 
@@ -114,7 +93,7 @@ def run(
             session=session,
             servers=servers,
             config=config,
-            selection=_selection(topics, exclude),
+            selection=selection_of(topics, exclude),
             with_acls=acls,
             kafka=kafka,
             allow_gaps=allow_gaps,
@@ -127,7 +106,7 @@ def run(
         servers=servers,
         config=config,
         file=client_config,
-        selection=_selection(topics, exclude),
+        selection=selection_of(topics, exclude),
         with_acls=acls,
         kafka=kafka,
         once=once,
@@ -171,7 +150,7 @@ def status(
         raise InvalidRequest("--max-age sets the limit of --check: add that")
     options = CheckOptions(
         session=ctx.obj,
-        selection=_selection(patterns, exclude),
+        selection=selection_of(patterns, exclude),
         source=source,
         client_config=client_config,
         with_acls=acls,
@@ -219,7 +198,7 @@ def promote(
         raise InvalidRequest("--force checks nothing: leave out --allow, --watch and --acls")
     options = CheckOptions(
         session=session,
-        selection=_selection(patterns, exclude),
+        selection=selection_of(patterns, exclude),
         source=source,
         client_config=client_config,
         with_acls=acls,
@@ -240,10 +219,3 @@ def _milliseconds(option: str, text: str) -> int:
     if seconds is None or not 0 <= seconds < 1 << 32:
         raise typer.BadParameter(f"{text!r} is not a duration such as 30s or 5m", param_hint=option)
     return round(seconds * 1000)
-
-
-def _selection(patterns: list[str] | None, excluded: list[str] | None = None) -> Selection:
-    def split(values: list[str]) -> list[str]:
-        return [one.strip() for value in values for one in value.split(",")]
-
-    return Selection(split(patterns or ["*"]), split(excluded or []))

@@ -9,7 +9,9 @@ from woodpecker.errors import InvalidRequest
 
 # The copy itself is incomplete. Only `promote --force` passes over these.
 STOPPED, MISSING, BEHIND, NO_ACLS = "stopped", "missing", "behind", "no-acls"
-FINAL = (STOPPED, MISSING, BEHIND, NO_ACLS)
+# A revert stops at these, because offsets may mean other messages there, or a log would refuse.
+NO_WAY_BACK = ("other-topic", "truncated", "partitions", "transaction")
+FINAL = (STOPPED, MISSING, BEHIND, NO_ACLS, *NO_WAY_BACK)
 # These name a topic.
 RETENTION, OLD_MESSAGES, COMPACTION = "retention", "old-messages", "compaction"
 GAPS, SLOW_COPY = "gaps", "slow-copy"
@@ -23,6 +25,10 @@ OF_PROMOTION = (
     *(RETENTION, OLD_MESSAGES, COMPACTION),
     *(ACTIVE, PENDING, DIVERGED, UNCOPIED, DELETED, BEYOND_END, UNKNOWN, SHARE_GROUP),
     *OF_ACLS,
+)
+OF_REVERT = (
+    *("unverified", "written", "late-writes", GAPS, "expired", "trimmed", "compacted"),
+    *("group-active-here", ACTIVE, "group-offsets", "group-ahead", "group-unread"),
 )
 OF_DRY_RUN = (GAPS, SLOW_COPY, *OF_PROMOTION)
 # A dry run only warns of these, because they are estimates or end when the applications stop.

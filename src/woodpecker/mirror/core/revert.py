@@ -9,21 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from woodpecker.mirror.core.findings import Finding
+from woodpecker.mirror.core.facts import Key
+from woodpecker.mirror.core.findings import FINAL
+from woodpecker.mirror.core.readiness import Judged, Verdict
 from woodpecker.mirror.core.rules import START_AGAIN, Comparison, copy_problem
-
-Key = tuple[str, int]
 
 # What is done to a topic or a group. One that stays is left as it is.
 REVERT, RETURN, DISCARD, STAY = "revert", "return", "discard", "stay"
-# These cannot be allowed, because the offsets of the two clusters may mean different messages, or
-# the log itself would refuse.
-FINAL = ("other-topic", "truncated", "partitions", "transaction")
-KINDS = (
-    *FINAL,
-    *("unverified", "written", "late-writes", "gaps", "expired", "trimmed", "compacted"),
-    *("active-here", "active-in-source", "offsets", "ahead", "unread"),
-)
 SHOWN_PARTITIONS = 3
 
 
@@ -106,13 +98,11 @@ class GroupStep:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The steps, which may be carried out only if there are no ``findings``."""
+    """The steps, which may be carried out only if no finding of the verdict is blocking."""
 
     topics: Sequence[TopicStep]
     groups: Sequence[GroupStep]
-    findings: Sequence[Finding]
-    allowed: Sequence[Finding]
-    notes: Sequence[str] = ()
+    verdict: Verdict
 
 
 def offset_to_return(offset: int, *, source_start: int, copied: int) -> int:
@@ -138,7 +128,7 @@ def plan_revert(
         step, own = _plan_group(group, partitions, may_write=may_write)
         group_steps.append(step)
         found += own
-    accepted = [one for one in found if one.key in allowed and one.kind not in FINAL]
+    found = [replace(one, is_allowed=one.key in allowed and one.kind not in FINAL) for one in found]
     return Plan(
         topics=[
             TopicStep(
@@ -149,17 +139,19 @@ def plan_revert(
             for one in topics
         ],
         groups=group_steps,
-        findings=[one for one in found if one not in accepted],
-        allowed=accepted,
+        verdict=Verdict(found),
     )
 
 
 # --- topics ---
 
 
-def _topic_findings(topic: TopicFacts) -> Iterator[Finding]:
-    def finding(kind: str, problem: str, remedy: str) -> Finding:
-        return Finding(kind=kind, subject=topic.name, problem=problem, remedy=remedy)
+def _topic_findings(topic: TopicFacts) -> Iterator[Judged]:
+    def finding(kind: str, problem: str, remedy: str) -> Judged:
+        name = topic.name
+        return Judged(
+            kind=kind, subject=name, problem=f"{name}: {problem}", remedy=remedy, topics=(name,)
+        )
 
     no_way_back = "check the source's address, or leave the topic out with --exclude"
     if topic.other_topic:
@@ -240,7 +232,7 @@ def _listed(texts: Sequence[str]) -> str:
 
 def _plan_group(
     group: GroupFacts, partitions: Mapping[Key, PartitionFacts], *, may_write: bool
-) -> tuple[GroupStep, list[Finding]]:
+) -> tuple[GroupStep, list[Judged]]:
     """Return the step that applies if the group's findings are allowed, and those findings."""
     offsets, differing, unread = [], [], []
     for key in sorted(group.here.keys() & partitions.keys()):
@@ -257,9 +249,17 @@ def _plan_group(
     action, found = _group_action(group, differing, may_write=may_write)
     if unread and action != STAY:
         text = f"the source has deleted messages that it has yet to read ({_listed(unread)})"
-        found.append(("unread", text, "let it read them here first, or allow this to skip them"))
+        found.append(
+            ("group-unread", text, "let it read them here first, or allow this to skip them")
+        )
     return GroupStep(group=group.name, action=action, offsets=offsets), [
-        Finding(kind=kind, subject=group.name, problem=problem, remedy=remedy)
+        Judged(
+            kind=kind,
+            subject=group.name,
+            problem=f"group {group.name}: {problem}",
+            remedy=remedy,
+            topics=tuple(sorted({one.topic for one in offsets})),
+        )
         for kind, problem, remedy in found
     ]
 
@@ -270,16 +270,22 @@ def _group_action(
     keep = "allow this to keep the source's offsets"
     if group.is_active_here:
         text = "it has consumers or an open transaction here"
-        return STAY, [("active-here", text, "stop them, or allow this to leave the group here")]
+        return STAY, [
+            ("group-active-here", text, "stop them, or allow this to leave the group here")
+        ]
     if differing and group.is_active_there:
         text = f"it has consumers or an open transaction in the source, {_effect(differing)}"
-        return DISCARD, [("active-in-source", text, f"stop them, or {keep}")]
+        return DISCARD, [("group-active", text, f"stop them, or {keep}")]
     if not may_write:
         text = f"its offsets would not reach the source, {_effect(differing)}"
-        return DISCARD, [("offsets", text, f"add --return-offsets, or {keep}")] if differing else []
+        return DISCARD, [
+            ("group-offsets", text, f"add --return-offsets, or {keep}")
+        ] if differing else []
     if ahead := [one for one in differing if (one.source or 0) > one.wanted]:
         remedy = "allow this to move it back, or delete the group here to keep the source's offsets"
-        return RETURN, [("ahead", f"it is further ahead in the source, {_effect(ahead)}", remedy)]
+        return RETURN, [
+            ("group-ahead", f"it is further ahead in the source, {_effect(ahead)}", remedy)
+        ]
     return DISCARD if group.is_active_there else RETURN, []
 
 
