@@ -31,6 +31,7 @@ public class StreamsApp {
         // A restarted application waits for the session of the killed one, 45 seconds by default.
         settings.put("session.timeout.ms", 6000);
         settings.put("heartbeat.interval.ms", 1000);
+        settings.put("repartition.purge.interval.ms", Long.getLong("purge.ms", 30_000));
 
         StreamsBuilder builder = new StreamsBuilder();
         builder.addStateStore(
@@ -42,6 +43,7 @@ public class StreamsApp {
         streams.setStateListener((state, before) -> {
             if (state == KafkaStreams.State.ERROR) Runtime.getRuntime().halt(1);
         });
+        Runtime.getRuntime().addShutdownHook(new Thread(streams::close));
         streams.start();
     }
 }

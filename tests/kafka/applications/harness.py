@@ -72,7 +72,6 @@ class Run:
 
     def __init__(self, application, address, directory: Path):
         self.application = application
-        self.address = address
         self.directory = directory
         self.fed = 0
         self._process = None
@@ -83,6 +82,10 @@ class Run:
         topics = [NewTopic(name, PARTITIONS, 1) for name in ("input", "output")]
         for created in admin.create_topics(topics).values():
             created.result(TIMEOUT_S)
+        self._connect(address)
+
+    def _connect(self, address):
+        self.address = address
         self._producer = Producer(
             {"bootstrap.servers": address, "enable.idempotence": True} | QUICK
         )
@@ -98,6 +101,18 @@ class Run:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
+
+    def stop(self):
+        self._process.terminate()
+        self._process.wait(TIMEOUT_S)
+
+    def flush(self):
+        assert self._producer.flush(TIMEOUT_S) == 0
+
+    def move_to(self, address):
+        """Uses another server from now on, whose output is read from its beginning."""
+        self.close()
+        self._connect(address)
 
     def close(self):
         self.kill()
