@@ -16,6 +16,7 @@ from jsonschema import Draft202012Validator
 from openapi_spec_validator import validate
 from tests.integration.console.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import run, up
+from tests.unit.streaming.mirror_kit import Copier
 
 from woodpecker.app.streaming import connect
 from woodpecker.server.console.routes import ROOT, ROUTES, document
@@ -302,3 +303,22 @@ async def test_a_channel_shows_the_settings_that_are_not_enforced(service):
         finally:
             await client.delete_channel("sized")
     assert list(found["not_enforced"]) == ["retention.bytes"]
+
+
+async def test_a_mirror_that_nobody_copies_needs_attention(tmp_path):
+    service, complete_ms = up(tmp_path), 1_700_000_000_000
+    try:
+        await service.start()
+        async with connect([service.address]) as client:
+            copier = await Copier(client, "orders").create()
+            await copier.append(0, 0, complete_ms=complete_ms)
+        found = await api(service, "/channels/orders")
+        _check("/channels/orders", found)
+        assert (found["mirror"]["state"], found["mirror"]["complete_at_ms"]) == (
+            "late",
+            complete_ms,
+        )
+        (need,) = (await api(service, "/overview"))["needs"]
+        assert (need["level"], need["command"]) == ("problem", "woodpecker mirror status orders")
+    finally:
+        service.cleanup()
