@@ -20,7 +20,7 @@ from woodpecker.mirror.source import SourcePartition, SourceTopic, grouped, requ
 from woodpecker.mirror.survey_groups import read_groups
 from woodpecker.runtime.waves import in_pool, together
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES
-from woodpecker.streaming.core.mirror.source import source_of
+from woodpecker.streaming.core.mirror.source import former_source_of, source_of
 from woodpecker.streaming.requests import Channel
 
 # Clients commit every five seconds by default, so this sees one even if it is late.
@@ -193,6 +193,10 @@ async def _compare(link: Link, topics: Sequence[Located], groups: Collection[Gro
     ):
         tails.update(own)
 
+    reverted = {
+        one.facts.name for one in topics if one.here and former_source_of(one.here.attributes)
+    }
+
     def facts_of(partition: SourcePartition) -> PartitionFacts:
         one = compared[partition.topic, partition.number]
         after_messages, read_to = tails.get(partition, (0, -1))
@@ -201,6 +205,7 @@ async def _compare(link: Link, topics: Sequence[Located], groups: Collection[Gro
             unread_below=after_messages if read_to == one.offsets.end else one.offsets.end,
             size_bytes=one.state.size_bytes,
             oldest_ms=one.state.oldest_ms,
+            kept_from=one.state.start if partition.topic in reverted else 0,
             copied_ms=one.state.copied_ms,
             complete_ms=one.state.complete_ms,
         )

@@ -166,7 +166,10 @@ async def test_what_has_changed_since_the_promotion_is_found():
         assert await revert(pair, "trimmed:t", "compacted:t") == {}
         await pair.there.produce("t", batch(b"added"), 1)
         await pair.copy()
-        assert [one.ends for one in await pair.promote()] == [[10, 1]]
+        with pytest.raises(Conflict, match="lacks old messages"):
+            await pair.promote(watch_ms=0)
+        promoted = await pair.promote(watch_ms=0, allowed=["trimmed:t"])
+        assert [one.ends for one in promoted] == [[10, 1]]
 
 
 @pytest.mark.deep

@@ -14,7 +14,7 @@ NO_WAY_BACK = ("other-topic", "truncated", "partitions", "transaction")
 FINAL = (STOPPED, MISSING, BEHIND, NO_ACLS, *NO_WAY_BACK)
 # These name a topic.
 RETENTION, OLD_MESSAGES, COMPACTION = "retention", "old-messages", "compaction"
-GAPS, SLOW_COPY = "gaps", "slow-copy"
+GAPS, SLOW_COPY, TRIMMED = "gaps", "slow-copy", "trimmed"
 # These name a group.
 ACTIVE, PENDING, DIVERGED = "group-active", "group-pending", "group-diverged"
 UNCOPIED, DELETED, BEYOND_END = "group-uncopied", "group-deleted", "group-beyond-end"
@@ -22,12 +22,12 @@ UNKNOWN, SHARE_GROUP = "group-unknown", "share-group"
 OF_ACLS = ("no-user", "missing-acl", "denied-here", "unusable", "frozen")
 
 OF_PROMOTION = (
-    *(RETENTION, OLD_MESSAGES, COMPACTION),
+    *(RETENTION, OLD_MESSAGES, COMPACTION, TRIMMED),
     *(ACTIVE, PENDING, DIVERGED, UNCOPIED, DELETED, BEYOND_END, UNKNOWN, SHARE_GROUP),
     *OF_ACLS,
 )
 OF_REVERT = (
-    *("unverified", "written", "late-writes", GAPS, "expired", "trimmed", "compacted"),
+    *("unverified", "written", "late-writes", GAPS, "expired", TRIMMED, "compacted"),
     *("group-active-here", ACTIVE, "group-offsets", "group-ahead", "group-unread"),
 )
 OF_DRY_RUN = (GAPS, SLOW_COPY, *OF_PROMOTION)

@@ -147,6 +147,9 @@ def _of_topic(
     elif lacking := copy_lacks(facts, topic):
         problem, _, remedy = lacking.rpartition(": ")
         yield finding(kinds.BEHIND, f"{name}: {problem}", remedy)
+    if any(one.kept_from > one.offsets.start for one in topic.partitions):
+        problem = "it lacks old messages of the source, which were removed while it was promoted"
+        yield finding(kinds.TRIMMED, f"{name}: {problem}", START_AGAIN)
     numbers, limits, raised = _over_limits(topic, facts.now_ms)
     if numbers:
         readers = _readers(left, {(name, at) for at in numbers})
