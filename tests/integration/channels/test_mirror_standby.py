@@ -126,9 +126,14 @@ def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_
     assert "no topic that matches hidden" in plan["notes"][0]
 
 
-def test_a_user_with_the_listed_permissions_goes_back(start, tmp_path):
+@pytest.mark.slow
+@pytest.mark.parametrize("has_acls", [False, True])
+def test_a_user_with_the_listed_permissions_goes_back(start, tmp_path, has_acls):
     primary, reader = start("primary", "--read", "orders")
-    standby, ann = start("standby", "--read", "orders", "--manage", "orders")
+    standby, ann = start("standby", *(() if has_acls else ("--read=orders", "--manage=orders")))
+    acls = [f"{one} topic orders" for one in ("read", "describe-configs", "alter-configs")]
+    for acl in (*acls, "describe group billing", "delete group billing") if has_acls else ():
+        standby.run("acl", "add", "ann", *acl.split())
     primary.run("channel", "create", "orders")
     primary.produce("orders", [("k", "one"), ("k", "two")])
     primary.reset_group("orders", "billing", "earliest")
@@ -150,3 +155,4 @@ def test_a_user_with_the_listed_permissions_goes_back(start, tmp_path):
     assert primary.group_lags() == {"billing": 2}
     assert "is a read-only mirror" in ann.run("mirror", "revert", "orders", "--return-offsets")
     assert primary.group_lags() == {"billing": 0}
+    assert standby.json("mirror", "revert", "orders", "--dry-run")["groups"] == []
