@@ -20,7 +20,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 
 from tests.integration.access.access_kit import delete_offsets, join_request
 from tests.unit.kafka.acl_kit import acl, creating, logs_in
-from tests.unit.kafka.service_kit import a_store, batch, service_on
+from tests.unit.kafka.service_kit import Wire, a_store, batch, service_on
 from tests.unit.mirror.kit import Connection, Pair, messages_of
 
 from woodpecker.errors import Conflict, Unavailable
@@ -88,17 +88,23 @@ class LazyLimits(Connection):
 
 
 class Side:
-    """A service that can restart, and an administrator's connection to it."""
+    """A service that can restart. It sends an administrator's requests, as a ``Wire`` does."""
 
     def __init__(self, store):
-        self.store, self.life = store, AsyncExitStack()
+        self.store, self.life, self._wire = store, AsyncExitStack(), None
 
     async def restart(self):
         self.is_up = False
         await self.life.aclose()
         self.service = await self.life.enter_async_context(service_on(self.store))
         self.is_up = True
-        self.wire = await self.connect()
+
+    async def ask(self, request):
+        if self._wire is None or self._wire.is_closed:
+            self._wire = await self.connect()
+        return await self._wire.ask(request)
+
+    create, produce = Wire.create, Wire.produce
 
     async def connect(self):
         if not self.is_up:
@@ -185,7 +191,7 @@ class Move:
         topic, number = key or self.pick()[1]
         for _ in range(3):
             value = b"%d" % next(self.numbers)
-            await self.source.wire.produce(topic, batch(value, value.ljust(30_000)), number)
+            await self.source.produce(topic, batch(value, value.ljust(30_000)), number)
 
     async def commit(self):
         group, key = self.pick()
@@ -193,14 +199,14 @@ class Move:
         if (group, key[0]) not in self.moved or (group, key) in self.own:
             _, end = await self.source.bounds(key)
             offset = self.rng.choice((end, self.rng.randint(0, end), self.rng.randint(0, end + 2)))
-            await commit_in(self.source.wire, group, key, offset)
+            await commit_in(self.source, group, key, offset)
 
     async def delete_group(self):
-        await self.source.wire.ask(groups_api.DeleteGroupsRequest(groups_names=[self.pick()[0]]))
+        await self.source.ask(groups_api.DeleteGroupsRequest(groups_names=[self.pick()[0]]))
 
     async def delete_offset(self):
         group, (topic, _) = self.pick()
-        await delete_offsets(self.source.wire, group, topic)
+        await delete_offsets(self.source, group, topic)
 
     async def join(self):
         group, (topic, _) = self.pick()
@@ -215,8 +221,9 @@ class Move:
 
         async def consume(wire):
             while True:
-                offset = (await offsets_in(wire, group, key[0])).get(key[1], 0)
-                is_left = offset < (await self.source.bounds(key))[1]
+                start, end = await self.source.bounds(key)
+                offset = max(start, (await offsets_in(wire, group, key[0])).get(key[1], 0))
+                is_left = offset < end
                 # It fails if the group has members, and it ends once it has read everything.
                 if not (is_left and await commit_in(wire, group, key, offset + 1)):
                     return
@@ -248,7 +255,7 @@ class Move:
         effect, user = self.rng.choice(("allow", "allow", "deny")), self.rng.choice(USERS)
         text = f"{effect} {self.rng.choice(('read', 'write'))} topic {self.pick()[1][0]}"
         if self.with_acls:
-            await self.source.wire.ask(creating([acl(user, text)]))
+            await self.source.ask(creating([acl(user, text)]))
 
     # --- the operator ---
 
@@ -261,8 +268,8 @@ class Move:
         if (group, topic) not in self.moved:
             await self.stop_consumers()
             await self.copy()
-            offsets = await offsets_in(self.source.wire, group, topic)
-            if not offsets or offsets != await offsets_in(self.target.wire, group, topic):
+            offsets = await offsets_in(self.source, group, topic)
+            if not offsets or offsets != await offsets_in(self.target, group, topic):
                 return
             self.moved[group, topic] = offsets
             key = topic, min(offsets)
@@ -273,9 +280,9 @@ class Move:
         await self.commit_here(group, key, self.rng.randint(min(offset, end), end))
 
     async def commit_here(self, group, key, offset):
-        assert await commit_in(self.target.wire, group, key, offset)
+        assert await commit_in(self.target, group, key, offset)
         if (group, key[0]) not in self.moved:
-            self.moved[group, key[0]] = await offsets_in(self.target.wire, group, key[0])
+            self.moved[group, key[0]] = await offsets_in(self.target, group, key[0])
         self.moved[group, key[0]][key[1]] = offset
         self.own.add((group, key))
 
@@ -330,21 +337,19 @@ class Move:
             await asyncio.sleep(25)
             for group, key in itertools.product(GROUPS, keys):
                 if (group, name) not in self.moved:
-                    await commit_in(
-                        self.source.wire, group, key, (await self.source.bounds(key))[1]
-                    )
+                    await commit_in(self.source, group, key, (await self.source.bounds(key))[1])
         else:
             await self.stop_consumers()
             for key in keys:
                 await self.reset(kind, name, key)
 
     async def reset(self, kind, group, key):
-        there = (await offsets_in(self.source.wire, group, key[0])).get(key[1])
-        here = (await offsets_in(self.target.wire, group, key[0])).get(key[1])
+        there = (await offsets_in(self.source, group, key[0])).get(key[1])
+        here = (await offsets_in(self.target, group, key[0])).get(key[1])
         start, end = await self.source.bounds(key)
         assert kind in ("group-beyond-end", "group-diverged", "group-deleted"), kind
         if kind == "group-beyond-end" and (there or 0) > end:
-            await commit_in(self.source.wire, group, key, end)
+            await commit_in(self.source, group, key, end)
         elif kind == "group-diverged" and (group, key) in self.own and here < (there or 0):
             await self.commit_here(group, key, there)
         elif kind == "group-deleted" and there is None and here is not None:
@@ -391,7 +396,7 @@ class Move:
             if (topic, "cleanup.policy") in self.limits:
                 # All messages have one key, and only groups are promised its older values.
                 wanted = [
-                    (await offsets_in(self.source.wire, one, topic)).get(at)
+                    (await offsets_in(self.source, one, topic)).get(at)
                     for one in GROUPS
                     if (one, topic) not in self.moved
                 ]
@@ -403,8 +408,8 @@ class Move:
             assert here == there
 
     async def check_offsets(self, group, topic):
-        here = await offsets_in(self.target.wire, group, topic)
-        there = await offsets_in(self.source.wire, group, topic)
+        here = await offsets_in(self.target, group, topic)
+        there = await offsets_in(self.source, group, topic)
         for at in range(self.partitions[topic]):
             place, found = (group, topic, at), here.get(at)
             if (group, (topic, at)) in self.own:
@@ -429,13 +434,12 @@ class Move:
             await side.restart()
             for user in USERS if self.with_acls else ():
                 await side.service.context.access.set_password(user, "secret")
-            side.wire = await side.connect()
         for topic, count in self.partitions.items():
-            await self.source.wire.create(topic, partitions=count)
+            await self.source.create(topic, partitions=count)
             await self.write((topic, 0))
-            await commit_in(self.source.wire, GROUPS[0], (topic, 0), self.rng.randrange(7))
+            await commit_in(self.source, GROUPS[0], (topic, 0), self.rng.randrange(7))
         if self.with_acls:
-            await self.source.wire.ask(creating([acl("ann", "allow describe topic *")]))
+            await self.source.ask(creating([acl("ann", "allow describe topic *")]))
 
     async def run(self):
         await self.prepare()

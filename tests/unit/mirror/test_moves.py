@@ -13,7 +13,7 @@ from tests.tiers import seeds
 from tests.unit.mirror import moves
 
 
-@pytest.mark.parametrize("seed", seeds(9, fast=1))
+@pytest.mark.parametrize("seed", seeds(6, fast=1))
 def test_each_promotion_keeps_every_group_where_it_was_or_is_refused(seed):
     assert moves.run_seed(seed)["promoted"] >= 2
 

@@ -12,7 +12,7 @@ from tests.unit.kafka import share_kit
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 from tests.unit.mirror.kit import ALL, Pair, a_pair
-from tests.unit.mirror.moves import LazyLimits
+from tests.unit.mirror.moves import LazyLimits, commit_in, offsets_in
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.kafka.routing import Router
@@ -172,6 +172,25 @@ async def test_a_consumer_that_assigns_its_partition_is_seen_by_its_commits():
         await pair.promote(on_verdict=verdicts.append)
         assert await offsets(pair.here, "g") == await offsets(pair.there, "g")
         assert "left to read and no member in the source" in verdicts[0].notes[0]
+
+
+@on_virtual_time
+async def test_consumers_that_assign_their_partitions_may_move_one_by_one():
+    async def commit_later():
+        await asyncio.sleep(5)
+        await commit_in(pair.source.connect(), "g", ("t", 1), 1)
+
+    async with with_group() as pair:
+        await pair.source.context.topics.grow("t", 2)
+        await pair.there.produce("t", batch(b"0", b"1"), 1)
+        await pair.copy()
+        await commit(pair.here, "g", "t", 10)
+        consumer = asyncio.ensure_future(commit_later())
+        with pytest.raises(Conflict, match="group g still reads t from the source"):
+            await pair.promote()
+        await consumer
+        await pair.promote()
+        assert await offsets_in(pair.here, "g", "t") == {0: 10, 1: 1}
 
 
 @on_virtual_time

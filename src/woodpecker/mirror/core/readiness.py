@@ -72,13 +72,9 @@ def quiet_readers(facts: Facts) -> list[str]:
     Only their next commit would reveal consumers that assign partitions themselves [C273].
     """
     return [
-        group.name
-        for group in facts.groups.values()
-        if not _still_read(facts, group)
-        and any(
-            facts.unread(key, offset) and key[0] not in group.moved_in
-            for key, offset in group.there.items()
-        )
+        name
+        for name, group in facts.groups.items()
+        if _left_in_source(facts, group) and not _still_read(facts, group)
     ]
 
 
@@ -253,6 +249,12 @@ def _obstacles(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
     )
 
 
+def _left_in_source(facts: Facts, group: GroupFacts) -> int:
+    """Count what a group has yet to read in the partitions in which it has not committed here."""
+    keys = set(_keys_of(facts, _names(group.there))) - group.own
+    return sum(facts.unread(key, group.there.get(key, 0)) for key in keys)
+
+
 def _still_read(facts: Facts, group: GroupFacts) -> set[str]:
     """Return the topics in which consumers in the source may get ahead of the copied offsets."""
     there, subscribed = facts.checked(group.there), group.subscribed
@@ -370,7 +372,7 @@ def _notes(facts: Facts) -> Iterator[str]:
                 f"{_listed(others)} before you move the consumers that read them"
             )
     for name in () if facts.stage is Stage.PLAN else quiet_readers(facts):
-        count = sum(facts.unread(*one) for one in facts.groups[name].there.items())
+        count = _left_in_source(facts, facts.groups[name])
         yield (
             f"group {name} has {count:,} left to read and no member in the source: make sure that "
             "no consumer that assigns partitions itself still reads there"
