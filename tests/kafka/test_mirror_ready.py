@@ -94,6 +94,7 @@ class Move:
         assert self.keys(0, "status") == self.keys(3, *dry_run) == ["retention:sized"]
         refusal = self.cli.fails(6, "mirror", "promote", "sized", "--watch=0s")
         assert all(word in refusal for word in ("sized", "group slow", "retention.bytes=1000000"))
+        assert "or accept it: --allow retention:sized" in self.cli("mirror", "status").stdout
         change = admin.ConfigEntry(
             "retention.bytes", "8000000", incremental_operation=admin.AlterConfigOpType.SET
         )
@@ -154,7 +155,8 @@ class Move:
             until(lambda: consumer.poll(1))
             assert self.keys(6, "promote", "busy") == ["group-active:members"]
             self.promote("idle")
-        self.promote("busy")
+            (finding,) = self.promote("busy", "--allow=group-active:members")["findings"]
+        assert finding["is_allowed"]
 
     def with_a_deleted_group(self):
         self.fill("again")

@@ -117,8 +117,14 @@ def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_
     config = f"--client-config={file}"
     plan = standby.json("mirror", "run", config, "--topics=orders,hidden", "--dry-run")
     standby.run("mirror", "run", config, "--once")
-    for _ in range(2):
-        standby.run("mirror", "promote", "orders", config)
+    assert standby.json("mirror", "status", "--check")["topics"][0]["is_ready"]
+    with pytest.raises((AssertionError, Refused), match="orders was last complete"):
+        standby.run("mirror", "status", "--check", "--max-age=0s")
+    with pytest.raises((AssertionError, Refused), match="behind cannot be overridden"):
+        standby.run("mirror", "promote", "orders", "--allow=behind:orders")
+    shown = standby.run("mirror", "promote", "orders", config, "--allow=retention:orders")
+    assert "note: --allow retention:orders matches no finding" in shown
+    standby.run("mirror", "promote", "orders", config)
     for side in (primary, standby):
         side.produce("orders", [("k", "late")])
     with pytest.raises((AssertionError, Refused), match="offsets 0 to 0 only in the source"):

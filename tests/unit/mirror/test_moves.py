@@ -12,8 +12,13 @@ from tests.integration.released_kit import released_env
 from tests.tiers import seeds
 from tests.unit.mirror import moves
 
+FORMER_NAMES = {
+    "integration.access.access_kit": "integration.access_kit",
+    "streaming.core.access.acls": "streaming.core.acls",
+}
 
-@pytest.mark.parametrize("seed", seeds(6, fast=1))
+
+@pytest.mark.parametrize("seed", seeds(6, fast=0))
 def test_each_promotion_keeps_every_group_where_it_was_or_is_refused(seed):
     assert moves.run_seed(seed)["promoted"] >= 2
 
@@ -31,5 +36,8 @@ def test_many_moves_meet_the_findings_and_their_remedies():
 def test_the_moves_find_three_known_faults_of_release_6b252928(tmp_path):
     env = released_env(tmp_path, "6b252928", folders=("src", "tests"))
     old = tmp_path / "released"
-    (old / "moves.py").write_text(inspect.getsource(moves))
+    source = inspect.getsource(moves)
+    for name, former in FORMER_NAMES.items():
+        source = source.replace(name, former)
+    (old / "moves.py").write_text(source)
     subprocess.run([sys.executable, "moves.py", "--known-faults"], cwd=old, env=env, check=True)
