@@ -202,9 +202,12 @@ class Move:
             await commit_in(self.source, group, key, offset)
 
     async def delete_group(self):
+        # Nothing can reveal a consumer that is no member and has no offset.
+        await self.stop_consumers()
         await self.source.ask(groups_api.DeleteGroupsRequest(groups_names=[self.pick()[0]]))
 
     async def delete_offset(self):
+        await self.stop_consumers()
         group, (topic, _) = self.pick()
         await delete_offsets(self.source, group, topic)
 
@@ -323,23 +326,21 @@ class Move:
     async def remedy(self, finding):
         kind, name = finding.kind, finding.subject
         keys = [(one, at) for one in finding.topics for at in range(self.partitions[one])]
+        if kind == "compaction" or kind.startswith("group-"):
+            # The source refuses other commits until the session of a member has ended.
+            await self.stop_consumers()
+            await asyncio.sleep(25)
         if kind == "stopped":
             await self.copy_again(name)
         elif kind in ("missing", "behind"):
             await self.copy()
         elif kind in ("retention", "old-messages"):
             self.limits |= {(name, one): "9" * 10 for one in ("retention.bytes", "retention.ms")}
-        elif kind == "group-active":
-            await self.stop_consumers()
-            await asyncio.sleep(25)
         elif kind == "compaction":
-            # The source refuses these commits until the session of a member has ended.
-            await asyncio.sleep(25)
             for group, key in itertools.product(GROUPS, keys):
                 if (group, name) not in self.moved:
                     await commit_in(self.source, group, key, (await self.source.bounds(key))[1])
-        else:
-            await self.stop_consumers()
+        elif kind != "group-active":
             for key in keys:
                 await self.reset(kind, name, key)
 
