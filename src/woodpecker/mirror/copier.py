@@ -377,8 +377,9 @@ class Copier:
             return
         problem = copy_problem(found.offsets, allow_gaps=position.allows_gaps)
         # [C284] Offsets alone cannot tell a source that is back from one that was filled again.
-        may_differ = not problem and self._stops.mentions(name, TRUNCATED, DELETED)
-        if may_differ and await has_diverged(self._link, found):
+        # Any stop counts, because its stored reason may have replaced one of these.
+        may_differ = name in self._stops.reasons or self._stops.mentions(name, TRUNCATED, DELETED)
+        if not problem and may_differ and await has_diverged(self._link, found):
             problem = truncation_problem(found.offsets.copied)
         if problem:
             raise Conflict(f"partition {found.there.number}: {problem}")

@@ -196,9 +196,15 @@ async def test_status_shows_a_batch_that_is_too_large_until_it_is_skipped(monkey
         assert (await pair.messages("t"), await stored_reason(pair)) == ({3: b"3"}, "")
 
 
-@pytest.mark.deep
+@pytest.mark.parametrize(
+    "reasons",
+    [
+        pytest.param(["was truncated"], marks=pytest.mark.deep),
+        ["was truncated", "TOPIC_AUTHORIZATION_FAILED"],
+    ],
+)
 @on_virtual_time
-async def test_a_source_that_was_filled_again_does_not_heal_its_truncation(faults):
+async def test_a_source_that_was_filled_again_does_not_heal_its_truncation(faults, reasons):
     def other_values(request, response):
         for one in fetched(request, response):
             if request.topics[0].partitions[0].fetch_offset == 0:
@@ -206,10 +212,13 @@ async def test_a_source_that_was_filled_again_does_not_heal_its_truncation(fault
 
     async with a_pair() as pair:
         await begin(pair)
-        for fault in (FAULTS["was truncated"], other_values):
-            faults[:] = [fault]
-            with pytest.raises(Conflict, match="was truncated"):
+        for reason in reasons:
+            faults[:] = [FAULTS[reason]]
+            with pytest.raises(Conflict, match=reason):
                 await pair.copy()
+        faults[:] = [other_values]
+        with pytest.raises(Conflict, match="was truncated"):
+            await pair.copy()
         assert await pair.messages("t") == {0: b"0"}
 
 

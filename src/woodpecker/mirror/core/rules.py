@@ -15,7 +15,7 @@ NOT_A_MIRROR = (
     "a topic of this name exists here and is not a mirror: check that the source is not this "
     "service, then leave the topic out with --exclude, or delete it here if nobody needs its messages"
 )
-# A stop heals only after further checks if its stored reason has one of these phrases.
+# A problem that has one of these phrases ends only after further checks.
 TRUNCATED, DELETED, TOMBSTONES = "was truncated", "has deleted the topic", "keys whose tombstones"
 # A slow link copies 10 MB/s, which other partitions share.
 SLOW_BYTES_PER_MS = 1_000
