@@ -69,8 +69,9 @@ class AclCopier:
         source = read_acls(await _acls_of(self.link.source.router, "the source"), acl_of)
         here = read_acls(await _acls_of(self._target, "this service"), acl_of).valid
         # In this order, no ACL that the source got after a promotion can reach the topic.
-        promoted = await self._promoted() if set(source.valid).difference(here) else ()
-        return ComparedAcls(source, here, choose_acls(source, here, topics, promoted))
+        is_lacking = bool(set(source.valid).difference(here))
+        promoted, mirrors = await self._promoted_and_mirrored() if is_lacking else ([], [])
+        return ComparedAcls(source, here, choose_acls(source, here, topics, promoted, mirrors))
 
     async def plan(self, topics: Collection[str]) -> ChosenAcls:
         """Return what would be copied."""
@@ -90,14 +91,14 @@ class AclCopier:
         """Return the names of this service's users, or None if they cannot be read."""
         return None if self._list_users is None else await self._list_users()
 
-    async def _promoted(self) -> list[str]:
-        ordinary = [
-            one for one in await self.link.mirrors.topics() if not source_of(one.attributes)
-        ]
-        states = await self.link.mirrors.describe(ordinary)
-        return [
-            one.name for one, state in zip(ordinary, states, strict=True) if state.promoted_at >= 0
-        ]
+    async def _promoted_and_mirrored(self) -> tuple[list[str], list[str]]:
+        topics = await self.link.mirrors.topics()
+        ordinary = [one for one in topics if not source_of(one.attributes)]
+        states = zip(ordinary, await self.link.mirrors.describe(ordinary), strict=True)
+        return (
+            [one.name for one, state in states if state.promoted_at >= 0],
+            [one.name for one in topics if source_of(one.attributes)],
+        )
 
     async def _create(self, acls: Sequence[Acl]) -> list[Acl]:
         """Create these ACLs, and return those that failed."""

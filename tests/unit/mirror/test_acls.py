@@ -192,3 +192,18 @@ async def test_a_denial_that_cannot_be_stored_stops_only_the_grants_that_it_limi
         await copier.copy(["u"])
         assert pair.target.context.authorizer.rules.acls == (grants[1],)
         assert sum("not copied yet" in one for one in pair.warnings) == 2
+
+
+@on_virtual_time
+async def test_a_denial_that_covers_a_promoted_topic_reaches_a_mirror_that_has_stopped():
+    async with with_users() as (pair, copier):
+        grant = acl("ann", "allow read topic *")
+        await pair.target.context.access.change(lambda rules: users.with_acls(rules, [grant]))
+        new = acls("ann", "deny read topic *; allow write topic *")
+        await copier.link.source.router.ask_any(creating([grant, *new]))
+        # A copier names only the topics that it is copying.
+        await copier.copy([])
+        assert set(pair.target.context.authorizer.rules.acls) == {
+            grant,
+            acl("ann", "deny read topic u"),
+        }

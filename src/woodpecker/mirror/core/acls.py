@@ -100,13 +100,20 @@ def _widest(given: AclCreation, convert: Callable[[AclCreation], Acl]) -> Acl | 
 
 
 def choose_acls(
-    source: SourceAcls, here: Collection[Acl], topics: Iterable[str], promoted: Iterable[str] = ()
+    source: SourceAcls,
+    here: Collection[Acl],
+    topics: Iterable[str],
+    promoted: Iterable[str] = (),
+    mirrors: Iterable[str] = (),
 ) -> ChosenAcls:
     """Choose the missing ACLs of these topics, of groups and of transactional ids.
 
     The denials of other topics are chosen too, because a grant with a prefix can reach those.
+
+    Args:
+        mirrors: All mirrors here. One that has stopped is not in ``topics``, but can still be read.
     """
-    choice = _Choice(here, topics, promoted)
+    choice = _Choice(here, topics, promoted, mirrors)
     choice.chosen.notes.extend(source.notes)
     for one in source.invalid:
         if one.acl.is_deny or choice.concerns_us(one.acl):
@@ -121,11 +128,16 @@ class _Choice:
     """Decides about one ACL after another. It must see all denials before the first grant."""
 
     def __init__(
-        self, here: Collection[Acl], topics: Iterable[str], promoted: Iterable[str]
+        self,
+        here: Collection[Acl],
+        topics: Iterable[str],
+        promoted: Iterable[str],
+        mirrors: Iterable[str],
     ) -> None:
         self.chosen = ChosenAcls()
         self._promoted = sorted(promoted)
         self._topics = sorted(set(topics).difference(self._promoted))
+        self._mirrors = sorted({*self._topics, *mirrors})
         self._present = _Index(here)
         self._moved_users = {
             one.user for one in here if not one.is_deny and _covers(one, self._promoted)
@@ -179,7 +191,7 @@ class _Choice:
 
     def _narrow(self, acl: Acl, reason: str) -> list[Acl]:
         """Return the missing ACLs that say the same about each mirrored topic."""
-        names = list(_covered(acl, self._topics))
+        names = list(_covered(acl, self._mirrors if acl.is_deny else self._topics))
         extent = "copied only for the mirrored topics" if names else "not copied"
         self.chosen.notes.append(f"`{acl}` is {extent}, because {reason}")
         parts = (structs.replace(acl, name=name, is_prefix=False) for name in names)
