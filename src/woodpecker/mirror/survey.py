@@ -205,6 +205,7 @@ async def _compare(link: Link, topics: Sequence[Located], groups: Collection[Gro
             unread_below=after_messages if read_to == one.offsets.end else one.offsets.end,
             size_bytes=one.state.size_bytes,
             oldest_ms=one.state.oldest_ms,
+            is_measured=one.state.oldest_ms > 0 or one.state.start == one.state.end,
             kept_from=one.state.start if partition.topic in reverted else 0,
             copied_ms=one.state.copied_ms,
             complete_ms=one.state.complete_ms,

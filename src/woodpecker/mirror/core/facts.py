@@ -31,6 +31,7 @@ class PartitionFacts:
         unread_below: A group at this offset or above has no message left to read.
         size_bytes: The size of its copy. It is an estimate if nothing was copied yet.
         oldest_ms: No message of its copy arrived before this time. It is 0 without messages.
+        is_measured: False if its leader is of a release that reports neither of those two.
         kept_from: The start of a copy whose promotion was reverted, and 0 for any other.
     """
 
@@ -38,6 +39,7 @@ class PartitionFacts:
     unread_below: int
     size_bytes: int = 0
     oldest_ms: int = 0
+    is_measured: bool = True
     kept_from: int = 0
     copied_ms: int = 0
     complete_ms: int = 0

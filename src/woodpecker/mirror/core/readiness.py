@@ -377,6 +377,16 @@ def _notes(facts: Facts) -> Iterator[str]:
             f"group {name} has {count:,} left to read and no member in the source: make sure that "
             "no consumer that assigns partitions itself still reads there"
         )
+    if unmeasured := {
+        name
+        for name in facts.topics
+        for one in facts.topics[name].partitions
+        if not one.is_measured
+    }:
+        yield (
+            f"did not check the limits on size and age of {_listed(unmeasured)}, which may remove "
+            "unread messages after a promotion: upgrade all members for that"
+        )
     if not facts.lists_copies:
         yield "did not look for groups that the source has deleted: upgrade this service for that"
 
