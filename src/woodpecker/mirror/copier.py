@@ -37,7 +37,7 @@ TICK_MS = 50
 RETRY_MS = 500
 SURVEY_MS = 5_000
 SETTINGS_MS = 30_000
-# A broker that is starting may refuse a valid login, until it has loaded its users.
+# A member that is starting may refuse a valid login, until it has loaded its users.
 REFUSED_MS = 30_000
 REPEAT_WARNING_MS = 60_000
 
