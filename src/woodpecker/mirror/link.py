@@ -31,7 +31,6 @@ T = TypeVar("T")
 TRANSIENT = (Unavailable, OutcomeUnknown, NotWritten, NotFound)
 AT_ONCE = 32  # topics or groups
 TRIES = 12  # about eight seconds of pauses
-STOPPED = health.STOPPED
 
 Pairs = Mapping[SourcePartition, Channel]
 

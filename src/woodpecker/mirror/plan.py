@@ -6,10 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from woodpecker.errors import NotFound
-from woodpecker.mirror.core.facts import Stage
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.link import Link
-from woodpecker.mirror.survey import Scope, Topics, locate, survey
+from woodpecker.mirror.survey import Scope, Topics, locate
 
 CREATE, RESUME, PROMOTED = "create", "resume", "promoted"
 # The first is for a topic that cannot become a mirror, and the second for one that cannot continue.
@@ -30,16 +29,10 @@ class PlannedTopic:
 
 
 async def plan_topics(
-    link: Link, selection: Selection, *, is_thorough: bool = False, allow_gaps: bool = False
+    link: Link, selection: Selection, *, allow_gaps: bool = False
 ) -> list[PlannedTopic]:
-    """Check the names and settings of the selected topics. Raises: NotFound: there are none.
-
-    Args:
-        is_thorough: Also compare the offsets, and read the oldest batch of each new partition.
-    """
+    """Check the names and settings of the selected topics. Raises: NotFound: there are none."""
     scope = replace(await scope_of(link, selection), allow_gaps=allow_gaps)
-    if is_thorough:
-        return planned_topics((await survey(link, scope, Stage.PLAN)).topics)
     return planned_topics(await locate(link, scope))
 
 

@@ -12,11 +12,12 @@ from woodpecker.mirror.core.facts import Stage
 from woodpecker.mirror.core.readiness import Verdict, check, late_commits, quiet_readers
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.groups import GroupCopier
-from woodpecker.mirror.link import AT_ONCE, STOPPED, Link
+from woodpecker.mirror.link import AT_ONCE, Link
 from woodpecker.mirror.survey import WATCH_MS, Located, Scope, Survey, survey
 from woodpecker.mirror.survey_groups import read_groups
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.mirror.health import STOPPED
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
 from woodpecker.streaming.requests.mirror import CopiedRange

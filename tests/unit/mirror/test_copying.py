@@ -15,9 +15,16 @@ from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.groups_api import DeleteGroupsRequest, DescribeGroupsRequest
 from woodpecker.kafka.wire.records_api import FetchRequest
 from woodpecker.mirror import pipeline, promotion
+from woodpecker.mirror.core.facts import Stage
 from woodpecker.mirror.core.rules import Selection
-from woodpecker.mirror.plan import plan_topics
+from woodpecker.mirror.plan import planned_topics, scope_of
+from woodpecker.mirror.survey import survey
 from woodpecker.testing.virtual import on_virtual_time
+
+
+async def dry_run(pair):
+    found = await survey(pair.link, await scope_of(pair.link, ALL), Stage.PLAN)
+    return planned_topics(found.topics)
 
 
 async def trim(pair, offset, index=0):
@@ -192,7 +199,7 @@ async def test_it_notices_that_the_very_first_messages_of_a_partition_are_gone(i
         await pair.there.produce("t", batch(b"0", b"1", b"2"), index)
         await trim(pair, 2, index)
         lost = f"partition {index}: the source has deleted offsets 0 to 1"
-        (planned,) = await plan_topics(pair.link, ALL, is_thorough=True)
+        (planned,) = await dry_run(pair)
         assert lost in planned.problem
         for attempt in (pair.copy, pair.copy, pair.promote):
             with pytest.raises(Conflict, match=lost):
@@ -297,7 +304,7 @@ async def test_a_plan_names_what_cannot_be_copied_and_creates_nothing():
         await pair.there.produce("t", batch(b"0", b"1"))
         for side in (pair.here, pair.there):
             await side.create("taken")
-        new, taken = await plan_topics(pair.link, ALL, is_thorough=True)
+        new, taken = await dry_run(pair)
         assert (new.action, new.lag, taken.action) == ("create", 2, "refuse")
         assert "confluent.tier.enable=true is not copied" in new.notes[0]
         assert "check that the source is not this service" in taken.problem
