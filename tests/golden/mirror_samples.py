@@ -24,6 +24,12 @@ COLUMNS = [
     for body, vcid, offset in HISTORY
 ]
 REVERT_COLUMNS = [kinds.StreamColumn(term=2, limit=90, low=5, body=kinds.Revert(), vcid=21)]
+# A first copy that has begun, the lowest mark, the mark for holes below 5,000,000,004, the highest
+# mark, and the earliest time.
+HEALTH_COLUMNS = [
+    kinds.StreamColumn(term=2, limit=90, low=5, body=kinds.MirrorComplete(complete_ms=one), vcid=20)
+    for one in (1, 2, 5_000_000_006, 999_999_999_999, 1_000_000_000_000)
+]
 
 
 def folded() -> Fold:

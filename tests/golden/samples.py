@@ -423,6 +423,11 @@ BINARY = [
         value=mirror_samples.COLUMNS,
     ),
     Golden(
+        file="stream-mirror-health-columns.v1",
+        make=lambda: stream_samples.encode_columns(mirror_samples.HEALTH_COLUMNS),
+        value=mirror_samples.HEALTH_COLUMNS,
+    ),
+    Golden(
         file="stream-revert-columns.v1",
         make=lambda: stream_samples.encode_columns(mirror_samples.REVERT_COLUMNS),
         value=mirror_samples.REVERT_COLUMNS,

@@ -31,6 +31,7 @@ from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.needs import decode_needs
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup.cut import CutRecord
+from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.records import CatalogHead, CatalogPage, RestoreRecord
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 
@@ -77,6 +78,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-subscription-columns.v1": decode_columns,
     "stream-subscription-checkpoint.v5": decode_checkpoint,
     "stream-mirror-columns.v1": decode_columns,
+    "stream-mirror-health-columns.v1": decode_columns,
     "stream-revert-columns.v1": decode_columns,
     "stream-mirror-checkpoint.v6": decode_checkpoint,
     "stream-split-columns.v1": decode_columns,
@@ -153,6 +155,14 @@ def test_old_sealed_objects_mean_what_they_meant(file: str, padding: int) -> Non
         assert (index.offsets[i], index.sizes[i]) == (offset, len(block.buffer))
         assert parse_header(data[offset:]) == block.header
         offset += len(block.buffer) + padding
+
+
+def test_the_stored_marks_of_a_mirror_still_ask_for_a_comparison_of_keys() -> None:
+    columns = decode_columns((HERE / "stream-mirror-health-columns.v1").read_bytes())
+    stored = [one.body.complete_ms for one in columns]
+    assert [health.is_mark(one) for one in stored] == [False, True, True, True, False]
+    assert [health.time_of(one) for one in stored] == [0, 0, 0, 0, 10**12]
+    assert stored[:3] == [health.BEGUN, health.mark_for(0), health.mark_for(5_000_000_004)]
 
 
 def test_samples_use_every_field_of_a_closed_segment() -> None:
