@@ -21,7 +21,7 @@ from woodpecker.mirror.core.acls import (
 )
 from woodpecker.mirror.core.findings import Finding
 from woodpecker.mirror.link import Link
-from woodpecker.streaming.core.access.acls import Acl
+from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
 from woodpecker.streaming.core.mirror.source import source_of
 
 ANY = 1
@@ -77,8 +77,12 @@ class AclCopier:
         """Return what would be copied."""
         return (await self.compare(topics)).chosen
 
-    async def copy(self, topics: Collection[str]) -> None:
-        """Create the ACLs that are missing here."""
+    async def copy(self, topics: Collection[str]) -> dict[str, str]:
+        """Create the ACLs that are missing here.
+
+        Returns:
+            The problem of each topic that still lacks a denial which keeps users from reading it.
+        """
         chosen = await self.plan(topics)
         self._note(chosen.notes)
         # No grant is sent before the denials that limit it are stored.
@@ -86,6 +90,12 @@ class AclCopier:
         await self._create(
             [one for one in chosen.grants if not any(limits(each, one) for each in failed)]
         )
+        return {
+            name: f"--acls: its messages are not copied without `{acl}`, which cannot be stored: {why}"
+            for acl, why in failed.items()
+            if acl.resource is Resource.TOPIC and acl.covers(Operation.READ)
+            for name in filter(acl.matches, topics)
+        }
 
     async def users(self) -> Collection[str] | None:
         """Return the names of this service's users, or None if they cannot be read."""
@@ -96,16 +106,17 @@ class AclCopier:
         ordinary = [one for one in topics if not source_of(one.attributes)]
         states = zip(ordinary, await self.link.mirrors.describe(ordinary), strict=True)
         return (
-            [one.name for one, state in states if state.promoted_at >= 0],
+            # A topic whose revert was interrupted may be promoted again.
+            [one.name for one, state in states if state.promoted_at >= 0 or state.is_mirrored],
             [one.name for one in topics if source_of(one.attributes)],
         )
 
-    async def _create(self, acls: Sequence[Acl]) -> list[Acl]:
-        """Create these ACLs, and return those that failed."""
+    async def _create(self, acls: Sequence[Acl]) -> dict[Acl, str]:
+        """Create these ACLs, and return the reason for each one that failed."""
         if not acls:
-            return []
+            return {}
         request = CreateAclsRequest(creations=[creation_of(one) for one in acls])
-        failed = []
+        failed = {}
         for acl, result in zip(acls, (await self._target.ask_any(request)).results, strict=True):
             if not result.error_code:
                 self._warn(f"copied ACL: {acl}")
@@ -114,7 +125,7 @@ class AclCopier:
             if result.error_code in FINAL:
                 raise InvalidRequest(f"--acls: cannot create ACLs here: {reason}")
             self._note([f"`{acl}` is not copied yet: {reason}"])
-            failed.append(acl)
+            failed[acl] = reason
         return failed
 
     def _note(self, notes: Iterable[str]) -> None:

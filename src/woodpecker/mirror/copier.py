@@ -6,7 +6,7 @@ The copier has no state of its own, so it can be killed at any time, and several
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -16,6 +16,7 @@ from woodpecker.mirror.contents import has_diverged, keys_problem
 from woodpecker.mirror.core.completeness import Watch
 from woodpecker.mirror.core.rules import (
     DELETED,
+    HALF_REVERTED,
     TOMBSTONES,
     TRUNCATED,
     Selection,
@@ -24,7 +25,7 @@ from woodpecker.mirror.core.rules import (
 )
 from woodpecker.mirror.core.settings import CopiedSettings
 from woodpecker.mirror.groups import GroupCopier
-from woodpecker.mirror.link import AT_ONCE, TRANSIENT, Compared, Link, topic_problem
+from woodpecker.mirror.link import AT_ONCE, TRANSIENT, Compared, Link, contained, topic_problem
 from woodpecker.mirror.pipeline import Pipeline, Position
 from woodpecker.mirror.source import SourcePartition, SourceTopic, grouped
 from woodpecker.mirror.stops import Stops
@@ -79,7 +80,8 @@ class Copier:
         warn: Is told of errors. One that repeats is passed on once a minute.
         allow_gaps: Whether to continue after the source has deleted what was not yet copied.
         gaps_in: The topics for which to do so in any case.
-        copy_acls: Is called regularly with the names of the copied topics.
+        copy_acls: Is called regularly with the names of the copied topics, and before the first
+            message of each. It returns the problem of each topic that lacks one of its denials.
     """
 
     def __init__(
@@ -90,7 +92,7 @@ class Copier:
         *,
         allow_gaps: bool = False,
         gaps_in: Collection[str] = (),
-        copy_acls: Callable[[Collection[str]], Awaitable[None]] | None = None,
+        copy_acls: Callable[[Collection[str]], Awaitable[Mapping[str, str]]] | None = None,
     ) -> None:
         self._link = link
         self._selection = selection
@@ -101,12 +103,14 @@ class Copier:
         self._tasks = asyncio.TaskGroup()
         self._pipeline = Pipeline(link, self._tasks, self._on_leave, self._warn)
         self._topics: dict[str, _Followed] = {}
+        # These empty copies, given with their vcids, wait for their denials [C289].
+        self._held: dict[str, int] = {}
         self._promoted: set[str] = set()
         # These ordinary topics may have been promoted, but their logs could not be asked.
         self._undecided: set[str] = set()
         self._stops = Stops(link, self._warn)
         self._vcids: dict[str, int] = {}
-        self._groups = GroupCopier(link, warn)
+        self._groups = GroupCopier(link, self._warn)
         self._warned_ms: dict[str, float] = {}
         self._refused_ms: float | None = None
         self._needs_retry = False
@@ -134,24 +138,40 @@ class Copier:
         Raises:
             Conflict: A topic was stopped.
             InvalidRequest: A login or a permission that all topics need was refused.
+            WoodpeckerError: No topic was stopped, but the last copy of groups or ACLs has failed.
         """
         try:
             async with self._tasks:
-                groups = self._tasks.create_task(self._follow_groups(), name="mirror groups")
-                checks = self._tasks.create_task(self._check_keys(), name="mirror keys")
+                beside = [
+                    self._tasks.create_task(self._follow_groups(), name="mirror groups"),
+                    self._tasks.create_task(self._follow_acls(), name="mirror ACLs"),
+                    self._tasks.create_task(self._check_keys(), name="mirror keys"),
+                ]
                 await self._follow_topics(once=once)
-                groups.cancel()
-                checks.cancel()
+                for task in beside:
+                    task.cancel()
                 for position in self._positions:
                     self._pipeline.remove(position)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
-        if self._topics:
-            await self._link.patiently(self._copy_groups)
-            await self._link.patiently(self._copy_all_acls)
+        await self._finish()
+
+    async def _finish(self) -> None:
+        """Copy groups and ACLs once more. Then raise the gravest error, and warn of the others."""
+        errors: list[WoodpeckerError] = []
         if stopped := self._stops.reasons:
             name, reason = min(stopped.items())
-            raise Conflict(f"{len(stopped)} of the topics stopped; {name}: {reason}")
+            errors.append(Conflict(f"{len(stopped)} of the topics stopped; {name}: {reason}"))
+        for copy in (self._copy_groups, self._copy_all_acls) if self._topics else ():
+            try:
+                with contained():
+                    await self._link.patiently(copy)
+            except WoodpeckerError as error:
+                errors.append(error)
+        for other in errors[1:]:
+            self._warn(str(other))
+        if errors:
+            raise errors[0]
 
     @property
     def _positions(self) -> list[Position]:
@@ -224,8 +244,10 @@ class Copier:
                         self._forget(name)
                         self._promoted.add(name)
                 except WoodpeckerError as error:
-                    self._undecided.add(name)
-                    self._on_error("", Unavailable(str(error)))
+                    # A lasting error matters only if the source has the topic, which it then stops.
+                    if isinstance(error, TRANSIENT):
+                        self._undecided.add(name)
+                        self._on_error("", error)
                     return
             self._vcids[name] = topic.vcid
 
@@ -243,7 +265,8 @@ class Copier:
         async def follow(name: str) -> None:
             try:
                 self._stops.look(name)
-                await self._follow(there.get(name), here.get(name))
+                with contained():
+                    await self._follow(there.get(name), here.get(name))
             except WoodpeckerError as error:
                 self._on_error(name, error)
 
@@ -256,7 +279,7 @@ class Copier:
         waiting = {
             partition: position
             for name, topic in self._topics.items()
-            if name in there
+            if name in there and name not in self._held
             for partition, position in zip(there[name].partitions, topic.positions, strict=False)
             if position not in self._pipeline
         }
@@ -292,6 +315,8 @@ class Copier:
 
     async def _follow(self, topic: SourceTopic | None, here: Channel | None) -> None:
         link, now_ms = self._link, self._link.runtime.monotonic_ms()
+        if here is not None and await link.is_half_reverted(here):
+            raise Conflict(HALF_REVERTED)
         # A stored reason is not taken on trust, because its cause may be gone.
         if here is not None and (problem := topic_problem(here, topic, allow_gaps=True)):
             raise Conflict(problem)
@@ -308,7 +333,9 @@ class Copier:
         settings = await link.settings_for(topic)
         watch = self._watch(topic, here, settings)
         here = await link.align(topic, here, settings)
-        pairs = list((await link.pairs(topic, here)).items())
+        pairs = await link.pairs(topic, here)
+        if self._copy_acls is not None and known is None and await link.is_empty(pairs):
+            self._held[topic.name] = here.vcid
         if self._topics.get(topic.name) is not known:
             return
         for note in settings.notes:
@@ -321,7 +348,7 @@ class Copier:
         allows_gaps = self._allows_gaps(topic.name)
         positions += [
             Position(there=one, here=own, topic_id=topic.id, watch=watch, allows_gaps=allows_gaps)
-            for one, own in pairs[len(positions) :]
+            for one, own in list(pairs.items())[len(positions) :]
         ]
         self._topics[topic.name] = _Followed(settings, now_ms, watch, positions)
         self._vcids[topic.name] = here.vcid
@@ -345,7 +372,8 @@ class Copier:
         link, began_ms = self._link, self._link.runtime.monotonic_ms()
         topics = grouped(waiting, lambda one: one.topic)
         try:
-            compared = await link.compare({one: waiting[one].here for one in waiting})
+            with contained():
+                compared = await link.compare({one: waiting[one].here for one in waiting})
         except WoodpeckerError as error:
             if len(topics) == 1:
                 self._on_error(next(iter(topics)), error)
@@ -360,7 +388,8 @@ class Copier:
             return
         for found in compared:
             try:
-                await self._add(waiting[found.there], found)
+                with contained():
+                    await self._add(waiting[found.there], found)
             except WoodpeckerError as error:
                 self._on_error(found.there.topic, error)
 
@@ -389,6 +418,7 @@ class Copier:
             self._pipeline.add(position, found)
 
     def _drop(self, name: str) -> None:
+        self._held.pop(name, None)
         if topic := self._topics.pop(name, None):
             self._groups.forget()
             for position in topic.positions:
@@ -416,7 +446,9 @@ class Copier:
                     f"comparing the keys of {there.topic} with the source's, which has compacted "
                     "messages before they were copied"
                 )
-                if problem := await keys_problem(self._link, there, position.here):
+                with contained():
+                    problem = await keys_problem(self._link, there, position.here)
+                if problem:
                     raise Conflict(f"partition {there.number}: {problem}")
         except WoodpeckerError as error:
             self._on_leave(position, error)
@@ -428,16 +460,46 @@ class Copier:
     async def _follow_groups(self) -> None:
         while True:
             await self._link.runtime.sleep_ms(SURVEY_MS)
-            for copy in (self._copy_groups, self._copy_all_acls):
-                try:
-                    await copy()
-                except WoodpeckerError as error:
-                    # Promotion checks both itself, so this need not stop the messages.
-                    self._warn(f"still trying: {error}")
+            await self._try(self._copy_groups)
+
+    async def _follow_acls(self) -> None:
+        while self._copy_acls is not None:
+            for _ in range(0, SURVEY_MS, RETRY_MS):
+                await self._link.runtime.sleep_ms(RETRY_MS)
+                if self._held:
+                    break
+            await self._try(self._copy_all_acls)
+
+    async def _try(self, copy: Callable[[], Awaitable[None]]) -> None:
+        try:
+            with contained():
+                await copy()
+        except WoodpeckerError as error:
+            # Promotion checks groups and ACLs itself, so this need not stop the messages.
+            self._warn(f"still trying: {error}")
 
     async def _copy_all_acls(self) -> None:
-        if self._copy_acls is not None:
-            await self._copy_acls(list(self._topics))
+        """Copy the ACLs, and let the topics begin that now have their denials [C289]."""
+        if self._copy_acls is None:
+            return
+        asked = dict(self._held)
+
+        def still_held() -> list[str]:
+            return [name for name, vcid in asked.items() if self._held.get(name) == vcid]
+
+        try:
+            with contained():
+                problems = await self._copy_acls(list(self._topics))
+        except WoodpeckerError as error:
+            for name in still_held():
+                self._on_error(name, error)
+            raise
+        for name in still_held():
+            if name in problems:
+                self._on_error(name, Conflict(problems[name]))
+            else:
+                del self._held[name]
+                self._needs_retry = True
 
     async def _copy_groups(self) -> None:
         placed = [one for one in self._positions if one.first_end >= 0]

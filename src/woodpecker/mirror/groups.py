@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 
-from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.mirror.core.facts import Key
 from woodpecker.mirror.core.rules import identity_problem
-from woodpecker.mirror.link import AT_ONCE, Link
+from woodpecker.mirror.link import AT_ONCE, Link, contained
 from woodpecker.mirror.source import GroupDenied, SourceGroup
 from woodpecker.mirror.source_groups import find_group, stable_offsets
 from woodpecker.runtime.waves import in_pool
@@ -37,7 +37,7 @@ class GroupCopier:
     """Keeps the groups' offsets up to date.
 
     Args:
-        warn: Is told once of each group that the source's user may not describe.
+        warn: Is told of errors, and once of each group that the source's user may not describe.
     """
 
     def __init__(self, link: Link, warn: Callable[[str], None] = lambda _: None) -> None:
@@ -59,9 +59,15 @@ class GroupCopier:
         self._rounds = 0
 
     async def copy(self, ends: Ends) -> None:
-        """Copy each group once. The error of one group is raised after all the others are done."""
-        for error in (await self.copy_each(ends)).values():
-            raise error
+        """Copy each group once. Then raise the error of one group, and warn of the others."""
+        errors = list((await self.copy_each(ends)).values())
+        # The caller tries again only after Unavailable, which a lasting error must not hide.
+        errors.sort(key=lambda one: not isinstance(one, Unavailable))
+        for error in errors[1:]:
+            if not isinstance(error, Unavailable):
+                self._warn(str(error))
+        if errors:
+            raise errors[0]
 
     async def copy_each(self, ends: Ends) -> dict[str, WoodpeckerError]:
         """Copy each group once, and return the errors by group."""
@@ -82,8 +88,9 @@ class GroupCopier:
 
         async def copy(name: str) -> None:
             try:
-                group = listed.get(name) or await find_group(link.source, name)
-                await self._follow(group, ends, known.get(name, ()), is_full=is_full)
+                with contained(f"group {name}: "):
+                    group = listed.get(name) or await find_group(link.source, name)
+                    await self._follow(group, ends, known.get(name, ()), is_full=is_full)
                 self._denied.discard(name)
             except GroupDenied:
                 if name not in self._denied:

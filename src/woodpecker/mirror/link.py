@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+import traceback
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from woodpecker.errors import InvalidRequest, NotFound, NotWritten, OutcomeUnknown, Unavailable
+from woodpecker.errors import (
+    InvalidRequest,
+    NotFound,
+    NotWritten,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
 from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
 from woodpecker.kafka.backend.topics import change_request, create_request
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, is_name
-from woodpecker.mirror.core.rules import NOT_A_MIRROR, Comparison, identity_problem
+from woodpecker.mirror.core.rules import HALF_REVERTED, NOT_A_MIRROR, Comparison, identity_problem
 from woodpecker.mirror.core.settings import CopiedSettings, changes
 from woodpecker.mirror.source import Source, SourcePartition, SourceTopic, grouped
 from woodpecker.runtime.retry import with_retries
@@ -20,7 +29,13 @@ from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.channels.topic_attributes import settings_of
 from woodpecker.streaming.core.mirror import health
-from woodpecker.streaming.core.mirror.source import ADDED, SERVERS, MirrorSource, source_of
+from woodpecker.streaming.core.mirror.source import (
+    ADDED,
+    SERVERS,
+    MirrorSource,
+    former_source_of,
+    source_of,
+)
 from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.requests import Channel
 from woodpecker.streaming.requests.mirror import MirroredPartition
@@ -96,8 +111,20 @@ class Link:
         return dict(zip(topic.partitions, await self.mirrors.partitions(here), strict=False))
 
     async def is_promoted(self, here: Channel) -> bool:
-        """Return whether an ordinary topic once was a mirror."""
-        return (await self.mirrors.describe([here]))[0].promoted_at >= 0
+        """Return whether an ordinary topic once was a mirror, and all of it is writable."""
+        (first,) = await self.mirrors.describe([here])
+        return first.promoted_at >= 0 and not await self.is_half_reverted(here)
+
+    async def is_half_reverted(self, here: Channel) -> bool:
+        """Return whether a topic has mirrored partitions, although it names no source [C287]."""
+        if source_of(here.attributes):
+            return False
+        states = await self.mirrors.describe(await self.mirrors.partitions(here))
+        return any(one.is_mirrored for one in states)
+
+    async def is_empty(self, pairs: Pairs) -> bool:
+        """Return whether nothing has been copied to any of these partitions."""
+        return not any(one.end for one in await self.mirrors.describe(list(pairs.values())))
 
     async def compare(self, pairs: Pairs) -> list[Compared]:
         """Look up the offsets of these partitions on both sides."""
@@ -132,13 +159,31 @@ class Link:
         return found
 
 
+@contextmanager
+def contained(prefix: str = "") -> Iterator[None]:
+    """Turn any exception into a WoodpeckerError, for which one topic or group is left behind [C282].
+
+    A source can send what no check has foreseen, and would send it again after a restart.
+    """
+    try:
+        yield
+    except WoodpeckerError:
+        raise
+    except Exception as error:
+        place = traceback.extract_tb(error.__traceback__)[-1]
+        raise WoodpeckerError(
+            f"{prefix}unexpected {type(error).__name__} in {place.name}, line {place.lineno}: {error}; "
+            "if it repeats, report it as a bug"
+        ) from error
+
+
 def topic_problem(here: Channel, topic: SourceTopic | None, *, allow_gaps: bool = False) -> str:
     """Say why a topic here cannot continue as the copy of ``topic``, or return "" if it can.
 
-    With ``allow_gaps``, a reason that a copier has stored does not count.
+    Promoted topics must be left out. With ``allow_gaps``, a reason that a copier has stored does not count.
     """
     mirrored = source_of(here.attributes)
     if mirrored is None:
-        return NOT_A_MIRROR
+        return HALF_REVERTED if former_source_of(here.attributes) else NOT_A_MIRROR
     stopped = "" if allow_gaps else health.stop_reason_of(here.attributes)
     return identity_problem(mirrored.topic_id, None if topic is None else topic.id) or stopped

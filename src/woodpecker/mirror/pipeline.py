@@ -16,7 +16,7 @@ from woodpecker.kafka.wire.records_api import FetchPartitionResponse
 from woodpecker.mirror.core.batches import aborts_in, longer_wait, pick_committed
 from woodpecker.mirror.core.completeness import Freshness, Watch, resumed_freshness, value_to_store
 from woodpecker.mirror.core.rules import identity_problem, must_mark_as_seen
-from woodpecker.mirror.link import TRANSIENT, Compared, Link
+from woodpecker.mirror.link import TRANSIENT, Compared, Link, contained
 from woodpecker.mirror.source import FETCH_WAIT_MS, SourcePartition, error_of
 from woodpecker.streaming.client.connection.failures import as_error
 from woodpecker.streaming.core.mirror.health import BEGUN, is_mark, mark_for
@@ -180,7 +180,8 @@ class Pipeline:
                 continue
             self._fetching.update(positions)
             try:
-                await self._fetch(leader, positions)
+                with contained():
+                    await self._fetch(leader, positions)
             except WoodpeckerError as error:
                 # The failure of a whole request is no reason to stop any of its topics.
                 for position in positions:
@@ -210,8 +211,9 @@ class Pipeline:
         for position in positions:
             if position.there in answers and self._is_active(position):
                 try:
-                    if copied := self._advance(position, answers[position.there], asked_ms):
-                        ranges[position] = copied
+                    with contained():
+                        if copied := self._advance(position, answers[position.there], asked_ms):
+                            ranges[position] = copied
                 except WoodpeckerError as error:
                     self._leave(position, error)
         self._notice_stall(leader, positions, offsets)
@@ -324,7 +326,10 @@ class Pipeline:
 
     async def _append(self, ranges: dict[Position, CopiedRange]) -> None:
         try:
-            states = await self._link.mirrors.append([(one.here, ranges[one]) for one in ranges])
+            with contained():
+                states = await self._link.mirrors.append(
+                    [(one.here, ranges[one]) for one in ranges]
+                )
         except WoodpeckerError as error:
             if len(ranges) == 1 or isinstance(error, TRANSIENT):
                 for position in ranges:

@@ -10,12 +10,12 @@ from pathlib import Path
 from woodpecker.cli.channel.mirror_source import open_acls, open_link, remember
 from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.session import Session
-from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.client_config import ClientConfig
 from woodpecker.mirror.copier import Copier, Progress
 from woodpecker.mirror.core.rules import Selection
-from woodpecker.mirror.link import Link
+from woodpecker.mirror.link import AT_ONCE, Link, contained
 from woodpecker.mirror.plan import (
     CREATE,
     PROMOTED,
@@ -26,6 +26,7 @@ from woodpecker.mirror.plan import (
 )
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.admin import AdminClient
 
 FIRST_PROGRESS_MS, PROGRESS_MS = 1_000, 5_000
@@ -57,17 +58,19 @@ class MirrorRun:
     async def _prepare(self, link: Link, acls: AclCopier | None) -> None:
         """Fail early if nothing can be copied. The copier reports the trouble of single topics."""
         try:
-            topics = await link.patiently(
-                lambda: plan_topics(link, self.selection, allow_gaps=self.allow_gaps)
-            )
-        except Unavailable:
-            # If both clusters answer, only some topic is unavailable.
-            if not (link.source.router.brokers and await link.source.topics()):
+            with contained():
+                topics = await link.patiently(
+                    lambda: plan_topics(link, self.selection, allow_gaps=self.allow_gaps)
+                )
+        except WoodpeckerError:
+            # If both clusters list their topics, the error is that of a single one.
+            there = await link.source.topics() if link.source.router.brokers else {}
+            if not any(name in self.selection for name in there):
                 raise
             await link.mirrors.topics()
             remember(self.servers, self.file)
             return
-        if all(one.action == REFUSE for one in topics):
+        if all(one.action == REFUSE for one in topics) and not await _is_reverting(link, topics):
             raise InvalidRequest(
                 f"{counted(len(topics), 'topic')} cannot be mirrored (see --dry-run and --exclude); "
                 f"{topics[0].topic}: {topics[0].problem}"
@@ -79,8 +82,9 @@ class MirrorRun:
         remember(self.servers, self.file)
         try:
             if acls is not None:
-                await acls.copy(_copied(topics))
-        except (InvalidRequest, Unavailable) as error:
+                with contained():
+                    await acls.copy(_copied(topics))
+        except WoodpeckerError as error:
             # A mirror that was running would only warn, and so does one that is restarted.
             if all(one.action in (CREATE, REFUSE) for one in topics):
                 raise
@@ -129,6 +133,13 @@ class MirrorRun:
             text += f"; {counted(len(progress.stopped), 'topic')} stopped"
         self.session.report({**asdict(progress), "bytes_per_s": bytes_per_s}, text)
         sys.stdout.flush()
+
+
+async def _is_reverting(link: Link, topics: list[PlannedTopic]) -> bool:
+    """Return whether one of these topics is half reverted, of which the copier tells the user."""
+    names = {one.topic for one in topics}
+    here = [one for one in await link.mirrors.topics() if one.name in names]
+    return any(await in_pool(link.is_half_reverted, here, AT_ONCE))
 
 
 def _copied(topics: list[PlannedTopic]) -> list[str]:

@@ -60,6 +60,8 @@ def pick_committed(data: bytes, offset: int, aborts: Iterable[tuple[int, int]]) 
     waiting, aborting = sorted(aborts, reverse=True), set[int]()
     while size := _size_at(data, at):
         base, _, epoch, _, _, flags, last, _, _, producer, _, _, count = HEAD.unpack_from(data, at)
+        if not 0 <= count <= last + 1:
+            raise Corrupt(f"the source sent a damaged batch at offset {base}")
         begin, at = at, at + size
         while waiting and waiting[-1][0] <= base + last:
             aborting.add(waiting.pop()[1])

@@ -15,6 +15,10 @@ NOT_A_MIRROR = (
     "a topic of this name exists here and is not a mirror: check that the source is not this "
     "service, then leave the topic out with --exclude, or delete it here if nobody needs its messages"
 )
+HALF_REVERTED = (
+    "its revert has not finished, so some partitions may be read-only: repeat `mirror revert` to "
+    "make it a mirror, or `mirror promote` to keep it writable"
+)
 # A problem that has one of these phrases ends only after further checks.
 TRUNCATED, DELETED, TOMBSTONES = "was truncated", "has deleted the topic", "keys whose tombstones"
 # A slow link copies 10 MB/s, which other partitions share.
