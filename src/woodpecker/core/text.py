@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import codecs
 import unicodedata
+from collections.abc import Collection, Sequence
 
 from woodpecker.errors import InvalidRequest
 
@@ -103,6 +104,13 @@ def named(character: str) -> str:
 def one_line(text: str) -> str:
     """Like ``visible``, with line ends and tabs escaped too: for names that a client has chosen."""
     return visible(text).replace("\n", "\\n").replace("\t", "\\t")
+
+
+def first_few(items: Collection[str], shown: int = 3, separator: str = ", ") -> str:
+    """Join the first items, and count the others. A sequence keeps its order, and a set is sorted."""
+    ordered = items if isinstance(items, Sequence) else sorted(items)
+    more = f" and {len(ordered) - shown:,} more" if len(ordered) > shown else ""
+    return separator.join(ordered[:shown]) + more
 
 
 class Utf8:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 
+from woodpecker.core.text import first_few
 from woodpecker.errors import Conflict, OutcomeUnknown, Unavailable
 from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.core import findings as kinds
@@ -21,8 +22,6 @@ from woodpecker.streaming.core.mirror.health import STOPPED
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import ChangeChannel, Channel
 from woodpecker.streaming.requests.mirror import CopiedRange
-
-SHOWN_PROBLEMS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +50,7 @@ async def promote(
 
     Raises:
         Conflict: The check has failed, or the source was used during the promotion.
+        Unavailable: The source, or one of these topics in it, could not be checked.
         OutcomeUnknown: The topics were promoted, but the source could not be checked afterwards.
     """
 
@@ -65,7 +65,9 @@ async def promote(
     found, verdict = await _prepare(link, scope)
     on_verdict(verdict)
     if problems := [one.text for one in verdict.blocking]:
-        raise Conflict(f"nothing was promoted; {_first_few(problems)}")
+        may_pass = all(one.kind == kinds.UNAVAILABLE for one in verdict.blocking)
+        text = f"nothing was promoted; {first_few(problems, separator='; ')}"
+        raise Unavailable(text) if may_pass else Conflict(text)
     promoted = await in_pool(make_writable, found.topics.located, AT_ONCE)
     await check_late_writes(link, names, allowed)
     return promoted
@@ -144,7 +146,7 @@ async def promoted_earlier(mirrors: Mirrors, selection: Selection) -> list[Promo
 
 async def _prepare(link: Link, scope: Scope) -> tuple[Survey, Verdict]:
     """Copy the latest settings, starts, group offsets and ACLs between two checks."""
-    first = await survey(link, scope, Stage.COPY)
+    first = await survey(link, replace(scope, reads_messages=True), Stage.COPY)
     verdict = check(first.facts, scope.allowed)
     # A copy may be within its limits once its start has followed the source's.
     if any(one.kind not in (kinds.RETENTION, kinds.OLD_MESSAGES) for one in verdict.blocking):
@@ -196,8 +198,3 @@ async def _align(link: Link, topic: Located) -> None:
     for state in await link.mirrors.append(trims):
         if state.refusal is not None:
             raise Unavailable(state.refusal.message)
-
-
-def _first_few(problems: Sequence[str]) -> str:
-    more = [f"and {len(problems) - SHOWN_PROBLEMS} more"] if len(problems) > SHOWN_PROBLEMS else []
-    return "; ".join([*problems[:SHOWN_PROBLEMS], *more])

@@ -30,8 +30,16 @@ from woodpecker.mirror.core.revert import (
 from woodpecker.mirror.core.rules import Selection, identity_problem
 from woodpecker.mirror.core.settings import CopiedSettings, changes
 from woodpecker.mirror.link import AT_ONCE, Compared, Link
-from woodpecker.mirror.source import DENIED, GroupDenied, Source, SourceGroup, SourceTopic
-from woodpecker.mirror.source_groups import find_group
+from woodpecker.mirror.samples import find_difference
+from woodpecker.mirror.source import (
+    DENIED,
+    GroupDenied,
+    Source,
+    SourceGroup,
+    SourcePartition,
+    SourceTopic,
+)
+from woodpecker.mirror.source_groups import PENDING, find_group, stable_offsets
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.channels.topic_attributes import settings_of
@@ -83,8 +91,9 @@ class Revert:
         async def attempt() -> Plan:
             self._to_revert, self._partitions, self._offsets, self._notes = {}, {}, {}, []
             there = await self._link.source.topics()
+            ours = await self._here.topics()
             topics = await in_pool(
-                lambda one: self._topic_facts(one, there.get(one.name)),
+                lambda one: self._topic_facts(one, there.get(one.name), ours.get(one.name)),
                 list(self._topics.values()),
                 AT_ONCE,
             )
@@ -118,7 +127,9 @@ class Revert:
 
     # --- checking ---
 
-    async def _topic_facts(self, here: Channel, there: SourceTopic | None) -> TopicFacts:
+    async def _topic_facts(
+        self, here: Channel, there: SourceTopic | None, ours: SourceTopic | None
+    ) -> TopicFacts:
         link, known = self._link, known_source(here)
         facts = TopicFacts(name=here.name, count=here.partitions, is_verified=known is not None)
         if there is None:
@@ -130,7 +141,17 @@ class Revert:
             raise Unavailable(f"the source does not list the partitions of {there.name}")
         compared = await link.compare(await link.pairs(there, here))
         self._partitions |= {(here.name, one.there.number): one.here for one in compared}
-        facts = replace(facts, partitions=list(map(_partition_facts, compared)))
+        if ours is None or len(ours.partitions) < len(compared):
+            raise Unavailable(
+                f"{self._here.servers} does not list the partitions of {here.name}: "
+                "check that its user may read the topic"
+            )
+        partitions = await in_pool(
+            lambda one: self._partition_facts(one, ours.partitions[one.there.number]),
+            compared,
+            AT_ONCE,
+        )
+        facts = replace(facts, partitions=partitions)
         if source_of(here.attributes) and all(one.is_mirrored for one in facts.partitions):
             return replace(facts, is_mirror=True)
         if facts.is_written or len(compared) < here.partitions:
@@ -145,6 +166,21 @@ class Revert:
             facts = replace(facts, refusal=str(error))
         return await self._with_settings(facts, here)
 
+    async def _partition_facts(self, found: Compared, ours: SourcePartition) -> PartitionFacts:
+        state, source = found.state, found.offsets
+        # A partition that was added after the promotion has copied nothing.
+        copied = state.end if state.is_mirrored else max(state.promoted_at, 0)
+        shared = range(max(state.start, source.start), min(copied, source.stable))
+        return PartitionFacts(
+            start=state.start,
+            end=state.end,
+            is_mirrored=state.is_mirrored,
+            source=replace(source, copied=copied),
+            differs_at=await find_difference(
+                (self._here, ours), (self._link.source, found.there), shared
+            ),
+        )
+
     async def _with_settings(self, facts: TopicFacts, here: Channel) -> TopicFacts:
         ours = CopiedSettings(settings_of(here.attributes, here.retention_age_s))
         theirs = await self._link.source.settings(here.name)
@@ -154,7 +190,6 @@ class Revert:
         return replace(facts, is_compacted_only_here=only_here)
 
     async def _group_facts(self) -> list[GroupFacts]:
-        await self._here.router.metadata([])
         there = {one.name: one for one in await self._link.source.groups()}
 
         async def facts_of(group: SourceGroup) -> GroupFacts | None:
@@ -210,7 +245,7 @@ class Revert:
         return {key: one for key, one in committed.items() if key in self._partitions}
 
     async def _has_pending(self, cluster: Source, group: SourceGroup) -> bool:
-        return not self._topics.keys().isdisjoint(await cluster.pending_topics(group))
+        return PENDING in (await stable_offsets(cluster, group, self._partitions)).values()
 
     # --- changing ---
 
@@ -243,18 +278,6 @@ class Revert:
             raise Conflict(
                 f"group {name} still commits here: stop its consumers, and repeat the command"
             )
-
-
-def _partition_facts(found: Compared) -> PartitionFacts:
-    state = found.state
-    # A partition that was added after the promotion has copied nothing.
-    copied = state.end if state.is_mirrored else max(state.promoted_at, 0)
-    return PartitionFacts(
-        start=state.start,
-        end=state.end,
-        is_mirrored=state.is_mirrored,
-        source=replace(found.offsets, copied=copied),
-    )
 
 
 def _by_topic(items: Iterable[tuple[str, T]]) -> Iterable[tuple[str, list[T]]]:

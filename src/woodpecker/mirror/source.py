@@ -237,25 +237,9 @@ class Source:
 
     async def committed(self, group: SourceGroup) -> dict[tuple[str, int], Committed]:
         """Return a group's offsets, without their leader epochs, which mean nothing here."""
-        return {
-            key: Committed(offset=one.committed_offset, metadata=one.metadata or "")
-            for key, one in (await self._fetch_offsets(group, is_stable=False)).items()
-            if one.committed_offset >= 0
-        }
-
-    async def pending_topics(self, group: SourceGroup) -> set[str]:
-        """Return the topics in which an open transaction is about to move the group's offsets."""
-        found = await self._fetch_offsets(group, is_stable=True)
-        return {topic for (topic, _), one in found.items() if one.error_code}
-
-    async def _fetch_offsets(
-        self, group: SourceGroup, *, is_stable: bool
-    ) -> dict[tuple[str, int], groups_api.FetchedOffset]:
         # Version 8 moved the group into a list, and each version encodes only its own fields.
         request = groups_api.OffsetFetchRequest(
-            group_id=group.name,
-            groups=[groups_api.OffsetFetchGroup(group_id=group.name)],
-            require_stable=is_stable,
+            group_id=group.name, groups=[groups_api.OffsetFetchGroup(group_id=group.name)]
         )
         answer = await self.router.ask(group.coordinator, request)
         (answer,) = answer.groups or [answer]
@@ -267,7 +251,11 @@ class Source:
         for one in (answer, *found.values()):
             if one.error_code not in (Error.UNSTABLE_OFFSET_COMMIT, Error.GROUP_ID_NOT_FOUND):
                 require(one.error_code, f"return the offsets of group {group.name}")
-        return found
+        return {
+            key: Committed(offset=one.committed_offset, metadata=one.metadata or "")
+            for key, one in found.items()
+            if one.committed_offset >= 0
+        }
 
     async def has_members(self, group: SourceGroup) -> bool:
         """Return whether consumers of the group are still connected to the source."""

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from woodpecker.mirror.core.facts import Facts, GroupFacts, PartitionFacts, Stage
+from woodpecker.mirror.core.facts import Facts, GroupFacts, Key, PartitionFacts, Stage
 from woodpecker.mirror.core.readiness import Verdict, check, copy_lacks
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.link import AT_ONCE, Link
@@ -80,10 +80,11 @@ async def status_of(
     async def status(topic: Located) -> TopicStatus:
         own = topic.facts
         assert topic.here is not None
-        problem = own.stop_reason or copy_lacks(facts, own)
+        problem = own.stop_reason or own.error or copy_lacks(facts, own)
+        state = UNKNOWN if own.error else BEHIND if problem else CAUGHT_UP
         return replace(
             await _known_here(link.mirrors, topic.here, servers, own.partitions),
-            state=STOPPED if own.stop_reason else BEHIND if problem else CAUGHT_UP,
+            state=STOPPED if own.stop_reason else state,
             lag=own.lag,
             problem=problem,
             is_ready=own.name not in waiting,
@@ -145,7 +146,15 @@ async def _known_here(
 
 
 def _group_status(facts: Facts, group: GroupFacts, servers: str) -> GroupStatus | None:
-    there, here = facts.checked(group.there), facts.checked(group.here)
+    def shown(offsets: Mapping[Key, int]) -> dict[Key, int]:
+        # A group must not seem caught up because one of its topics is unavailable.
+        return facts.checked(offsets) | {
+            key: offset
+            for key, offset in offsets.items()
+            if key[0] in facts.topics and facts.topics[key[0]].error
+        }
+
+    there, here = shown(group.there), shown(group.here)
     if not (there or here):
         return None
     # A group that has moved keeps the copies that the source has deleted [C271].

@@ -10,12 +10,13 @@ from woodpecker.codec.kafka_records import read_head
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
 from woodpecker.mirror.acls import AclCopier, acl_findings
+from woodpecker.mirror.contents import has_diverged
 from woodpecker.mirror.core.batches import pick_committed
 from woodpecker.mirror.core.facts import Facts, GroupFacts, Key, PartitionFacts, Stage, TopicFacts
 from woodpecker.mirror.core.findings import GAPS, NO_ACLS, Finding
 from woodpecker.mirror.core.readiness import quiet_readers
-from woodpecker.mirror.core.rules import Comparison, Selection, identity_problem
-from woodpecker.mirror.link import AT_ONCE, Link, topic_problem
+from woodpecker.mirror.core.rules import OR_FORCE, Comparison, Selection, identity_problem
+from woodpecker.mirror.link import AT_ONCE, Compared, Link, topic_problem
 from woodpecker.mirror.source import SourcePartition, SourceTopic, grouped, require
 from woodpecker.mirror.survey_groups import read_groups
 from woodpecker.runtime.waves import in_pool, together
@@ -28,6 +29,8 @@ WATCH_MS = 10_000
 SAMPLE_BYTES = 256 << 10
 # So few offsets at the end of a partition may all belong to markers and aborted messages.
 NEAR_END = 16
+# Together, these outlast the election of a leader.
+PAUSES_MS = (200, 1_500, 6_000)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,6 +43,8 @@ class Scope:
         allowed: The keys of the findings that the user has overridden.
         allow_gaps: Whether gaps are allowed in all topics.
         watch_ms: How long to wait for a commit of a group that shows no other sign of use.
+        reads_messages: Whether to compare each copy's last message with the source's, where topic
+            ids and leader epochs leave a doubt. That takes a Fetch for each partition.
     """
 
     mirrors: Collection[str] = ()
@@ -48,6 +53,7 @@ class Scope:
     allowed: Collection[str] = ()
     allow_gaps: bool = False
     watch_ms: int = 0
+    reads_messages: bool = False
 
 
 @dataclass(slots=True)
@@ -58,6 +64,13 @@ class Located:
     there: SourceTopic | None
     here: Channel | None
     channels: Mapping[SourcePartition, Channel] = field(default_factory=dict)
+
+    def fail(self, error: Exception) -> None:
+        """Keep an error that concerns only this topic."""
+        if isinstance(error, Unavailable):
+            self.facts = replace(self.facts, error=str(error))
+        else:
+            self.facts = replace(self.facts, refusal=self.facts.refusal or str(error))
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +109,11 @@ async def watched(link: Link, scope: Scope, stage: Stage) -> Survey:
 
 
 async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None = None) -> Survey:
-    """Gather the facts. Raises: Unavailable, InvalidRequest: a cluster does not answer or refuses."""
+    """Gather the facts. One topic's error stays in its facts.
+
+    Raises:
+        Unavailable, InvalidRequest: A cluster does not answer or refuses.
+    """
 
     async def attempt() -> Survey:
         topics = await locate(link, scope)
@@ -105,8 +122,9 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
         # The groups come first, so that a running one cannot seem to be beyond the end.
         groups, lists_copies = await read_groups(link, counts, topics.channels)
         of_acls = await _acl_findings(scope.acls, list(counts), stage) if scope.acls else []
-        await _compare(link, topics.located, groups.values())
+        await _compare_each(link, scope, topics.located, groups.values())
         if stage is Stage.PLAN:
+            usable = [one for one in usable if not (one.facts.error or one.facts.refusal)]
             await in_pool(lambda one: _look_ahead(link, one), usable, AT_ONCE)
         facts = Facts(
             stage=stage,
@@ -120,6 +138,11 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
         )
         return Survey(facts, topics)
 
+    for pause_ms in PAUSES_MS:
+        found = await link.patiently(attempt)
+        if not any(one.error and not one.refusal for one in found.facts.topics.values()):
+            return found
+        await link.runtime.sleep_ms(pause_ms)
     return await link.patiently(attempt)
 
 
@@ -145,6 +168,7 @@ async def locate(link: Link, scope: Scope) -> Topics:
             partitions_here=own.partitions if own else 0,
             partitions_there=len(topic.partitions) if topic else 0,
             refusal=topic_problem(own, topic, allow_gaps=allows_gaps) if own else "",
+            error=_leader_problem(topic) if topic else "",
             allows_gaps=allows_gaps,
         )
         found = Located(facts, topic, own)
@@ -153,12 +177,19 @@ async def locate(link: Link, scope: Scope) -> Topics:
         if topic and not facts.refusal:
             try:
                 found.facts = replace(facts, settings=await link.settings_for(topic))
-            except InvalidRequest as error:
-                found.facts = replace(facts, refusal=str(error))
+            except (InvalidRequest, Unavailable) as error:
+                found.fail(error)
         return found
 
     selected = [there[name] for name in sorted(promoted) if name in scope.selection]
     return Topics(await in_pool(find, sorted(names), AT_ONCE), selected, unmirrored)
+
+
+def _leader_problem(topic: SourceTopic) -> str:
+    if not topic.partitions:
+        return "the source does not list its partitions"
+    leaderless = (one for one in topic.partitions if one.leader < 0)
+    return next((f"{one} has no leader in the source" for one in leaderless), "")
 
 
 def _is_copy_of(here: Channel, there: SourceTopic) -> bool:
@@ -175,7 +206,25 @@ async def _acl_findings(acls: AclCopier, topics: Sequence[str], stage: Stage) ->
         return [Finding(kind=NO_ACLS, subject=source, problem=str(error), remedy=remedy)]
 
 
-async def _compare(link: Link, topics: Sequence[Located], groups: Collection[GroupFacts]) -> None:
+async def _compare_each(
+    link: Link, scope: Scope, topics: Sequence[Located], groups: Collection[GroupFacts]
+) -> None:
+    """Compare all topics together, and separately if the error of one makes that fail."""
+    topics = [one for one in topics if not one.facts.error]
+    try:
+        await _compare(link, scope, topics, groups)
+    except (InvalidRequest, Unavailable) as error:
+        if len(topics) == 1:
+            topics[0].fail(error)
+        else:
+            # If the whole source is gone, this fails once instead of once for each topic.
+            await link.source.router.metadata([])
+            await in_pool(lambda one: _compare_each(link, scope, [one], groups), topics, AT_ONCE)
+
+
+async def _compare(
+    link: Link, scope: Scope, topics: Sequence[Located], groups: Collection[GroupFacts]
+) -> None:
     """Add the partitions that exist on both sides to the facts of their topics."""
     pairs = {one: channel for topic in topics for one, channel in topic.channels.items()}
     compared = {(one.there.topic, one.there.number): one for one in await link.compare(pairs)}
@@ -213,6 +262,25 @@ async def _compare(link: Link, topics: Sequence[Located], groups: Collection[Gro
 
     for topic in topics:
         topic.facts = replace(topic.facts, partitions=[facts_of(one) for one in topic.channels])
+    if scope.reads_messages:
+        await in_pool(lambda one: _compare_messages(link, one, compared), topics, AT_ONCE)
+
+
+async def _compare_messages(link: Link, topic: Located, compared: Mapping[Key, Compared]) -> None:
+    """Refuse a copy that seems complete, because the source was filled again to the same end."""
+    mirrored = source_of(topic.here.attributes) if topic.here else None
+    if not (mirrored and topic.there) or topic.facts.stop_reason or topic.facts.lag != 0:
+        return
+    has_ids = not (mirrored.topic_id.endswith("/") or topic.there.id.endswith("/"))
+    for one in (compared[own.topic, own.number] for own in topic.channels):
+        has_epochs = one.offsets.epoch_end[0] >= 0
+        if not (has_ids and has_epochs) and await has_diverged(link, one):
+            refusal = (
+                f"partition {one.there.number}: the source has other messages than the copy, so it "
+                f"was truncated or recreated: {OR_FORCE}"
+            )
+            topic.facts = replace(topic.facts, refusal=refusal)
+            return
 
 
 async def _read_tails(
@@ -252,8 +320,8 @@ async def _look_ahead(link: Link, topic: Located) -> None:
                 found[one.number] = PartitionFacts(
                     offsets=offsets, unread_below=end, size_bytes=size_bytes
                 )
-    except (InvalidRequest, Corrupt) as error:
-        topic.facts = replace(topic.facts, refusal=str(error))
+    except (InvalidRequest, Corrupt, Unavailable) as error:
+        topic.fail(error)
     else:
         topic.facts = replace(
             topic.facts, partitions=[*known, *map(found.__getitem__, sorted(found))]

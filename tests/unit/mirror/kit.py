@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 
-from tests.unit.kafka.service_kit import API_OF, a_service
+from tests.unit.kafka.service_kit import API_OF, a_service, batch
 
 from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
 from woodpecker.errors import Unavailable
@@ -112,6 +112,24 @@ async def messages_of(service, topic, index=0):
                 }
             offset = one.base_offset + one.count
     return {offset: value for offset, value in found.items() if offset >= start}
+
+
+def without_ids_and_epochs(monkeypatch):
+    """Let every cluster say as little about its topics' history as an old Kafka does."""
+
+    async def unknown(_, epochs):
+        return [(-1, -1)] * len(epochs)
+
+    monkeypatch.setattr("woodpecker.mirror.source._id_of", lambda *_: "cluster/")
+    monkeypatch.setattr(Source, "epoch_ends", unknown)
+
+
+async def fill_again(pair, *values):
+    """Recreate ``t`` in the source with these messages."""
+    await pair.source.context.topics.delete("t")
+    await asyncio.sleep(1)
+    await pair.there.create("t")
+    await pair.there.produce("t", batch(*values))
 
 
 @asynccontextmanager

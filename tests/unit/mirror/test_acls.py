@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 from tests.unit.kafka.acl_kit import acl, acls, creating, logs_in
 from tests.unit.kafka.service_kit import batch
 from tests.unit.mirror.kit import Connection, a_pair
@@ -45,6 +46,22 @@ def test_a_grant_comes_with_the_denials_of_topics_that_are_not_mirrored():
     )
     chosen = choose_acls(source, [], ["orders"])
     assert (chosen.grants, chosen.denials, len(chosen.notes)) == ([grant], [denial], 2)
+
+
+@pytest.mark.parametrize(
+    ("changed", "remedy"),
+    [
+        ({}, "run `woodpecker acl add ann read group g --deny`"),
+        ({"name": "g*"}, "`kafka-acls`"),
+        ({"name": "a*b"}, "`kafka-acls`"),
+        ({"operation": Operation.WRITE}, "`kafka-acls`"),
+    ],
+)
+def test_a_remedy_names_acl_add_only_if_that_accepts_the_acl(changed, remedy):
+    grant, denial = acls("ann", "allow read topic orders; deny read group g")
+    source = source_with(structs.replace(denial, **changed))
+    (left_out,) = choose_acls(source, [grant], [], promoted=["orders"]).left_out
+    assert remedy in left_out.remedy
 
 
 def test_a_denial_that_cannot_be_enforced_holds_back_only_what_it_may_limit():

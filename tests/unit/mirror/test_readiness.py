@@ -11,7 +11,7 @@ from tests.integration.access.access_kit import commit, delete_offsets, join_req
 from tests.unit.kafka import share_kit
 from tests.unit.kafka.service_kit import a_service, batch
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
-from tests.unit.mirror.kit import ALL, Pair, a_pair
+from tests.unit.mirror.kit import ALL, Pair, a_pair, fill_again, without_ids_and_epochs
 from tests.unit.mirror.moves import LazyLimits, commit_in, offsets_in
 
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
@@ -304,6 +304,67 @@ async def test_one_groups_trouble_stops_no_other(error):
         assert await keys(pair) == ["group-unknown:g"]
         refused.clear()
         await pair.promote()
+
+
+def break_topic(monkeypatch, fault):
+    """Give ``t`` a fault in the source, until the returned list is cleared."""
+    topics, offsets_of, broken = Source.topics, Source.offsets, ["t"]
+
+    async def listed(self):
+        found = await topics(self)
+        for name in broken if fault != "storage error" else ():
+            own = [one._replace(leader=-1) for one in found[name].partitions]
+            found[name] = replace(found[name], partitions=own if fault == "no leader" else [])
+        return found
+
+    async def asked(self, partitions, *arguments, **options):
+        if fault == "storage error" and any(one.topic in broken for one in partitions):
+            raise Unavailable("KAFKA_STORAGE_ERROR")
+        return await offsets_of(self, partitions, *arguments, **options)
+
+    monkeypatch.setattr(Source, "topics", listed)
+    monkeypatch.setattr(Source, "offsets", asked)
+    return broken
+
+
+@pytest.mark.parametrize("fault", ["no leader", "no partitions", "storage error"])
+@on_virtual_time
+async def test_an_unavailable_topic_holds_up_no_other(monkeypatch, fault):
+    async with with_group("u") as pair:
+        broken = break_topic(monkeypatch, fault)
+        assert [one.key for one in (await dry_run(pair)).blocking] == ["unavailable:t"]
+        broken.clear()
+        await pair.copy()
+        await commit(pair.there, "g", "t", 6)
+        broken.append("t")
+        topics, groups = await pair.status()
+        assert [(one.state, one.is_ready) for one in topics] == [
+            ("unknown", False),
+            ("caught up", True),
+        ]
+        assert [one.state for one in groups] == ["behind"]
+        with pytest.raises(Unavailable, match="nothing was promoted; t cannot be checked"):
+            await pair.promote(allowed=["unavailable:t"])
+        assert [one.topic for one in await pair.promote(Selection(["u"]), watch_ms=0)] == ["u"]
+
+
+@on_virtual_time
+async def test_the_check_waits_for_an_election(monkeypatch):
+    async with with_group() as pair:
+        await pair.copy()
+        asyncio.get_running_loop().call_later(1, break_topic(monkeypatch, "no leader").clear)
+        assert await keys(pair) == []
+
+
+@on_virtual_time
+async def test_a_recreated_topic_is_not_promoted_although_its_offsets_match(monkeypatch):
+    without_ids_and_epochs(monkeypatch)
+    async with with_group("u") as pair:
+        await pair.copy()
+        await fill_again(pair, *[b"other"] * 10)
+        with pytest.raises(Conflict, match=r"t: partition 0: the source has other messages"):
+            await pair.promote(watch_ms=0)
+        assert await pair.promote(Selection(["u"]), watch_ms=0)
 
 
 @on_virtual_time

@@ -10,15 +10,17 @@ import pytest
 from tests.integration.access.access_kit import commit, offsets
 from tests.unit.kafka.consumer_kit import Consumer
 from tests.unit.kafka.service_kit import batch
-from tests.unit.mirror.kit import ALL, Pair, a_pair
+from tests.unit.mirror.kit import ALL, Pair, a_pair, fill_again, without_ids_and_epochs
 
 from woodpecker.errors import Conflict
 from woodpecker.kafka.wire import groups_api
 from woodpecker.mirror.core.revert import GroupFacts, PartitionFacts, TopicFacts, plan_revert
 from woodpecker.mirror.core.rules import Comparison, Selection
 from woodpecker.mirror.revert import Revert, copied_topics
+from woodpecker.streaming.core import features
 from woodpecker.streaming.core.mirror.source import FORMER_SERVERS, FORMER_TOPIC_ID
 from woodpecker.streaming.requests import ChangeChannel
+from woodpecker.streaming.requests.mirror import CopiedRange
 from woodpecker.testing.virtual import on_virtual_time
 
 CHANGING = (groups_api.OffsetCommitRequest, groups_api.OffsetDeleteRequest)
@@ -127,6 +129,45 @@ async def test_after_a_write_only_the_groups_return_and_no_further_than_the_copy
             {"t": 12},
         ]
         assert await is_writable(pair)
+
+
+@on_virtual_time
+async def test_writes_to_both_clusters_are_a_finding_of_their_own():
+    async with moved() as pair:
+        await pair.here.produce("t", batch(b"new"))
+        await pair.there.produce("t", batch(b"late", b"late"))
+        await commit(pair.here, "g", "t", 11)
+        found = await revert(pair, "written:t")
+        assert "offsets 10 to 11 of partition 0" in found.pop("late-writes:t") and not found
+        assert await offsets(pair.there, "g") == {"t": 2}
+        assert await revert(pair, "written:t", "late-writes:t") == {}
+        assert await offsets(pair.there, "g") == {"t": 10}
+
+
+@pytest.mark.parametrize("state", ["ends in a gap", "promoted at level 5", "written"])
+@on_virtual_time
+async def test_a_source_with_other_messages_at_the_same_offsets_is_refused(monkeypatch, state):
+    without_ids_and_epochs(monkeypatch)
+    if state == "promoted at level 5":
+        monkeypatch.setattr(features, "LEVEL", features.MIRRORS)
+    async with a_pair() as pair:
+        await pair.there.produce("t", batch(b"same", b"copied"))
+        await pair.copy()
+        await commit(pair.here, "g", "t", 1)
+        (topic,) = await pair.mirrors.topics()
+        if state == "ends in a gap":
+            gap = CopiedRange(vcid=topic.vcid, expected_end=2, end=40)
+            await pair.mirrors.append([(topic, gap)])
+        else:
+            await pair.mirrors.promote(topic, [2])
+        if state == "written":
+            await pair.here.produce("t", batch(b"new"))
+        # Below level 6 the revert itself is refused, and here only its check matters.
+        monkeypatch.setattr(pair.mirrors, "revert", lambda *_, **__: asyncio.sleep(0))
+        await fill_again(pair, b"same", *[b"other"] * 39)
+        found = await revert(pair, "truncated:t")
+        assert "other messages than the copy (at offset 1 of partition 0)" in found["truncated:t"]
+        assert await offsets(pair.there, "g") == {}
 
 
 @on_virtual_time

@@ -9,6 +9,7 @@ import shlex
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import NamedTuple
@@ -19,6 +20,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.wire.acls_api import AclCreation
 from woodpecker.mirror.core.findings import Finding
 from woodpecker.streaming.core.access.acls import WILDCARD, Acl, Operation, Resource, address_of
+from woodpecker.streaming.core.access.permissions import check_effect
 
 # The codes of topics, groups and transactional ids. The other resources belong to the cluster.
 RESOURCES = {2: "topic", 3: "group", 5: "transactional id"}
@@ -124,6 +126,15 @@ def choose_acls(
     return choice.chosen
 
 
+def _how_to_add(acl: Acl) -> str:
+    """Name a command that stores this ACL. ``acl add`` takes some of Kafka's for typing errors."""
+    with suppress(InvalidRequest):
+        check_effect(acl)
+        if not acl.user.startswith(USER):
+            return f"run `woodpecker acl add {acl.arguments}`"
+    return "add it here with Kafka's `kafka-acls`"
+
+
 class _Choice:
     """Decides about one ACL after another. It must see all denials before the first grant."""
 
@@ -162,7 +173,7 @@ class _Choice:
         elif acl.resource is not Resource.TOPIC and _includes(self._moved_users, acl.user):
             # Denying a group or a transactional id stops a client as surely as denying its topic.
             problem = f"`{acl}` is not copied, because it could stop a user of a promoted topic"
-            remedy = f"if it should apply here, run `woodpecker acl add {acl.arguments}`"
+            remedy = f"if it should apply here, {_how_to_add(acl)}"
             self.leave_out(LeftOut(acl, problem, remedy))
         else:
             self.chosen.denials.append(acl)
@@ -181,8 +192,8 @@ class _Choice:
             if _limit_of(part, self._absent):
                 problem = f"`{part}` is not copied, because a DENY that may limit it is not copied"
                 remedy = (
-                    "remove that DENY from the source or, if it does not mean this user, run "
-                    f"`woodpecker acl add {part.arguments}`"
+                    "remove that DENY from the source or, if it does not mean this user, "
+                    + _how_to_add(part)
                 )
                 self.leave_out(LeftOut(part, problem, remedy))
             elif part not in self._present:

@@ -51,6 +51,7 @@ class TopicFacts:
 
     Attributes:
         refusal: Why it cannot be copied, apart from what its offsets show.
+        error: Why it cannot be checked at the moment, such as a partition without a leader.
         settings: Those that it has in the source, which promotion copies.
         partitions: Those that could be compared, from partition 0 on.
     """
@@ -60,6 +61,7 @@ class TopicFacts:
     partitions_here: int
     partitions_there: int
     refusal: str = ""
+    error: str = ""
     allows_gaps: bool = False
     settings: CopiedSettings = field(default_factory=lambda: CopiedSettings({}))
     partitions: Sequence[PartitionFacts] = ()

@@ -9,9 +9,10 @@ from woodpecker.errors import InvalidRequest
 
 # The copy itself is incomplete. Only `promote --force` passes over these.
 STOPPED, MISSING, BEHIND, NO_ACLS = "stopped", "missing", "behind", "no-acls"
+UNAVAILABLE = "unavailable"
 # A revert stops at these, because offsets may mean other messages there, or a log would refuse.
 NO_WAY_BACK = ("other-topic", "truncated", "partitions", "transaction")
-FINAL = (STOPPED, MISSING, BEHIND, NO_ACLS, *NO_WAY_BACK)
+FINAL = (STOPPED, MISSING, BEHIND, NO_ACLS, UNAVAILABLE, *NO_WAY_BACK)
 # These name a topic.
 RETENTION, OLD_MESSAGES, COMPACTION = "retention", "old-messages", "compaction"
 GAPS, SLOW_COPY, TRIMMED = "gaps", "slow-copy", "trimmed"

@@ -15,14 +15,13 @@ import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 
+from woodpecker.core.text import first_few
 from woodpecker.mirror.core import findings as kinds
 from woodpecker.mirror.core.facts import Facts, GroupFacts, Key, Stage, TopicFacts, first_problem
 from woodpecker.mirror.core.findings import Finding
 from woodpecker.mirror.core.rules import START_AGAIN, promotion_problem, slow_first_copy
 from woodpecker.streaming.core.channels.topic_attributes import POLICY, RETENTION, policy_words
 from woodpecker.streaming.core.channels.topic_policy import MIN_LAG, RETENTION_BYTES
-
-SHOWN_NAMES = 5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +88,7 @@ def copy_lacks(facts: Facts, topic: TopicFacts) -> str:
     if problem := first_problem(promotion_problem(one.offsets) for one in topic.partitions):
         return problem
     before = facts.earlier.topics.get(topic.name) if facts.earlier else None
-    if before and _ends(before) != _ends(topic):
+    if before and not before.error and _ends(before) != _ends(topic):
         return "it is still being written to in the source: stop its producers"
     # Promotion has copied the earlier settings, so the check of the limits would not hold.
     if before and facts.stage is Stage.FINAL and before.settings != topic.settings:
@@ -131,6 +130,10 @@ def _of_topic(
 
     if reason := topic.stop_reason:
         yield finding(kinds.STOPPED, f"{name}: {reason}", "see `woodpecker docs mirror-running`")
+        return
+    if topic.error:
+        problem = f"{name} cannot be checked, because {topic.error}"
+        yield finding(kinds.UNAVAILABLE, problem, "try again later, or leave it out with --exclude")
         return
     if facts.stage is Stage.PLAN:
         is_first = not any(one.offsets.copied for one in topic.partitions)
@@ -202,7 +205,7 @@ def _readers(left: Mapping[str, Mapping[Key, int]], keys: Collection[Key]) -> st
     """Name the groups that have messages left in these partitions, the slowest first."""
     totals = {name: sum(own.get(key, 0) for key in keys) for name, own in left.items() if own}
     slowest = sorted((name for name in totals if totals[name]), key=lambda name: -totals[name])
-    return _listed([f"group {name} has {totals[name]:,} left to read" for name in slowest])
+    return first_few([f"group {name} has {totals[name]:,} left to read" for name in slowest])
 
 
 def _ends(topic: TopicFacts) -> list[int]:
@@ -236,7 +239,7 @@ def _obstacles(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
     yield (
         kinds.SHARE_GROUP,
         group.shared,
-        f"is a share group, whose position in {_listed(group.shared & facts.topics.keys())} is not copied",
+        f"is a share group, whose position in {first_few(group.shared & facts.topics.keys())} is not copied",
         "let it finish in the source and delete it there, and start its consumers here before the producers",
     )
     yield kinds.PENDING, group.pending, "has offsets in an open transaction", "wait until it ends"
@@ -244,7 +247,7 @@ def _obstacles(facts: Facts, group: GroupFacts) -> Iterator[_Case]:
     yield (
         kinds.ACTIVE,
         read,
-        f"still reads {_listed(read)} from the source",
+        f"still reads {first_few(read)} from the source",
         "stop its consumers there, or let them commit the end of every partition",
     )
 
@@ -333,7 +336,7 @@ def _reset_advice(group: str, offsets: Mapping[Key, int]) -> str:
         f"`woodpecker group reset {shlex.quote(group)} {name}:{number} {offset}`"
         for (name, number), offset in offsets.items()
     ]
-    return f"run {_listed(commands)}"
+    return f"run {first_few(commands, shown=5)}"
 
 
 def _end_of(facts: Facts, key: Key) -> int:
@@ -351,7 +354,7 @@ def _names(keys: Iterable[Key]) -> set[str]:
 
 def _places(keys: Iterable[Key]) -> str:
     """Name these partitions."""
-    return _listed([f"{name}:{number}" for name, number in sorted(keys)])
+    return first_few([f"{name}:{number}" for name, number in sorted(keys)])
 
 
 # --- the rest ---
@@ -369,7 +372,7 @@ def _notes(facts: Facts) -> Iterator[str]:
         if facts.checked(group.there) and (others := facts.unmirrored_topics(group)):
             yield (
                 f"group {group.name} also has offsets in topics that are not mirrored: mirror "
-                f"{_listed(others)} before you move the consumers that read them"
+                f"{first_few(others)} before you move the consumers that read them"
             )
     for name in () if facts.stage is Stage.PLAN else quiet_readers(facts):
         count = _left_in_source(facts, facts.groups[name])
@@ -384,15 +387,8 @@ def _notes(facts: Facts) -> Iterator[str]:
         if not one.is_measured
     }:
         yield (
-            f"did not check the limits on size and age of {_listed(unmeasured)}, which may remove "
+            f"did not check the limits on size and age of {first_few(unmeasured)}, which may remove "
             "unread messages after a promotion: upgrade all members for that"
         )
     if not facts.lists_copies:
         yield "did not look for groups that the source has deleted: upgrade this service for that"
-
-
-def _listed(items: Collection[str]) -> str:
-    """Join the first few items. A set is sorted, and a list keeps its order."""
-    ordered = items if isinstance(items, list) else sorted(items)
-    more = f" and {len(ordered) - SHOWN_NAMES} more" if len(ordered) > SHOWN_NAMES else ""
-    return ", ".join(ordered[:SHOWN_NAMES]) + more

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from woodpecker.core.text import first_few
 from woodpecker.mirror.core.facts import Key
 from woodpecker.mirror.core.findings import FINAL
 from woodpecker.mirror.core.readiness import Judged, Verdict
@@ -16,17 +17,21 @@ from woodpecker.mirror.core.rules import START_AGAIN, Comparison, copy_problem
 
 # What is done to a topic or a group. One that stays is left as it is.
 REVERT, RETURN, DISCARD, STAY = "revert", "return", "discard", "stay"
-SHOWN_PARTITIONS = 3
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PartitionFacts:
-    """A partition's offsets here, and its ``source``, whose ``copied`` is the end of the copy."""
+    """A partition's offsets here, and its ``source``, whose ``copied`` is the end of the copy.
+
+    Attributes:
+        differs_at: A copied offset at which the source was found to have another message.
+    """
 
     start: int
     end: int
     is_mirrored: bool
     source: Comparison
+    differs_at: int | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -166,8 +171,15 @@ def _topic_findings(topic: TopicFacts) -> Iterator[Judged]:
         for at, one in enumerate(topic.partitions)
         if copy_problem(replace(one.source, start=0))
     ]:
-        text = f"the source has lost copied messages ({_listed(lost)})"
+        text = f"the source has lost copied messages ({first_few(lost)})"
         yield finding("truncated", text, no_way_back)
+    elif other := [
+        f"at offset {one.differs_at} of partition {at}"
+        for at, one in enumerate(topic.partitions)
+        if one.differs_at is not None
+    ]:
+        text = f"the source has other messages than the copy ({first_few(other)})"
+        yield finding("truncated", f"{text}, so it was truncated or recreated", no_way_back)
     if len(topic.partitions) < topic.count:
         text = f"it has {topic.count} partitions here and {len(topic.partitions)} in the source"
         yield finding("partitions", text, "add the others to the source too")
@@ -213,18 +225,13 @@ def _of_promoted(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
 
 
 def _where(topic: TopicFacts, offsets_of: Callable[[PartitionFacts], range]) -> str:
-    return _listed(
+    return first_few(
         [
             f"offsets {offsets[0]} to {offsets[-1]} of partition {at}"
             for at, one in enumerate(topic.partitions)
             if (offsets := offsets_of(one))
         ]
     )
-
-
-def _listed(texts: Sequence[str]) -> str:
-    more = len(texts) - SHOWN_PARTITIONS
-    return ", ".join(texts[:SHOWN_PARTITIONS]) + (f" and {more} more" if more > 0 else "")
 
 
 # --- groups ---
@@ -248,7 +255,7 @@ def _plan_group(
             unread.append(_offsets_of(offsets[-1], lost))
     action, found = _group_action(group, differing, may_write=may_write)
     if unread and action != STAY:
-        text = f"the source has deleted messages that it has yet to read ({_listed(unread)})"
+        text = f"the source has deleted messages that it has yet to read ({first_few(unread)})"
         found.append(
             ("group-unread", text, "let it read them here first, or allow this to skip them")
         )
@@ -299,7 +306,7 @@ def _effect(differing: Sequence[GroupOffset]) -> str:
             effects["repeat"].append(_offsets_of(one, range(one.source, one.wanted)))
         else:
             effects["skip"].append(_offsets_of(one, range(one.wanted, one.source)))
-    parts = [f"{verb} {_listed(texts)}" for verb, texts in effects.items() if texts]
+    parts = [f"{verb} {first_few(texts)}" for verb, texts in effects.items() if texts]
     return f"where it would {', and '.join(parts)}"
 
 

@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
+from woodpecker.core.text import first_few
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_pool
 from woodpecker.server.console.answers import Mirror, Need
@@ -93,19 +94,19 @@ def mirror_needs(mirrors: Mapping[str, Mirror], now_ms: int) -> list[Need]:
         text = f"The mirror of {name} has stopped: {mirrors[name].stop_reason}."
         needs.append(_need(PROBLEM, text, [name]))
     if others := stopped[SHOWN:]:
-        needs.append(_need(PROBLEM, f"The mirror of {_listed(others)} has stopped too.", others))
+        needs.append(_need(PROBLEM, f"The mirror of {first_few(others)} has stopped too.", others))
     if late := having(LATE):
         oldest_ms = min(mirrors[name].complete_at_ms or 0 for name in late)
         since = f"was last complete {span_text((now_ms - oldest_ms) // 60_000)} ago"
         text = (
-            f"The mirror of {_listed(late)} {since if oldest_ms else 'is not complete'}. "
+            f"The mirror of {first_few(late)} {since if oldest_ms else 'is not complete'}. "
             "Check that `woodpecker mirror run` is running and keeps up."
         )
         needs.append(_need(PROBLEM, text, late))
     if early := having(COPYING, CHECKING):
-        needs.append(_need(NOTICE, f"The mirror of {_listed(early)} is not complete yet.", early))
+        needs.append(_need(NOTICE, f"The mirror of {first_few(early)} is not complete yet.", early))
     if unknown := having(UNKNOWN):
-        text = f"The state of the mirror of {_listed(unknown)} could not be read in time."
+        text = f"The state of the mirror of {first_few(unknown)} could not be read in time."
         needs.append(_need(NOTICE, text, unknown))
     return needs
 
@@ -113,8 +114,3 @@ def mirror_needs(mirrors: Mapping[str, Mirror], now_ms: int) -> list[Need]:
 def _need(level: str, text: str, names: Sequence[str]) -> Need:
     words = ["woodpecker", "mirror", "status", *(names if len(names) <= SHOWN else ())]
     return Need(level=level, text=text, command=shlex.join(words))
-
-
-def _listed(names: Sequence[str]) -> str:
-    more = f" and {len(names) - SHOWN:,} more" if len(names) > SHOWN else ""
-    return ", ".join(names[:SHOWN]) + more
