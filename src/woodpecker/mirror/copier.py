@@ -408,6 +408,8 @@ class Copier:
         # [C284] Offsets alone cannot tell a source that is back from one that was filled again.
         # Any stop counts, because its stored reason may have replaced one of these.
         may_differ = name in self._stops.reasons or self._stops.mentions(name, TRUNCATED, DELETED)
+        # An old source without topic ids can be filled again while no copier is there to stop.
+        may_differ |= position.topic_id.endswith("/")
         if not problem and may_differ and await has_diverged(self._link, found):
             problem = truncation_problem(found.offsets.copied)
         if problem:

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.backup.kit import back_up, restored
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 from tests.unit.kafka.txn_kit import a_cluster
-from tests.unit.mirror.kit import Pair, a_pair, messages_of
+from tests.unit.mirror.kit import Pair, a_pair, fill_again, messages_of, without_ids_and_epochs
 
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.errors import Conflict, Unavailable
@@ -142,3 +142,18 @@ async def test_a_leader_that_moves_between_brokers_is_followed_and_is_no_truncat
         await source.move("p1", "n3")
         assert [one.ends for one in await pair.promote()] == [[4], [0]]
         assert not any("stopped" in one for one in pair.warnings)
+
+
+@on_virtual_time
+async def test_an_old_source_that_was_filled_again_is_not_appended_to_the_copy(monkeypatch):
+    without_ids_and_epochs(monkeypatch)
+    async with a_pair() as pair:
+        await pair.there.create("t")
+        await pair.there.produce("t", batch(b"a", b"b"))
+        await pair.copy()
+        await pair.there.produce("t", batch(b"c"))
+        await pair.copy()
+        await fill_again(pair, b"x", b"y", b"z")
+        await pair.there.produce("t", batch(b"more"))
+        with pytest.raises(Conflict, match="has lost messages below offset 3"):
+            await pair.copy()
