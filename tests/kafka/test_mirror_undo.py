@@ -121,6 +121,8 @@ def go_back_before(move):
     refused = move.cli("mirror", "revert", LIVE)
     assert refused.exit_code == 6
     assert "repeat offsets 2 to 5 of orders:0" in refused.stdout
+    kept = move.cli("mirror", "revert", LIVE, "--return-offsets", "--keep-offsets=new", "--dry-run")
+    assert "group new would keep the offsets that it has in the source" in kept.stdout
     with consumer_of(move.kafka, "halfway") as consumer:
         consumer.subscribe([LIVE])
         until(lambda: consumer.poll(0.1) is not None)

@@ -7,7 +7,7 @@ leaves a state from which a new check finds the remaining ones.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TypeVar
@@ -39,7 +39,7 @@ from woodpecker.mirror.source import (
     SourcePartition,
     SourceTopic,
 )
-from woodpecker.mirror.source_groups import PENDING, find_group, stable_offsets
+from woodpecker.mirror.source_groups import PENDING, find_group, stable_offsets, subscribed_topics
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.channels.topic_attributes import settings_of
@@ -85,8 +85,14 @@ class Revert:
         self._offsets: dict[str, dict[Key, Committed]] = {}
         self._notes: list[str] = []
 
-    async def check(self, allowed: Container[str], *, may_write: bool) -> Plan:
-        """Return what would be done. This changes nothing in either cluster."""
+    async def check(
+        self, allowed: Container[str], *, may_write: bool, kept: Collection[str] = ()
+    ) -> Plan:
+        """Return what would be done. This changes nothing in either cluster.
+
+        Args:
+            kept: The groups that keep the offsets that they have in the source.
+        """
 
         async def attempt() -> Plan:
             self._to_revert, self._partitions, self._offsets, self._notes = {}, {}, {}, []
@@ -97,8 +103,10 @@ class Revert:
                 list(self._topics.values()),
                 AT_ONCE,
             )
-            plan = plan_revert(topics, await self._group_facts(), allowed, may_write=may_write)
-            return replace(plan, verdict=replace(plan.verdict, notes=sorted(self._notes)))
+            groups = await self._group_facts()
+            plan = plan_revert(topics, groups, allowed, may_write=may_write, kept=kept)
+            notes = [*sorted(self._notes), *plan.verdict.notes]
+            return replace(plan, verdict=replace(plan.verdict, notes=notes))
 
         return await self._link.patiently(attempt)
 
@@ -152,6 +160,10 @@ class Revert:
             AT_ONCE,
         )
         facts = replace(facts, partitions=partitions)
+        settings = CopiedSettings(settings_of(here.attributes, here.retention_age_s))
+        theirs = await link.source.settings(here.name)
+        only_here = settings.tombstones_kept_ms is not None and theirs.tombstones_kept_ms is None
+        facts = replace(facts, is_compacted_only_here=only_here)
         if source_of(here.attributes) and all(one.is_mirrored for one in facts.partitions):
             return replace(facts, is_mirror=True)
         if facts.is_written or len(compared) < here.partitions:
@@ -164,7 +176,9 @@ class Revert:
             await link.mirrors.revert(here, source, dry_run=True)
         except Conflict as error:
             facts = replace(facts, refusal=str(error))
-        return await self._with_settings(facts, here)
+        if changed := changes(settings.values, theirs.values):
+            self._notes.append(f"the mirror will overwrite {', '.join(changed)} of {here.name}")
+        return facts
 
     async def _partition_facts(self, found: Compared, ours: SourcePartition) -> PartitionFacts:
         state, source = found.state, found.offsets
@@ -181,14 +195,6 @@ class Revert:
             ),
         )
 
-    async def _with_settings(self, facts: TopicFacts, here: Channel) -> TopicFacts:
-        ours = CopiedSettings(settings_of(here.attributes, here.retention_age_s))
-        theirs = await self._link.source.settings(here.name)
-        if changed := changes(ours.values, theirs.values):
-            self._notes.append(f"the mirror will overwrite {', '.join(changed)} of {here.name}")
-        only_here = ours.tombstones_kept_ms is not None and theirs.tombstones_kept_ms is None
-        return replace(facts, is_compacted_only_here=only_here)
-
     async def _group_facts(self) -> list[GroupFacts]:
         there = {one.name: one for one in await self._link.source.groups()}
 
@@ -198,34 +204,43 @@ class Revert:
                 return None
             try:
                 offsets = await self._committed_here(group)
-                is_pending = await self._has_pending(self._here, group)
+                pending = await self._pending(self._here, group)
             except GroupDenied:
                 self._notes.append(f"group {group.name} stays, because this user may not see it")
                 return None
-            if not (offsets or is_pending):
+            if not (offsets or pending):
                 return None
             self._offsets[group.name] = offsets
-            is_active = is_pending or await self._here.has_members(group)
-            return await self._compare_group(group.name, there.get(group.name), is_active=is_active)
+            active = pending | await self._read_here(group)
+            return await self._compare_group(group.name, there.get(group.name), active)
 
         return list(filter(None, await in_pool(facts_of, await self._here.groups(), AT_ONCE)))
 
+    async def _read_here(self, group: SourceGroup) -> frozenset[str]:
+        """Return those of the topics that a group's members may read. Services can share its id."""
+        if not await self._here.has_members(group):
+            return frozenset()
+        subscribed = await subscribed_topics(self._here, group)
+        if subscribed is None:
+            return frozenset(name for name, _ in self._offsets[group.name])
+        return subscribed.intersection(self._topics)
+
     async def _compare_group(
-        self, name: str, there: SourceGroup | None, *, is_active: bool
+        self, name: str, there: SourceGroup | None, active: frozenset[str]
     ) -> GroupFacts | None:
         """Return None for a group that has not used these topics here."""
         source, offsets = self._link.source, self._offsets[name]
         state = await self._link.mirrors.group(name, [self._partitions[key] for key in offsets])
         own = {key for key in offsets if self._partitions[key].vcid in state.own}
-        if not (own or is_active):
+        if not (own or active):
             return None
-        if not (state.is_followed or is_active):
-            self._notes.append(f"group {name} is copied again only after you delete it here")
+        if not (state.is_followed or active):
+            self._notes.append(f"group {name} may not be copied again below feature level 6")
         committed, is_active_there = {}, False
         if there is not None:
             committed = await source.committed(there)
-            is_active_there = await source.has_members(there) or await self._has_pending(
-                source, there
+            is_active_there = await source.has_members(there) or bool(
+                await self._pending(source, there)
             )
         return GroupFacts(
             name=name,
@@ -236,7 +251,8 @@ class Revert:
                 if key in own or key not in committed
             },
             there={key: one.offset for key, one in committed.items()},
-            is_active_here=is_active,
+            copies=frozenset(offsets.keys() - own - committed.keys()),
+            active_here=active,
             is_active_there=is_active_there,
         )
 
@@ -244,8 +260,9 @@ class Revert:
         committed = await self._here.committed(group)
         return {key: one for key, one in committed.items() if key in self._partitions}
 
-    async def _has_pending(self, cluster: Source, group: SourceGroup) -> bool:
-        return PENDING in (await stable_offsets(cluster, group, self._partitions)).values()
+    async def _pending(self, cluster: Source, group: SourceGroup) -> frozenset[str]:
+        found = await stable_offsets(cluster, group, self._partitions)
+        return frozenset(name for (name, _), offset in found.items() if offset == PENDING)
 
     # --- changing ---
 

@@ -160,7 +160,9 @@ def _group_status(facts: Facts, group: GroupFacts, servers: str) -> GroupStatus 
     # A group that has moved keeps the copies that the source has deleted [C271].
     followed = (there.keys() if group.has_moved else there.keys() | here.keys()) - group.own
     is_equal = all(here.get(key) == there.get(key) for key in followed)
-    state = BEHIND if not is_equal else MOVED if group.has_moved else CAUGHT_UP
+    # ``has_moved`` also counts other topics, and outlasts a revert.
+    has_left = bool(group.own) or not group.is_followed
+    state = BEHIND if not is_equal else MOVED if has_left else CAUGHT_UP
     lag = sum(abs(there.get(key, 0) - here.get(key, 0)) for key in followed)
     return GroupStatus(
         group=group.name,

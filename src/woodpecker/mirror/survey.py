@@ -123,6 +123,7 @@ async def survey(link: Link, scope: Scope, stage: Stage, earlier: Facts | None =
         groups, lists_copies = await read_groups(link, counts, topics.channels)
         of_acls = await _acl_findings(scope.acls, list(counts), stage) if scope.acls else []
         await _compare_each(link, scope, topics.located, groups.values())
+        await in_pool(lambda one: _add_removed_bytes(link, one), usable, AT_ONCE)
         if stage is Stage.PLAN:
             usable = [one for one in usable if not (one.facts.error or one.facts.refusal)]
             await in_pool(lambda one: _look_ahead(link, one), usable, AT_ONCE)
@@ -299,6 +300,21 @@ async def _read_tails(
                 picked.end,
             )
     return found
+
+
+async def _add_removed_bytes(link: Link, topic: Located) -> None:
+    """Estimate how much larger a trimmed copy will be once it is copied again."""
+    if topic.facts.error or int(topic.facts.settings.values.get(RETENTION_BYTES, -1)) < 0:
+        return
+    partitions = []
+    for there, one in zip(topic.channels, topic.facts.partitions, strict=False):
+        start, removed = one.offsets.start, 0
+        if start < one.kept_from <= one.offsets.end:
+            # Only a remedy depends on this, so a failure must not hold up the check.
+            with suppress(InvalidRequest, Corrupt, Unavailable):
+                removed = await _estimate(link, there, start, one.kept_from, SAMPLE_BYTES)
+        partitions.append(replace(one, removed_bytes=removed))
+    topic.facts = replace(topic.facts, partitions=partitions)
 
 
 async def _look_ahead(link: Link, topic: Located) -> None:

@@ -200,11 +200,11 @@ async def test_what_has_changed_since_the_promotion_is_found():
     async with moved() as pair:
         await pair.here.alter("t", {"cleanup.policy": "compact,delete"})
         await (await pair.target.context.partitions.open("t", 0)).delete_records(3)
-        assert list(await revert(pair)) == ["trimmed:t", "compacted:t"]
+        assert list(await revert(pair)) == ["trimmed:t", "compacted:t", "group-skips:g"]
         await pair.target.context.topics.grow("t", 2)
         assert "partitions:t" in await revert(pair, "partitions:t")
         await pair.source.context.topics.grow("t", 2)
-        assert await revert(pair, "trimmed:t", "compacted:t") == {}
+        assert await revert(pair, "trimmed:t", "compacted:t", "group-skips:g") == {}
         await pair.there.produce("t", batch(b"added"), 1)
         await pair.copy()
         with pytest.raises(Conflict, match="lacks old messages"):

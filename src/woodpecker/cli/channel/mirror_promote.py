@@ -16,6 +16,13 @@ from woodpecker.mirror.status import mirrored_topics
 from woodpecker.streaming.client.cluster.admin import AdminClient
 from woodpecker.streaming.requests import Channel
 
+# Nothing records a revert of groups alone, so every forced promotion says this.
+NO_OFFSETS = (
+    "--force copies no offsets, so a group that `mirror revert` has returned lacks them here unless "
+    "`mirror run` has run since: check with `woodpecker group describe` before you start it, and "
+    "set them with `woodpecker group reset`"
+)
+
 
 def promote_topics(options: CheckOptions, *, force: bool) -> None:
     """Promote the selected topics, and print the findings whether or not they allow it."""
@@ -53,6 +60,7 @@ async def _promote(
             f"no mirrored topic matches {unmatched[0]!r}: see `woodpecker mirror status`"
         )
     if force:
+        on_verdict(Verdict(notes=[NO_OFFSETS] if topics else []))
         return earlier + await promotion.force(admin.mirrors, topics)
     promoted = await _promote_checked(admin, options, found, on_verdict) if found else []
     if earlier:

@@ -50,6 +50,14 @@ ReturnOffsets = Annotated[
         "--return-offsets", help="Commit the offsets of groups that have moved in the source."
     ),
 ]
+KeepOffsets = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--keep-offsets",
+        metavar="GROUP",
+        help="Let this group keep the offsets that it has in the source. Can be repeated.",
+    ),
+]
 
 
 def revert(
@@ -57,6 +65,7 @@ def revert(
     patterns: Annotated[list[str], typer.Argument(metavar="TOPIC...", help=PATTERNS)],
     exclude: Excluded = None,
     return_offsets: ReturnOffsets = False,
+    keep_offsets: KeepOffsets = None,
     allow: Allowed = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what it would do.")] = False,
     source: SourceOption = None,
@@ -85,7 +94,7 @@ def revert(
         async with AsyncExitStack() as stack:
             link = await stack.enter_async_context(open_link(admin.mirrors, *way))
             reverting = Revert(link, await _open_here(stack, session, kafka, link.runtime), topics)
-            plan = await reverting.check(allowed, may_write=return_offsets)
+            plan = await reverting.check(allowed, may_write=return_offsets, kept=keep_offsets or ())
             if not (dry_run or plan.verdict.blocking):
                 await reverting.carry_out(plan)
             return plan
@@ -131,6 +140,7 @@ async def _open_here(
 
 def _print(session: Session, plan: Plan, allowed: frozenset[str], *, is_done: bool) -> None:
     from woodpecker.cli.channel.mirror_check import as_json, joined, print_verdict
+    from woodpecker.mirror.core.revert import RETURN
 
     verdict = joined([plan.verdict], allowed)
     if session.is_json:
@@ -138,7 +148,10 @@ def _print(session: Session, plan: Plan, allowed: frozenset[str], *, is_done: bo
         print_json(steps | as_json(verdict))
         return
     rows = [
-        (step.group, f"{one.topic}:{one.partition}", one.here, one.source, one.wanted)
+        (
+            *(step.group, f"{one.topic}:{one.partition}", one.here, one.source),
+            one.wanted if step.action == RETURN else None,
+        )
         for step in plan.groups
         for one in step.offsets
     ]

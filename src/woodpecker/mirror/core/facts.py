@@ -33,6 +33,7 @@ class PartitionFacts:
         oldest_ms: No message of its copy arrived before this time. It is 0 without messages.
         is_measured: False if its leader is of a release that reports neither of those two.
         kept_from: The start of a copy whose promotion was reverted, and 0 for any other.
+        removed_bytes: An estimate of what the source has below ``kept_from``.
     """
 
     offsets: Comparison
@@ -41,6 +42,7 @@ class PartitionFacts:
     oldest_ms: int = 0
     is_measured: bool = True
     kept_from: int = 0
+    removed_bytes: int = 0
     copied_ms: int = 0
     complete_ms: int = 0
 

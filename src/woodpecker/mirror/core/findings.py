@@ -30,6 +30,7 @@ OF_PROMOTION = (
 OF_REVERT = (
     *("unverified", "written", "late-writes", GAPS, "expired", TRIMMED, "compacted"),
     *("group-active-here", ACTIVE, "group-offsets", "group-ahead", "group-unread"),
+    "group-skips",
 )
 OF_DRY_RUN = (GAPS, SLOW_COPY, *OF_PROMOTION)
 # A dry run only warns of these, because they are estimates or end when the applications stop.

@@ -22,6 +22,10 @@ from woodpecker.mirror.core.findings import Finding
 from woodpecker.mirror.core.rules import START_AGAIN, promotion_problem, slow_first_copy
 from woodpecker.streaming.core.channels.topic_attributes import POLICY, RETENTION, policy_words
 from woodpecker.streaming.core.channels.topic_policy import MIN_LAG, RETENTION_BYTES
+from woodpecker.streaming.core.mirror.health import last_complete_ms
+
+# A running copier renews the time at which a topic was complete about once a minute.
+STALE_MS = 120_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,7 +149,9 @@ def _of_topic(
         yield finding(kinds.MISSING, f"{name} exists only in the source", remedy)
     elif lacking := copy_lacks(facts, topic):
         problem, _, remedy = lacking.rpartition(": ")
-        yield finding(kinds.BEHIND, f"{name}: {problem}", remedy)
+        yield finding(
+            kinds.BEHIND, f"{name}: {problem}", remedy + _copier_hint(topic, facts.now_ms)
+        )
     if any(one.kept_from > one.offsets.start for one in topic.partitions):
         problem = "it lacks old messages of the source, which were removed while it was promoted"
         yield finding(kinds.TRIMMED, f"{name}: {problem}", START_AGAIN)
@@ -167,8 +173,36 @@ def _of_topic(
                 kinds.COMPACTION,
                 f"{name}: compaction here may remove values and tombstones that the source still "
                 f"has, and {readers}",
-                "let those groups reach the end in the source, or delete them there",
+                _compaction_remedy(
+                    [facts.groups[one] for one in waiting if not old.isdisjoint(waiting[one])]
+                ),
             )
+
+
+def _copier_hint(topic: TopicFacts, now_ms: int) -> str:
+    complete_ms = last_complete_ms(one.complete_ms for one in topic.partitions)
+    if now_ms - complete_ms <= STALE_MS:
+        return ""
+    age_s = (now_ms - complete_ms) // 1000
+    when = f"was last complete {age_s:,} s ago" if complete_ms else "has not been complete yet"
+    return f"; it {when}, so check that `mirror run` is running"
+
+
+def _compaction_remedy(readers: Sequence[GroupFacts]) -> str:
+    """A group that was used here may read this topic from either cluster, and keeps its copies."""
+    staying = [one.name for one in readers if not one.has_moved]
+    moved = [one.name for one in readers if one.has_moved]
+    parts = (
+        [f"let {first_few(staying)} reach the end in the source, or delete such a group there"]
+        if staying
+        else []
+    )
+    if moved:
+        parts.append(
+            f"let {first_few(moved)} commit in it here if the topic's consumers have moved, and "
+            "otherwise reach the end in the source"
+        )
+    return "; ".join(parts)
 
 
 def _over_limits(topic: TopicFacts, now_ms: int) -> tuple[set[int], str, str]:
@@ -180,15 +214,16 @@ def _over_limits(topic: TopicFacts, now_ms: int) -> tuple[set[int], str, str]:
     numbers, limits, raised = set[int](), [], []
     if policy_words(values.get(POLICY, "")) == {"compact"}:
         return numbers, "", ""
-    for setting, amounts in (
-        (RETENTION_BYTES, [one.size_bytes for one in partitions]),
-        (RETENTION, [one.oldest_ms and now_ms - one.oldest_ms for one in partitions]),
-    ):
+    sizes = [one.size_bytes for one in partitions]
+    ages = [one.oldest_ms and now_ms - one.oldest_ms for one in partitions]
+    # The remedy of a trimmed copy is to copy it again, and the new limit must hold that too.
+    whole = [one.size_bytes + one.removed_bytes for one in partitions]
+    for setting, amounts, needed in ((RETENTION_BYTES, sizes, whole), (RETENTION, ages, ages)):
         limit = int(values.get(setting, -1))
         if over := {at for at, amount in enumerate(amounts) if 0 <= limit < amount}:
             numbers |= over
             limits.append(f"{setting}={limit}")
-            raised.append(f"{setting} well above {max(amounts)}")
+            raised.append(f"{setting} well above {max(needed)}")
     return numbers, " and ".join(limits), " and ".join(raised)
 
 
@@ -374,11 +409,11 @@ def _notes(facts: Facts) -> Iterator[str]:
                 f"group {group.name} also has offsets in topics that are not mirrored: mirror "
                 f"{first_few(others)} before you move the consumers that read them"
             )
-    for name in () if facts.stage is Stage.PLAN else quiet_readers(facts):
-        count = _left_in_source(facts, facts.groups[name])
+    if facts.stage is not Stage.PLAN and (quiet := quiet_readers(facts)):
+        counts = (f"{name} ({_left_in_source(facts, facts.groups[name]):,})" for name in quiet)
         yield (
-            f"group {name} has {count:,} left to read and no member in the source: make sure that "
-            "no consumer that assigns partitions itself still reads there"
+            "make sure that no consumer that assigns partitions itself still reads for a group with "
+            f"messages left to read and no member in the source: {', '.join(counts)}"
         )
     if unmeasured := {
         name

@@ -6,7 +6,8 @@ here, and the topics are complete mirrors again.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+import shlex
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from woodpecker.core.text import first_few
@@ -63,12 +64,18 @@ class TopicFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GroupFacts:
-    """A group that has committed its own offsets here, and what it has in the source."""
+    """A group that has committed its own offsets here, and what it has in the source.
+
+    Attributes:
+        copies: Where its offset here is a copy of one that the source no longer has.
+        active_here: The topics in which it may have consumers or an open transaction here.
+    """
 
     name: str
     here: Mapping[Key, int]
     there: Mapping[Key, int] = field(default_factory=dict)
-    is_active_here: bool = False
+    copies: frozenset[Key] = frozenset()
+    active_here: frozenset[str] = frozenset()
     is_active_there: bool = False
 
 
@@ -124,15 +131,28 @@ def plan_revert(
     allowed: Container[str],
     *,
     may_write: bool,
+    kept: Collection[str] = (),
 ) -> Plan:
-    """Return what to do, given the keys of the allowed findings."""
+    """Return what to do, given the keys of allowed findings and the groups of ``--keep-offsets``."""
     partitions = {(one.name, at): own for one in topics for at, own in enumerate(one.partitions)}
     found = [finding for one in topics for finding in _topic_findings(one)]
-    group_steps = []
+    removed = {
+        (one.name, at): _removed_here(one, own)
+        for one in topics
+        for at, own in enumerate(one.partitions)
+    }
+    group_steps, notes = [], []
     for group in groups:
-        step, own = _plan_group(group, partitions, may_write=may_write)
+        is_kept = group.name in kept
+        step, own = _plan_group(group, partitions, removed, may_write=may_write, is_kept=is_kept)
         group_steps.append(step)
         found += own
+        if is_kept and step.action == DISCARD and (differing := _differing(step.offsets)):
+            notes.append(f"group {group.name} keeps the source's offsets, {_effect(differing)}")
+    notes += [
+        f"--keep-offsets {name} matches no group that has moved in these topics"
+        for name in sorted(set(kept) - {one.name for one in groups})
+    ]
     found = [replace(one, is_allowed=one.key in allowed and one.kind not in FINAL) for one in found]
     return Plan(
         topics=[
@@ -144,7 +164,7 @@ def plan_revert(
             for one in topics
         ],
         groups=group_steps,
-        verdict=Verdict(found),
+        verdict=Verdict(found, notes),
     )
 
 
@@ -224,6 +244,12 @@ def _of_promoted(topic: TopicFacts) -> Iterator[tuple[str, str, str]]:
         yield "compacted", "it is compacted only here, so the mirror may lack messages", afterwards
 
 
+def _removed_here(topic: TopicFacts, partition: PartitionFacts) -> range:
+    """Return the offsets at which the source may have messages that are gone here."""
+    source = partition.source
+    return range(source.start, source.copied if topic.is_compacted_only_here else partition.start)
+
+
 def _where(topic: TopicFacts, offsets_of: Callable[[PartitionFacts], range]) -> str:
     return first_few(
         [
@@ -238,10 +264,15 @@ def _where(topic: TopicFacts, offsets_of: Callable[[PartitionFacts], range]) -> 
 
 
 def _plan_group(
-    group: GroupFacts, partitions: Mapping[Key, PartitionFacts], *, may_write: bool
+    group: GroupFacts,
+    partitions: Mapping[Key, PartitionFacts],
+    removed: Mapping[Key, range],
+    *,
+    may_write: bool,
+    is_kept: bool,
 ) -> tuple[GroupStep, list[Judged]]:
     """Return the step that applies if the group's findings are allowed, and those findings."""
-    offsets, differing, unread = [], [], []
+    offsets, skipped, unread = [], [], []
     for key in sorted(group.here.keys() & partitions.keys()):
         here, there, partition = group.here[key], group.there.get(key), partitions[key]
         start, copied = partition.source.start, partition.source.copied
@@ -249,11 +280,16 @@ def _plan_group(
         offsets.append(
             GroupOffset(topic=key[0], partition=key[1], here=here, source=there, wanted=wanted)
         )
-        if there not in (wanted, min(here, wanted)):
-            differing.append(offsets[-1])
+        # Offsets do not show whether it read these messages before they were removed [C288].
+        passed = range(max(there or 0, removed[key].start), min(wanted, removed[key].stop))
+        if passed and key not in group.copies:
+            skipped.append(_offsets_of(offsets[-1], passed))
         if lost := range(max(here, partition.start), min(start, copied)):
             unread.append(_offsets_of(offsets[-1], lost))
-    action, found = _group_action(group, differing, may_write=may_write)
+    action, found = _group_action(group, _differing(offsets), may_write=may_write, is_kept=is_kept)
+    if skipped and action == RETURN:
+        text = f"it would skip messages in the source that it may have missed, because they were removed or compacted here ({first_few(skipped)})"
+        found.append(("group-skips", text, _keep_advice(group)))
     if unread and action != STAY:
         text = f"the source has deleted messages that it has yet to read ({first_few(unread)})"
         found.append(
@@ -271,15 +307,25 @@ def _plan_group(
     ]
 
 
+def _differing(offsets: Sequence[GroupOffset]) -> list[GroupOffset]:
+    return [one for one in offsets if one.source not in (one.wanted, min(one.here, one.wanted))]
+
+
+def _keep_advice(group: GroupFacts) -> str:
+    return f"add --keep-offsets {shlex.quote(group.name)} to keep the source's offsets"
+
+
 def _group_action(
-    group: GroupFacts, differing: Sequence[GroupOffset], *, may_write: bool
+    group: GroupFacts, differing: Sequence[GroupOffset], *, may_write: bool, is_kept: bool
 ) -> tuple[str, list[tuple[str, str, str]]]:
     keep = "allow this to keep the source's offsets"
-    if group.is_active_here:
-        text = "it has consumers or an open transaction here"
+    if group.active_here:
+        text = f"it has consumers or an open transaction here in {first_few(sorted(group.active_here))}"
         return STAY, [
             ("group-active-here", text, "stop them, or allow this to leave the group here")
         ]
+    if is_kept:
+        return DISCARD, []
     if differing and group.is_active_there:
         text = f"it has consumers or an open transaction in the source, {_effect(differing)}"
         return DISCARD, [("group-active", text, f"stop them, or {keep}")]
@@ -289,7 +335,7 @@ def _group_action(
             ("group-offsets", text, f"add --return-offsets, or {keep}")
         ] if differing else []
     if ahead := [one for one in differing if (one.source or 0) > one.wanted]:
-        remedy = "allow this to move it back, or delete the group here to keep the source's offsets"
+        remedy = f"{_keep_advice(group)}, or allow this to move it back"
         return RETURN, [
             ("group-ahead", f"it is further ahead in the source, {_effect(ahead)}", remedy)
         ]
