@@ -404,8 +404,13 @@ class StreamTransportSuite:
         self, endpoint: Endpoint, service: Service
     ) -> None:
         service.wait = asyncio.Event()
-        call = endpoint.call(requests.AddPchannels(count=1), timeout_ms=200)
-        assert (await refused(call)).refusal.kind is ErrorCode.UNKNOWN
+        # On a busy machine, the shorter time can run out before the request has arrived.
+        for timeout_ms in (200, 5_000):
+            call = endpoint.call(requests.AddPchannels(count=1), timeout_ms=timeout_ms)
+            refusal = (await refused(call)).refusal
+            if service.asked:
+                break
+        assert refusal.kind is ErrorCode.UNKNOWN
         service.wait.set()
         await service.until(lambda: service.done)
 
