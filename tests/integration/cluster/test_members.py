@@ -67,6 +67,7 @@ async def cluster(tmp_path):
 
 
 @pytest.mark.timeout(300)
+@pytest.mark.slow
 async def test_three_started_at_once_share_the_work_and_survive_a_kill(cluster) -> None:
     await cluster.start()
     names = ["member-1", "member-2", "member-3"]
@@ -111,6 +112,7 @@ async def test_three_started_at_once_share_the_work_and_survive_a_kill(cluster) 
     assert "Traceback" not in victim.log_file.read_text()
 
 
+@pytest.mark.slow
 async def test_what_does_not_belong_ends_and_the_cluster_does_not_notice(cluster) -> None:
     first, second = cluster.members[:2]
     await first.start()
@@ -144,6 +146,7 @@ async def refusal_of_a_stranger(address: str) -> str:
             return str(error)
 
 
+@pytest.mark.slow
 async def test_a_copied_store_is_another_cluster(cluster) -> None:
     """Its records name the original's processes: they are left alone."""
     first = cluster.members[0]

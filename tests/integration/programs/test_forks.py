@@ -224,6 +224,7 @@ def run(program: str, *args: str) -> str:
 
 @pytest.mark.skipif(find_etcd() is None, reason=HOW_TO_GET_ETCD)
 @pytest.mark.skipif(find_weed() is None, reason=HOW_TO_GET_S3)
+@pytest.mark.slow
 async def test_workers_on_nodes_a_bucket_etcd_and_grpc(tmp_path):
     async with dev_cluster(tmp_path, "--streaming", "1", "--etcd", "--s3") as cluster:
         node = cluster.nodes[0]

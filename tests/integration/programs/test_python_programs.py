@@ -53,6 +53,7 @@ def start_python(tmp_path):
 @pytest.mark.parametrize(
     "restarts", [3, pytest.param(50, marks=[pytest.mark.slow, pytest.mark.timeout(600)])]
 )
+@pytest.mark.slow
 async def test_restarts_under_load_lose_and_repeat_no_job(server, start_python, tmp_path, restarts):
     journal, errors = tmp_path / "journal", tmp_path / "stderr"
     journal.touch()

@@ -67,6 +67,7 @@ def check_on(mount, directory, *tests, env=None):
     check([*UNSHARE, "sh", "-ec", script, ROOT, *run], env=env, cwd=directory)
 
 
+@pytest.mark.slow
 def test_in_a_container_without_a_volume(tmp_path):
     check_on(OVERLAY, tmp_path, README)
 
@@ -79,6 +80,7 @@ def test_as_on_macos_with_a_file_system_that_ignores_case(tmp_path):
     check_on(IGNORING_CASE, tmp_path, *tests, from_linux, env=AS_MACOS)
 
 
+@pytest.mark.slow
 def test_on_a_network_file_system(tmp_path):
     need("sshfs", "sshfs")
     need(SFTP, "openssh-sftp-server")
