@@ -88,6 +88,8 @@ async def contents_of(ports: Ports) -> dict[str, Any]:
         await log.prove()
         group = asdict(log.groups[name])
         del group["tick"]
+        # Only a mirror fills this field, which the release that wrote the sample did not have.
+        assert not group.pop("copied", ())
         found[f"group {name}"] = group
     return found
 
