@@ -405,12 +405,10 @@ class StreamTransportSuite:
     ) -> None:
         service.wait = asyncio.Event()
         # On a busy machine, the shorter time can run out before the request has arrived.
-        for timeout_ms in (200, 5_000):
-            call = endpoint.call(requests.AddPchannels(count=1), timeout_ms=timeout_ms)
-            refusal = (await refused(call)).refusal
-            if service.asked:
-                break
-        assert refusal.kind is ErrorCode.UNKNOWN
+        error = await refused(endpoint.call(requests.AddPchannels(count=1), timeout_ms=200))
+        if not service.asked:
+            error = await refused(endpoint.call(requests.AddPchannels(count=1), timeout_ms=5_000))
+        assert error.refusal.kind is ErrorCode.UNKNOWN
         service.wait.set()
         await service.until(lambda: service.done)
 
