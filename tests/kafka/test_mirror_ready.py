@@ -138,7 +138,7 @@ class Move:
             finally:
                 is_done.set()
             consumer.result()
-        assert "group assigns has" in self.promote("assigned")["notes"][0]
+        assert "no member in the source: assigns" in self.promote("assigned")["notes"][0]
         here, there = (
             unread(one, "assigns", "assigned", "latest") for one in (self.ours, self.kafka)
         )
