@@ -15,7 +15,13 @@ from woodpecker.mirror.core.batches import pick_committed
 from woodpecker.mirror.core.facts import Facts, GroupFacts, Key, PartitionFacts, Stage, TopicFacts
 from woodpecker.mirror.core.findings import GAPS, NO_ACLS, Finding
 from woodpecker.mirror.core.readiness import quiet_readers
-from woodpecker.mirror.core.rules import OR_FORCE, Comparison, Selection, identity_problem
+from woodpecker.mirror.core.rules import (
+    HALF_REVERTED,
+    OR_FORCE,
+    Comparison,
+    Selection,
+    identity_problem,
+)
 from woodpecker.mirror.link import AT_ONCE, Compared, Link, topic_problem
 from woodpecker.mirror.source import SourcePartition, SourceTopic, grouped, require
 from woodpecker.mirror.survey_groups import read_groups
@@ -163,12 +169,16 @@ async def locate(link: Link, scope: Scope) -> Topics:
     async def find(name: str) -> Located:
         topic, own = there.get(name), here.get(name)
         allows_gaps = scope.allow_gaps or f"{GAPS}:{name}" in scope.allowed
+        refusal = topic_problem(own, topic, allow_gaps=allows_gaps) if own else ""
+        # If an old release promoted it, only its partitions show that it was ever a mirror.
+        if own and await link.is_half_reverted(own):
+            refusal = HALF_REVERTED
         facts = TopicFacts(
             name=name,
             is_mirror=name in mirrors,
             partitions_here=own.partitions if own else 0,
             partitions_there=len(topic.partitions) if topic else 0,
-            refusal=topic_problem(own, topic, allow_gaps=allows_gaps) if own else "",
+            refusal=refusal,
             error=_leader_problem(topic) if topic else "",
             allows_gaps=allows_gaps,
         )

@@ -204,6 +204,8 @@ async def test_an_interrupted_revert_is_not_taken_for_another_topic(
             patched.setattr(changing, "revert_partitions", revert_some)
             patched.setattr(changing, "with_source", lambda old, _: old)
             await pair.mirrors.revert(topic, source_of(topic.attributes))
+        (planned,) = await plan_topics(pair.link, selection)
+        assert "delete" not in planned.problem
         await prepare(pair)
         with pytest.raises(Conflict, match=r"repeat `mirror revert`.*`mirror promote`") as caught:
             await pair.copy(selection)
