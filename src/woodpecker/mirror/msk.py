@@ -27,7 +27,7 @@ class MskSigner:
     def issue(self, host: str, now_s: float) -> Token:
         """Sign a token for the broker's region."""
         try:
-            import aws_msk_iam_sasl_signer.MSKAuthTokenProvider as signer  # noqa: N813, PLC0415
+            from aws_msk_iam_sasl_signer import MSKAuthTokenProvider  # noqa: PLC0415  an extra
             from botocore import exceptions  # noqa: PLC0415  an extra
         except ImportError as error:
             raise InvalidRequest(
@@ -39,11 +39,15 @@ class MskSigner:
         try:
             if self.role_arn:
                 names = [self.session_name] if self.session_name else []
-                text, _ = signer.generate_auth_token_from_role_arn(region, self.role_arn, *names)
+                text, _ = MSKAuthTokenProvider.generate_auth_token_from_role_arn(
+                    region, self.role_arn, *names
+                )
             elif self.profile:
-                text, _ = signer.generate_auth_token_from_profile(region, self.profile)
+                text, _ = MSKAuthTokenProvider.generate_auth_token_from_profile(
+                    region, self.profile
+                )
             else:
-                text, _ = signer.generate_auth_token(region)
+                text, _ = MSKAuthTokenProvider.generate_auth_token(region)
         except (AttributeError, ValueError, exceptions.NoCredentialsError):
             # The signer does not check whether the SDK has found any keys.
             raise InvalidRequest(
