@@ -23,7 +23,7 @@ MAX_CALLER_COLUMN_BYTES = 64 << 10
 
 _U32 = struct.Struct("<I")
 # first, count, producer epoch, sequence, id length, column length.
-# An array of "L" converts numbers twice as fast as one of "Q", but has only 32 bits on Windows.
+# An array of "L" converts numbers faster than one of "Q", but has only 32 bits on Windows.
 _U64 = "L" if array("L").itemsize == struct.calcsize("Q") else "Q"
 _BATCH = struct.Struct("<IIQQII")
 _CONTROL = struct.Struct("<IIQ")  # kind, id length, epoch

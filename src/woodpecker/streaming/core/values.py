@@ -57,7 +57,7 @@ class _Unfrozen:
 def positions(seq: int, tick: int, low: int, term: int, count: int) -> list[Position]:
     """Return the positions of ``count`` consecutive messages.
 
-    A frozen class sets each field with a call, which made this a third of a busy client's work.
+    The constructor of a frozen class sets each field with a call, which is slow for a whole batch.
     """
     made: list[Any] = list(starmap(_Unfrozen, repeat((), count)))
     for one in made:
