@@ -45,6 +45,8 @@ THIRD_PARTY = {
     "woodpecker.logstore.metrics": {"prometheus_client"},
     "woodpecker.observability.otel": {"opentelemetry"},
     "woodpecker.bench": {"obstore", "localbucket"},
+    "woodpecker.streaming.auth.issuer": {"msgspec"},
+    "woodpecker.streaming.auth.jose": {"joserfc"},
     "woodpecker.streaming.codec": {"msgspec", "xxhash"},
     "woodpecker.streaming.core": {"msgspec"},
     "woodpecker.streaming.frames": {"msgspec"},

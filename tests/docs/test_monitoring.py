@@ -15,7 +15,14 @@ from woodpecker.observability.names import Counter, Gauge, Histogram
 from woodpecker.server import named_metrics
 from woodpecker.server.backup_metrics import AGE
 from woodpecker.server.disk_metrics import FREE, USED
-from woodpecker.server.roles.streaming_pages import BLOCKED, DOWN, MEMBER, PCHANNEL
+from woodpecker.server.roles.streaming_pages import (
+    BLOCKED,
+    DOWN,
+    ISSUER_UP,
+    MEMBER,
+    PCHANNEL,
+    TOKEN_CHECKS,
+)
 from woodpecker.streaming.settings import DEFAULTS
 
 PAGE = "docs/monitoring.md"
@@ -30,6 +37,7 @@ def known_metrics() -> set[str]:
         *(f"woodpecker_{name}_bucket" for name in Histogram),
         *(f"{metrics.PREFIX}{m.name}{'_total' * m.is_counter}" for m in metrics.ALL),
         *(f"woodpecker_stream_{name}" for name in (*MEMBER, *PCHANNEL, DOWN, BLOCKED)),
+        *(f"woodpecker_stream_{name}" for name in (TOKEN_CHECKS, ISSUER_UP)),
     }
 
 

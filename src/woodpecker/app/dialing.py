@@ -6,7 +6,7 @@ consumers.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from woodpecker.errors import InvalidRequest, Unavailable
@@ -86,8 +86,16 @@ def access_of(store: Client) -> AccessRecords:
     return AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)
 
 
-def make_dialer(runtime: Runtime, access: Access, keyring: Keyring | None = None) -> GrpcDialer:
+def make_dialer(
+    runtime: Runtime,
+    access: Access,
+    keyring: Keyring | None = None,
+    *,
+    tokens: Callable[[], str] | None = None,
+) -> GrpcDialer:
     """Create a gRPC dialer. A process of the service passes its ``keyring``.
+
+    ``tokens`` is a program's function that returns its OAuth token.
 
     Raises: InvalidRequest: the ``grpc`` extra is not installed, or a TLS file is invalid.
     """
@@ -96,4 +104,4 @@ def make_dialer(runtime: Runtime, access: Access, keyring: Keyring | None = None
         from woodpecker.streaming.transport.grpc_client import GrpcDialer
     except ImportError as error:
         raise InvalidRequest(HOW_TO_GET_GRPC) from error
-    return GrpcDialer(runtime, access, keyring=keyring)
+    return GrpcDialer(runtime, access, keyring=keyring, tokens=tokens)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from woodpecker.app.dialing import (
@@ -16,6 +17,7 @@ from woodpecker.app.dialing import (
     make_dialer,
     service_addresses,
 )
+from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import PathLike, make_access
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
@@ -44,6 +46,8 @@ def connect(
     tls_key: PathLike | None = None,
     key: str | None = None,
     key_file: PathLike | None = None,
+    token: str | Callable[[], str] | None = None,
+    token_file: PathLike | None = None,
 ) -> StreamingClient:
     """Return a client for a streaming service. Use it in ``async with``.
 
@@ -59,9 +63,15 @@ def connect(
         secret, secret_file, tls_ca, tls_cert, tls_key: The same as in ``woodpecker.connect``.
         key, key_file: A user's key, as printed by ``woodpecker user add``. The default is
             ``WOODPECKER_KEY`` or ``WOODPECKER_KEY_FILE``. The key itself is never sent.
+        token, token_file: A user's OAuth token, instead of a key. To outlast one token, give a
+            function that returns one, or a file that another program keeps current. The function is
+            called in a thread when 80% of its last token's lifetime has passed. The default is
+            ``WOODPECKER_OAUTH_TOKEN`` or ``WOODPECKER_OAUTH_TOKEN_FILE``.
     Raises:
         InvalidRequest: An address or a file is invalid, or the ``grpc`` extra is not installed.
     """
+    if inspect.iscoroutinefunction(token):
+        raise InvalidRequest("token= is called in a thread: give an ordinary function, not async")
     access = make_access(
         os.environ,
         secret=secret,
@@ -71,13 +81,14 @@ def connect(
         tls_key=tls_key,
         key=key,
         key_file=key_file,
+        token=token,
+        token_file=token_file,
     )
     given = service_addresses(addresses)
     name = name or _default_name()
     runtime = runtime or SystemRuntime()
-    return StreamingClient(
-        make_dialer(runtime, access), given, timeout_s=timeout_s, name=name, runtime=runtime
-    )
+    dialer = make_dialer(runtime, access, tokens=token if callable(token) else None)
+    return StreamingClient(dialer, given, timeout_s=timeout_s, name=name, runtime=runtime)
 
 
 def _default_name() -> str:

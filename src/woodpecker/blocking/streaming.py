@@ -263,6 +263,8 @@ def connect(
     tls_key: str | os.PathLike[str] | None = None,
     key: str | None = None,
     key_file: str | os.PathLike[str] | None = None,
+    token: str | Callable[[], str] | None = None,
+    token_file: str | os.PathLike[str] | None = None,
 ) -> StreamingClient:
     """Return a client to use in ``with``. See ``woodpecker.streaming.connect``."""
 
@@ -278,6 +280,8 @@ def connect(
             tls_key=tls_key,
             key=key,
             key_file=key_file,
+            token=token,
+            token_file=token_file,
         )
 
     portal = Portal()  # what it is made of may belong to a loop from the start

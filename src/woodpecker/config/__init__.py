@@ -40,6 +40,7 @@ _OF_OTHERS = {  # read elsewhere: secrets (app/client.py), the test suite's swit
     "WOODPECKER_ETCD_PASSWORD",
     "WOODPECKER_SECRET",
     "WOODPECKER_KEY",
+    "WOODPECKER_OAUTH_TOKEN",
     "WOODPECKER_NO_SKIPS",
     "WOODPECKER_TEST_SETTINGS",
 }
@@ -48,7 +49,7 @@ _OF_KUBERNETES = re.compile(
     r"WOODPECKER_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
 )
 _OF_ONE_STORE = ("metadata", "buffer")  # these belong to the store named beside them
-_LISTS = ("streaming.address", "streaming.kafka")
+_LISTS = ("streaming.address", "streaming.kafka", "streaming.oauth_audience")
 _NAMES = ("zone", "logstore.node", "logstore.group", "streaming.node")  # which may be numbers
 
 

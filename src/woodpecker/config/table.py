@@ -72,6 +72,10 @@ _PLAIN = (
     Setting(name="secret_file", text="a file with the secret that nodes and clients share"),
     Setting(name="key_file", text="a file with a user's USER:KEY for the streaming service"),
     Setting(
+        name="oauth_token_file",
+        text="a file with a user's OAuth token, which is read again as it changes",
+    ),
+    Setting(
         name="tls_ca",
         text="a PEM file with the CA that signs the nodes' certificates; it turns TLS on",
     ),
@@ -184,6 +188,23 @@ _STREAMING = (
         default="off",
         bounds="on, off",
     ),
+    Setting(
+        name="streaming.oauth_issuer",
+        text="accept the OAuth tokens of this issuer, and refuse clients without a login",
+        bounds="URL",
+    ),
+    Setting(
+        name="streaming.oauth_audience",
+        text="the audiences of which a token must name one",
+        bounds="NAME,NAME",
+    ),
+    Setting(name="streaming.oauth_user_claim", text="the claim of a token that names the user", default="sub"),
+    Setting(
+        name="streaming.oauth_jwks_url",
+        text="where the issuer's keys are; by default its discovery document tells",
+        bounds="URL",
+    ),
+    Setting(name="streaming.oauth_ca", text="a PEM file with the CA of the issuer, to trust instead of the system's"),
     Setting(
         name="streaming.mode",
         text="the mode of new pchannels; by default the store chooses it",

@@ -1,11 +1,21 @@
-"""Socket options that let the kernel notice a peer which has vanished without closing."""
+"""Tells loopback addresses from others, and lets the kernel notice a peer that has vanished."""
 
 from __future__ import annotations
 
 import socket
 from contextlib import suppress
+from ipaddress import ip_address
 
 PROBE_EVERY_S = 5
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether ``host``, a name or an address, is reachable from this machine only."""
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return (getattr(address, "ipv4_mapped", None) or address).is_loopback
 
 
 def keep_alive(sock: socket.socket, *, after_s: int, dead_ms: int) -> None:

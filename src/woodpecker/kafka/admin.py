@@ -12,6 +12,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.kafka.client import KafkaClient, Login, connect
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.rpc.tokens import TokenLogin
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 
 Address = tuple[str, int]
@@ -31,7 +32,7 @@ class Admin:
         *,
         tls: ssl.SSLContext | None = None,
         runtime: Runtime | None = None,
-        logins: Sequence[Login] = (),
+        logins: Sequence[Login | TokenLogin] = (),
     ) -> None:
         self._logins = logins
         self._brokers = list(brokers)

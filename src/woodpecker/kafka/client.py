@@ -15,7 +15,9 @@ from woodpecker.core.passes import user_pass
 from woodpecker.core.scram import HASHES, ClientStart, ScramError
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.wire.apis import APIS, Api
+from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
+from woodpecker.kafka.wire.oauthbearer import ACKNOWLEDGEMENT, OAUTHBEARER, write_first
 from woodpecker.kafka.wire.session_api import (
     ApiVersionsRequest,
     SaslAuthenticateRequest,
@@ -23,6 +25,7 @@ from woodpecker.kafka.wire.session_api import (
 )
 from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.rpc.tokens import TokenLogin, check_private
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.acls import CLUSTER_USER
 
@@ -30,7 +33,6 @@ TIMEOUT_S = 30.0
 MECHANISM = "SCRAM-SHA-256"
 PLAIN = "PLAIN"
 MECHANISMS = (PLAIN, *HASHES)
-OAUTHBEARER = "OAUTHBEARER"
 # A connection is replaced after this part of the session lifetime that the broker has given it.
 REPLACE_AFTER = 0.7
 # The first bytes of a TLS alert or an HTTP response would be read as a larger size than this.
@@ -127,12 +129,10 @@ class KafkaClient:
     async def log_in_with_token(self, token: str, extensions: Mapping[str, str]) -> None:
         """Log in with OAUTHBEARER. Raises: as ``log_in``."""
         await self._choose(OAUTHBEARER)
-        pairs = {"auth": f"Bearer {token}", **extensions}
-        fields = "".join(f"{name}={value}\x01" for name, value in pairs.items())
         try:
             # By RFC 7628, the broker sends its objection as a challenge, which must be answered.
-            if objection := await self._exchange(f"n,,\x01{fields}\x01"):
-                await self._exchange("\x01")
+            if objection := await self._exchange(write_first(token, dict(extensions))):
+                await self._exchange(ACKNOWLEDGEMENT)
                 raise ScramError(objection)
         except ScramError as error:
             why = str(error).replace(token, "(the token)")
@@ -170,6 +170,8 @@ class KafkaClient:
 
     async def _exchange(self, text: str) -> str:
         answer = await self.ask(SaslAuthenticateRequest(auth_bytes=text.encode()))
+        if answer.error_code == Error.REQUEST_TIMED_OUT:
+            raise Unavailable(f"cannot log in to Kafka at {self.address}: {answer.error_message}")
         if answer.error_code:
             raise ScramError(answer.error_message or f"error {answer.error_code}")
         if answer.session_lifetime_ms > 0:
@@ -244,7 +246,7 @@ class KafkaClient:
 async def connect(
     stack: AsyncExitStack,
     address: tuple[str, int],
-    logins: Sequence[Login],
+    logins: Sequence[Login | TokenLogin],
     runtime: Runtime,
     tls: ssl.SSLContext | None = None,
 ) -> KafkaClient:
@@ -261,7 +263,11 @@ async def connect(
     for login in logins:
         client = await stack.enter_async_context(KafkaClient(*address, tls=tls))
         try:
-            await client.log_in(login, runtime.token())
+            if isinstance(login, TokenLogin):
+                check_private(address[0], has_tls=tls is not None)
+                await client.log_in_with_token(await login.token(address[0], runtime), {})
+            else:
+                await client.log_in(login, runtime.token())
         except InvalidRequest as error:
             refused = refused or error
         else:

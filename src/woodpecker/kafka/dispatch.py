@@ -128,6 +128,8 @@ async def answer(context: RequestContext, request: Request) -> object:
     ):
         login.note(context, "connect to Kafka's port", "", refused="a request came before a login")
         raise HangUp(f"{request.api.name} came before a login: see `woodpecker user`")
+    if type(request.body) not in _BEFORE:
+        login.check_session(context)
     if request.api.key in REFUSED:
         return unsupported.refuse(context, request.api)
     return await _ANSWERS[type(request.body)](context, request.body)

@@ -32,6 +32,7 @@ class KafkaConnectionState:
         is_changing_passwords: Whether such a request is running. It checks the login at its end.
         is_private: Whether the connection uses TLS.
         mechanism, scram: The state of a login in progress.
+        objection: Why its token was refused. The client learns that after its next message.
         is_bare: Whether that login's messages have no header, as after SaslHandshake version 0.
         certified: The common names in the client's certificate, if it was asked for one.
         producers: What the back end remembers about this connection.
@@ -60,6 +61,7 @@ class KafkaConnectionState:
     is_private: bool = False
     mechanism: str = ""
     scram: ScramLogin | None = None
+    objection: str = ""
     is_bare: bool = False
     certified: tuple[str, ...] = ()
     producers: Connection = field(default_factory=Connection)

@@ -16,10 +16,12 @@ from urllib.request import url2pathname
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.admin import Address
-from woodpecker.kafka.client import MECHANISMS, OAUTHBEARER, TIMEOUT_S, KafkaClient, Login
+from woodpecker.kafka.client import MECHANISMS, TIMEOUT_S, KafkaClient, Login
+from woodpecker.kafka.wire.oauthbearer import OAUTHBEARER
 from woodpecker.mirror.core.properties import parse_jaas, parse_properties
 from woodpecker.mirror.msk import MskSigner
-from woodpecker.mirror.tokens import TokenEndpoint, TokenFile, TokenLogin
+from woodpecker.mirror.tokens import TokenEndpoint
+from woodpecker.rpc.tokens import TokenFile, TokenLogin
 from woodpecker.runtime.runtime import Runtime
 
 FILE_MAX_BYTES = 1 << 20

@@ -8,7 +8,7 @@ import re
 from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest, Unavailable
-from woodpecker.mirror.tokens import Token
+from woodpecker.rpc.tokens import Token
 
 # A signature is valid for 15 minutes, but the temporary keys behind it may expire sooner.
 LIFETIME_S = 60

@@ -1,21 +1,16 @@
-"""Gets the tokens for a login with OAUTHBEARER, and renews them before they expire.
+"""Gets the tokens for a login with OAUTHBEARER from an OAuth token endpoint.
 
 No error quotes a token, a secret, or free text from the endpoint, which may repeat either.
 """
 
 from __future__ import annotations
 
-import asyncio
 import re
 import ssl
-from base64 import b64encode, urlsafe_b64decode
-from collections.abc import Mapping
-from contextlib import suppress
+from base64 import b64encode
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from http.client import HTTPException
-from pathlib import Path
-from typing import Protocol
 from urllib.error import HTTPError, URLError
 from urllib.parse import urlencode
 from urllib.request import Request
@@ -24,74 +19,13 @@ import msgspec
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.direct_http import open_directly
-from woodpecker.runtime.runtime import Runtime
+from woodpecker.rpc.tokens import Token, checked_token, lifetime_s
 
 RESPONSE_MAX_BYTES = 1 << 20
-UNKNOWN_LIFETIME_S = 60.0
-# A token is renewed after this part of its lifetime, as by Kafka's own clients.
-RENEW_AFTER = 0.8
-_TOKEN = re.compile(r"[A-Za-z0-9._~+/-]+=*")
 # These are the codes of RFC 6749, section 5.2.
 _REASONS = re.compile(
     rb"invalid_(request|client|grant|scope)|unauthorized_client|unsupported_grant_type"
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Token:
-    """A bearer token, which can be used for ``lifetime_s`` from when it was asked for."""
-
-    text: str = field(repr=False)
-    lifetime_s: float
-
-
-class Issuer(Protocol):
-    """Hands out tokens."""
-
-    def issue(self, host: str, now_s: float) -> Token:
-        """Return a token for this broker. It may block. Raises: InvalidRequest, Unavailable."""
-
-
-class TokenLogin:
-    """Shares one token among all connections to a cluster.
-
-    Attributes:
-        extensions: The names and values that are sent to the broker along with the token.
-        user: The name that the source is likely to know this login by.
-    """
-
-    def __init__(
-        self, issuer: Issuer, extensions: Mapping[str, str] | None = None, user: str = ""
-    ) -> None:
-        self.issuer = issuer
-        self.extensions = extensions or {}
-        self.user = user
-        self._token: Token | None = None
-        self._asked_ms = 0.0
-        self._renewing = asyncio.Lock()
-
-    async def token(self, host: str, runtime: Runtime) -> str:
-        """Return a valid token. Raises: InvalidRequest, Unavailable."""
-        async with self._renewing:
-            if self._token is None or not self._lasts(RENEW_AFTER, runtime):
-                asked_ms, now_s = runtime.monotonic_ms(), runtime.now_us() / 1e6
-                try:
-                    self._token = await asyncio.to_thread(self.issuer.issue, host, now_s)
-                    self._asked_ms = asked_ms
-                except Unavailable:
-                    # The rest of its lifetime bridges a short outage of the issuer.
-                    if self._token is None or not self._lasts(1, runtime):
-                        raise
-            return self._token.text
-
-    def discard(self, text: str) -> None:
-        """Stop using a token that a broker has refused."""
-        if self._token is not None and self._token.text == text:
-            self._token = None
-
-    def _lasts(self, part: float, runtime: Runtime) -> bool:
-        lifetime_s = 0 if self._token is None else self._token.lifetime_s
-        return runtime.monotonic_ms() - self._asked_ms < part * lifetime_s * 1000
 
 
 class _Issued(msgspec.Struct):
@@ -99,12 +33,6 @@ class _Issued(msgspec.Struct):
 
     access_token: str
     expires_in: float | None = None
-
-
-class _Claims(msgspec.Struct):
-    """The part of a JSON Web Token that a client needs."""
-
-    exp: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,8 +56,8 @@ class TokenEndpoint:
             issued = msgspec.json.decode(self._post(), type=_Issued, strict=False)
         except (msgspec.DecodeError, UnicodeError):
             raise InvalidRequest(f"{self} did not respond with a token: check its URL") from None
-        text = _checked(issued.access_token, str(self))
-        return Token(text, issued.expires_in or _lifetime_s(text, now_s))
+        text = checked_token(issued.access_token, str(self))
+        return Token(text, issued.expires_in or lifetime_s(text, now_s))
 
     def _post(self) -> bytes:
         form = {"grant_type": "client_credentials"} | ({"scope": self.scope} if self.scope else {})
@@ -164,34 +92,3 @@ class TokenEndpoint:
         ):
             return Unavailable(text)
         return InvalidRequest(f"{text}: check the URL, the client's id and secret, and the scope")
-
-
-@dataclass(frozen=True, slots=True)
-class TokenFile:
-    """Reads a token that another program keeps fresh, such as Kubernetes."""
-
-    path: Path
-
-    def issue(self, host: str, now_s: float) -> Token:
-        """Read the file again."""
-        try:
-            with self.path.open("rb") as file:
-                text = file.read(RESPONSE_MAX_BYTES).decode("utf-8-sig", "replace").strip()
-        except OSError as error:
-            raise InvalidRequest(
-                f"cannot read the token in {self.path}: {error.strerror}"
-            ) from None
-        return Token(_checked(text, str(self.path)), 0)
-
-
-def _checked(text: str, origin: str) -> str:
-    if not _TOKEN.fullmatch(text):
-        raise InvalidRequest(f"the token from {origin} is empty, or is not a bearer token")
-    return text
-
-
-def _lifetime_s(text: str, now_s: float) -> float:
-    with suppress(IndexError, ValueError, msgspec.DecodeError):
-        claims = urlsafe_b64decode(text.split(".")[1] + "==")
-        return msgspec.json.decode(claims, type=_Claims).exp - now_s
-    return UNKNOWN_LIFETIME_S

@@ -1,4 +1,4 @@
-"""The settings for connecting to nodes: secret, user key, TLS files, zone and ``wp://`` URLs.
+"""The settings for connecting to nodes: secret, key, token, TLS files, zone and ``wp://`` URLs.
 
 Unless it is passed as an argument, the secret comes from the file that ``WOODPECKER_SECRET_FILE``
 names or from ``WOODPECKER_SECRET``. It never comes from a URL.
@@ -7,7 +7,7 @@ names or from ``WOODPECKER_SECRET``. It never comes from a URL.
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -19,6 +19,8 @@ PathLike = str | os.PathLike[str]
 
 SECRET, SECRET_FILE, ZONE = "WOODPECKER_SECRET", "WOODPECKER_SECRET_FILE", "WOODPECKER_ZONE"
 KEY, KEY_FILE = "WOODPECKER_KEY", "WOODPECKER_KEY_FILE"
+# WOODPECKER_TOKEN belongs to the CI system of the same name.
+TOKEN, TOKEN_FILE = "WOODPECKER_OAUTH_TOKEN", "WOODPECKER_OAUTH_TOKEN_FILE"
 SCHEME = "wp://"
 ANY_HOST = ("0.0.0.0", "::")  # noqa: S104  compared with, not listened on
 LONGEST_SECRET_BYTES = 4096
@@ -33,6 +35,8 @@ class Access:
         secret_file: the file that ``secret`` came from, to be read again when it changes.
         key: the ``USER:KEY`` of a user of the streaming service, or "" for none.
         key_file: the file that ``key`` came from.
+        token: a user's OAuth token, or "" for none.
+        token_file: a file in which another program keeps such a token current.
         asks_certificates: whether a server with ``tls_ca`` accepts only clients that present a
             certificate from that CA.
     """
@@ -41,6 +45,8 @@ class Access:
     secret_file: Path | None = None
     key: str = field(default="", repr=False)
     key_file: Path | None = None
+    token: str = field(default="", repr=False)
+    token_file: Path | None = None
     tls_ca: Path | None = None
     tls_cert: Path | None = None
     tls_key: Path | None = None
@@ -64,11 +70,15 @@ def make_access(
     zone: str | None = None,
     key: str | None = None,
     key_file: PathLike | None = None,
+    token: str | Callable[[], str] | None = None,
+    token_file: PathLike | None = None,
 ) -> Access:
     """Build an ``Access`` from the arguments, falling back to the environment.
 
+    A function as ``token`` is not part of the result, but overrides the environment's key and token.
+
     Raises:
-        InvalidRequest: a file is missing, a secret is empty, a secret or key is given in two ways,
+        InvalidRequest: a file is missing, a secret is empty, a secret or login is given in two ways,
             or only one of ``tls_cert`` and ``tls_key`` is given.
     """
     if secret is not None and secret_file is not None:
@@ -81,8 +91,10 @@ def make_access(
     paths = {name: _file(name, path) for name, path in files.items() if path is not None}
     if secret is None and secret_file is None:
         secret, secret_file = _from_environment(environ, SECRET, SECRET_FILE)
-    if key is None and key_file is None:
+    if all(one is None for one in (key, key_file, token, token_file)):
         key, key_file = _from_environment(environ, KEY, KEY_FILE)
+        token, token_file = _from_environment(environ, TOKEN, TOKEN_FILE)
+    _check_token(token, token_file, has_key=bool(key or key_file))
     file = None if secret_file is None else _file("secret_file", secret_file)
     key_path = None if key_file is None else _file("key_file", key_file)
     return Access(
@@ -90,11 +102,22 @@ def make_access(
         secret_file=file,
         key=_key((key or "").strip(), f"key= or {KEY}") if key_path is None else read_key(key_path),
         key_file=key_path,
+        token=token.strip() if isinstance(token, str) else "",
+        token_file=None if token_file is None else _file("token_file", token_file),
         tls_ca=paths.get("tls_ca"),
         tls_cert=paths.get("tls_cert"),
         tls_key=paths.get("tls_key"),
         zone=setting_of(environ.get(ZONE, "")) if zone is None else zone,
     )
+
+
+def _check_token(token: object, file: PathLike | None, *, has_key: bool) -> None:
+    if token is not None and file is not None:
+        raise InvalidRequest("give token= or token_file=, not both")
+    if has_key and (token is not None or file is not None):
+        raise InvalidRequest(f"give a user's key ({KEY}) or a token ({TOKEN}), not both")
+    if token is not None and not (token.strip() if isinstance(token, str) else callable(token)):
+        raise InvalidRequest("token= must be a token, or a function that returns one")
 
 
 def _from_environment(
@@ -113,8 +136,8 @@ def _from_environment(
     if file_name in environ:
         return None, setting_of(environ[file_name])
     text = environ.get(name, "")
-    # Quotes may be part of a secret, but never of USER:KEY.
-    return (setting_of(text) if name == KEY else text.strip()) or None, None
+    # Quotes may be part of a secret, but never of USER:KEY or a token.
+    return (text.strip() if name == SECRET else setting_of(text)) or None, None
 
 
 def _secret(given: str | bytes | None) -> bytes:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from woodpecker.client.client import Client
 from woodpecker.errors import NotFound, WoodpeckerError
@@ -34,6 +34,9 @@ from woodpecker.streaming.requests import Proven
 from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.services import Services
+
+if TYPE_CHECKING:
+    from woodpecker.streaming.auth.verifier import TokenVerifier
 
 FIRST_LOG = "stream.p0"
 # Members that are not nodes share one record for their store proofs, under this name.
@@ -75,6 +78,7 @@ class Member:
         client: an open client, which the caller closes after ``stop``.
         address: the address at which others reach this member.
         keyring: the secrets that the processes of the cluster share.
+        verifier: verifies OAuth tokens. The caller starts and closes it.
         spent: returns what this process has spent on requests. None means that they are free.
 
     Attributes:
@@ -92,6 +96,7 @@ class Member:
         settings: StreamSettings,
         observer: Observer = SILENT,
         keyring: Keyring | None = None,
+        verifier: TokenVerifier | None = None,
         refuses: Refuses = never,
         spent: Spent | None = None,
     ) -> None:
@@ -102,7 +107,8 @@ class Member:
         self._probe = ReachabilityProbe(records, dialer, address, leads=self._leads)
         name = f"stream/{roles.node or COORDINATOR}"
         self._proofs = ProofDesk(env.catalog.store, env.runtime, name)
-        self.authorizer = Authorizer(keyring or Keyring(runtime=env.runtime), env.runtime)
+        keyring = keyring or Keyring(runtime=env.runtime)
+        self.authorizer = Authorizer(keyring, env.runtime, verifier=verifier)
         self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
         self.authorizer.on_event = self._audit_log.add
         self.access = AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)

@@ -14,6 +14,8 @@ from woodpecker.cli.common import serving
 from woodpecker.cli.main import app
 from woodpecker.config import SETTINGS
 from woodpecker.server.roles.streaming_settings import ProcessSettings, alone_with
+from woodpecker.server.roles.workers import decode_settings, encode_settings, worker_settings
+from woodpecker.streaming.auth.issuer import IssuerSettings
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.streaming.standalone import BUCKET_SETTINGS
 
@@ -51,6 +53,12 @@ ELSEWHERE = {
     "schema_registry_cert": "with schema_registry",
     "schema_registry_key": "with schema_registry",
     "key_file": "of clients that are users",
+    "oauth_token_file": "of clients that are users",
+    "streaming.oauth_issuer": "with oauth_audience",
+    "streaming.oauth_audience": "with oauth_issuer",
+    "streaming.oauth_user_claim": "with oauth_issuer",
+    "streaming.oauth_jwks_url": "with oauth_issuer",
+    "streaming.oauth_ca": "with oauth_issuer",
     "streaming.kafka_client_certificates": "with tls_ca",
     "streaming.max_cost_per_month": "of a bucket",
     "streaming.address": "of commands that ask a service",
@@ -96,6 +104,18 @@ def test_a_file_counts_and_flags_win(cli: Cli, started: list[ProcessSettings]) -
     cli.ok("up", "--port", "5")
     assert started[0].chosen == {"tail_bytes": 2_000_000}
     assert [each.listen for each in started] == ["[::1]:7301", "127.0.0.1:0", "[::1]:5"]
+
+
+def test_the_issuer_reaches_every_kind_of_server(cli: Cli, started: list[ProcessSettings]) -> None:
+    Path("woodpecker.toml").write_text('[streaming]\noauth_audience = ["a", "b"]\n')
+    flags = ("--oauth-issuer", "https://127.0.0.1:1/x", "--oauth-user-claim", "azp")
+    cli.ok("up", *flags)
+    cli.ok("node", "serve", "--node", "n", *flags)
+    cli.ok("coordinator", "serve", *flags)
+    worker = decode_settings(encode_settings(worker_settings(started[0], 2)))
+    wanted = IssuerSettings(name=flags[1], audiences=("a", "b"), user_claim="azp")
+    assert [one.oauth for one in (*started, worker)] == [wanted] * 4
+    assert "oauth_audience needs oauth_issuer" in cli.fails(3, "up")
 
 
 def test_what_contradicts_itself_is_refused(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -26,7 +26,12 @@ def rules():
 
 
 @pytest.fixture
-async def address(log, rules):
+def authorizer(rules):
+    return Authorizer(Keyring(), SystemRuntime(), rules)
+
+
+@pytest.fixture
+async def address(log, authorizer):
     """Of a Kafka server on a log in memory."""
     runtime = SystemRuntime()
     server = KafkaServer(runtime)
@@ -43,7 +48,7 @@ async def address(log, rules):
             groups=log,
             coordinator=coordinator,
             brokers=log,
-            authorizer=Authorizer(Keyring(runtime=runtime), runtime, rules),
+            authorizer=authorizer,
         )
     )
     yield f"{bound.host}:{bound.port}"

@@ -40,6 +40,7 @@ async def examine(session: Session) -> Findings:
     """Try everything. Raises: InvalidRequest: no store can have that URL."""
     found = Findings()
     _examine_secrets(session, found)
+    await _examine_issuer(session, found)
     if session.store.startswith(SCHEME):
         await _examine_nodes(session, found)
         await _examine_store(session, found)
@@ -70,11 +71,26 @@ async def examine(session: Session) -> Findings:
 
 
 def _examine_secrets(session: Session, found: Findings) -> None:
-    for name in ("secret_file", "key_file", "tls_key"):
+    for name in ("secret_file", "key_file", "oauth_token_file", "tls_key"):
         given = session.config.text(name)
         if given is not None and others_can_read(expanded(given)):
             text = f"other users of this machine can read it: chmod 600 {given}"
             found.add(name, ok=None, detail=text)
+
+
+async def _examine_issuer(session: Session, found: Findings) -> None:
+    """Fetch the keys of the OAuth issuer, if there is one. The store is usable without them."""
+    from woodpecker.streaming.auth import issuer, verifier
+
+    settings = issuer.configured(lambda name: session.config[f"streaming.{name}"])
+    if settings is None:
+        return
+    checker = verifier.TokenVerifier(settings, SystemRuntime())
+    if trouble := await checker.refresh():
+        found.add("oauth issuer", ok=None, detail=f"no token would be accepted: {trouble}")
+    else:
+        text = f"{settings.name} publishes {len(checker.keys)} signing keys"
+        found.add("oauth issuer", ok=True, detail=text)
 
 
 async def _examine_objects(

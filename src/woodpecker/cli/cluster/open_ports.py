@@ -52,6 +52,7 @@ async def _open_at(access: Access, addresses: Sequence[str]) -> str:
     if not remote:
         return ""
     stranger = replace(access, secret=b"", secret_file=None, key="", key_file=None)
+    stranger = replace(stranger, token="", token_file=None)
     try:
         async with asyncio.timeout(TRY_S):
             await work_with_admin(

@@ -20,11 +20,12 @@ if TYPE_CHECKING:
     from woodpecker.server.roles.streaming import Ready
     from woodpecker.server.roles.streaming_settings import ProcessSettings
 
+OAUTH = tuple(name for name in SETTINGS if name.startswith("streaming.oauth_"))
 COMMON = (
     "secret_file", "tls_ca", "tls_cert", "tls_key",
     "streaming.listen", "streaming.advertise", "streaming.http", "streaming.console",
     "streaming.console_hosts", "schema_registry",
-    "streaming.client_certificates",
+    "streaming.client_certificates", *OAUTH,
     "streaming.session_ttl_ms", "streaming.beat_ms",
 )  # fmt: skip
 STORE = ("store", "metadata", "buffer")

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.cluster.stream_serve import (
+    OAUTH,
     PACING,
     STORE,
     Kafka,
@@ -35,7 +36,7 @@ FLAGS = (
     "streaming.console_hosts", "schema_registry",
     "streaming.client_certificates", "streaming.kafka_auto_create", "streaming.direct_port",
     "streaming.kafka_client_certificates", "streaming.pchannels", "streaming.workers", *PACING,
-    "streaming.metrics_limit",
+    "streaming.metrics_limit", *OAUTH,
 )  # fmt: skip
 NODE = "standalone"
 LOST = (

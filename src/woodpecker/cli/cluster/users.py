@@ -82,6 +82,9 @@ def add(
             help="Identify the user by this common name in a client certificate, and create no key.",
         ),
     ] = None,
+    no_key: Annotated[
+        bool, typer.Option("--no-key", help="Create no key, for a user who logs in with OAuth.")
+    ] = False,
 ) -> None:
     """Add a user, or add a second key to an existing user.
 
@@ -99,7 +102,10 @@ def add(
         records = access_of(client)
         before = await records.load()
         key = await records.add_key(
-            name, certificate=certificate or "", grants=grants, with_key=certificate is None
+            name,
+            certificate=certificate or "",
+            grants=grants,
+            with_key=certificate is None and not no_key,
         )
         rights = " ".join(f"{grant.right} {grant.names}" for grant in grants)
         await note(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from woodpecker.kafka.admin import Address, Admin
     from woodpecker.kafka.client import Login
+    from woodpecker.rpc.tokens import TokenLogin
 
 T = TypeVar("T")
 A = TypeVar("A", bound="Admin")
@@ -44,7 +45,7 @@ def with_kafka_admin(
 
 async def way_to_kafka(
     session: Session, kafka: str | None
-) -> tuple[list[Address], ssl.SSLContext | None, list[Login]]:
+) -> tuple[list[Address], ssl.SSLContext | None, Sequence[Login | TokenLogin]]:
     """Return the addresses of the brokers, the TLS context, and the logins to try."""
     from woodpecker.rpc.credentials import parse_address
     from woodpecker.rpc.tls import client_context
@@ -54,13 +55,16 @@ async def way_to_kafka(
     return brokers, client_context(session.access), await _logins(session)
 
 
-async def _logins(session: Session) -> list[Login]:
-    """With the key or secret that was given, or else with the secrets in the store, if there is one."""
+async def _logins(session: Session) -> Sequence[Login | TokenLogin]:
+    """Use the token, key or secret that was given, or else the secrets in the store, if any."""
     from woodpecker.app.streaming import access_of
     from woodpecker.errors import WoodpeckerError
     from woodpecker.kafka.client import logins_of
     from woodpecker.rpc.keyring import Keyring
+    from woodpecker.rpc.tokens import TokenLogin, issuer_of
 
+    if issuer := issuer_of(session.access):
+        return [TokenLogin(issuer)]
     keyring = Keyring(session.access)
     if not keyring.key and not keyring.given:
         # --kafka needs no store. If the broker wants a login, its refusal says what to give.

@@ -57,6 +57,7 @@ class Session:
             os.environ,
             secret_file=text("secret_file"),
             key_file=text("key_file"),
+            token_file=text("oauth_token_file"),
             tls_ca=text("tls_ca"),
             tls_cert=text("tls_cert"),
             tls_key=text("tls_key"),

@@ -45,6 +45,8 @@ def with_streaming(
             tls_cert=access.tls_cert,
             tls_key=access.tls_key,
             key=access.key or None,
+            token=access.token or None,
+            token_file=access.token_file,
         ) as client:
             return await _telling(
                 work(client), client.environment.routing, is_named=_is_named(session)
@@ -159,7 +161,7 @@ async def access_from_store(store: Client, access: Access) -> Access:
     """Whoever has the store has the service: its own secret lies there."""
     from woodpecker.app.dialing import access_of
 
-    if access.secret or access.key:
+    if access.secret or access.key or access.token or access.token_file:
         return access
     secrets = (await access_of(store).load()).secrets
     return replace(access, secret=secrets[0].encode() if secrets else b"")

@@ -15,7 +15,7 @@ from typing import cast
 from msgspec import Struct, structs
 
 from woodpecker.codec.kafka_records import head_with
-from woodpecker.kafka.api.login import check
+from woodpecker.kafka.api.login import check, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
@@ -130,7 +130,7 @@ class _FetchPoll:
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
         self._min_bytes = min(request.min_bytes, self._max_bytes)
         now = context.runtime.monotonic_ms()
-        self._deadline = now + min(max(request.max_wait_ms, 0), WAIT_MAX_MS)
+        self._deadline = now + within_session(context, min(request.max_wait_ms, WAIT_MAX_MS))
         self._size = 0  # bytes found in all partitions
         self._is_due = False  # set by an error, a backlog, or the end of the wait
 

@@ -1,28 +1,35 @@
 """Authenticates Kafka clients with SASL or a certificate, and checks their permissions.
 
 Users, keys and permissions are those of the streaming service. SCRAM proves a key without sending
-it. PLAIN sends the key, so it is only offered over TLS. A missing permission is reported with
-Kafka's own error codes. A topic that the client may not see is reported as unknown, except to users
-who have only ACLs: as in Kafka, they are told that it is forbidden, whether or not it exists.
+it. PLAIN sends the key, so it is only offered over TLS. OAUTHBEARER sends a token, and is offered
+over TLS and on loopback.
+
+A missing permission is reported with Kafka's own error codes. A topic that the client may not see
+is reported as unknown, except to users who have only ACLs: as in Kafka, they are told that it is
+forbidden, whether or not it exists.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from woodpecker.core.scram import HASHES
-from woodpecker.kafka.connection import Last
+from woodpecker.host.sockets import is_loopback
+from woodpecker.kafka.connection import HangUp, Last
 from woodpecker.kafka.ports import KafkaRefusal, Partition, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.oauthbearer import OAUTHBEARER, OBJECTION, read_first
 from woodpecker.kafka.wire.session_api import (
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
     SaslHandshakeRequest,
     SaslHandshakeResponse,
 )
+from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core import refusals
@@ -33,6 +40,7 @@ if TYPE_CHECKING:
     from woodpecker.kafka.context import RequestContext
 
 PLAIN = "PLAIN"
+_LOG_IN = "log in to Kafka's port"
 _ANYBODY = Principal()
 _DENIED = {
     Resource.TOPIC: Error.TOPIC_AUTHORIZATION_FAILED,
@@ -49,8 +57,10 @@ async def begin(context: RequestContext, request: SaslHandshakeRequest) -> SaslH
     """Handle SaslHandshake, which selects a mechanism and lists the supported ones."""
     session = context.session
     offered = [*HASHES, PLAIN] if session.is_private else [*HASHES]
+    if context.authorizer.verifier and (session.is_private or is_loopback(session.host)):
+        offered.append(OAUTHBEARER)
     session.mechanism = request.mechanism if request.mechanism in offered else ""
-    session.scram = None
+    session.scram, session.objection = None, ""
     session.is_bare = bool(session.mechanism) and session.version == 0
     error = Error.NONE if session.mechanism else Error.UNSUPPORTED_SASL_MECHANISM
     return SaslHandshakeResponse(error_code=error, mechanisms=offered)
@@ -65,15 +75,73 @@ async def authenticate(
         return Last(
             SaslAuthenticateResponse(error_code=Error.ILLEGAL_SASL_STATE, error_message=text)
         )
+    if context.session.mechanism == OAUTHBEARER:
+        return await _by_token(context, bytes(request.auth_bytes).decode(errors="replace"))
     try:
         text = _answer(context, bytes(request.auth_bytes).decode())
     except (refusals.Refused, UnicodeDecodeError) as error:
-        note(context, "log in to Kafka's port", "", refused=str(error))
-        code = Error.SASL_AUTHENTICATION_FAILED
-        return Last(SaslAuthenticateResponse(error_code=code, error_message=str(error)))
+        note(context, _LOG_IN, "", refused=str(error))
+        return _failed(str(error))
     if context.session.scram is None:  # the login is complete
         context.session.is_bare = False
     return SaslAuthenticateResponse(auth_bytes=text.encode())
+
+
+async def _by_token(context: RequestContext, text: str) -> SaslAuthenticateResponse | Last:
+    """Handle a message of OAUTHBEARER, which may also renew the session (KIP-368)."""
+    session = context.session
+    if session.objection:
+        return _failed(session.objection)
+    try:
+        token, authzid = read_first(text)
+        principal = await context.authorizer.oauth(token, session.host)
+        if authzid not in ("", principal.who.user):
+            raise _denied(f"the token of {principal.who} cannot log in on behalf of another user")
+        _admit(context, principal)
+    except Malformed as error:
+        note(context, _LOG_IN, "", refused=str(error))
+        return _failed(str(error))
+    except refusals.Refused as error:
+        note(context, _LOG_IN, "", refused=str(error))
+        if error.refusal.kind is refusals.ErrorCode.UNAVAILABLE:
+            # Java's clients give up after a failed authentication, but reconnect after this error.
+            return _failed(str(error), Error.REQUEST_TIMED_OUT)
+        session.objection = str(error)
+        return SaslAuthenticateResponse(auth_bytes=OBJECTION.encode())
+    session.is_bare = False
+    # A lifetime of 0 would mean that the session never ends.
+    return SaslAuthenticateResponse(session_lifetime_ms=max(1, int(_left_ms(context))))
+
+
+def _failed(why: str, code: Error = Error.SASL_AUTHENTICATION_FAILED) -> Last:
+    return Last(SaslAuthenticateResponse(error_code=code, error_message=why))
+
+
+def _denied(why: str) -> refusals.Refused:
+    return refusals.Refused(refusals.Refusal(kind=refusals.ErrorCode.DENIED, message=why))
+
+
+def _left_ms(context: RequestContext) -> float:
+    """Return the time until the session ends, which only one with a token does."""
+    principal = context.session.principal
+    if principal is None or principal.token is None:
+        return math.inf
+    return principal.token.left_ms(context.runtime.now_us())
+
+
+def check_session(context: RequestContext) -> None:
+    """[C302] Raise HangUp if the client's token has expired.
+
+    As in Kafka, an idle connection stays open, because clients log in again only when they use it.
+    """
+    if _left_ms(context) <= 0:
+        note(context, "connect to Kafka's port", "", refused="the token has expired")
+        raise HangUp("its token has expired, and it has not logged in again")
+
+
+def within_session(context: RequestContext, wait_ms: int) -> int:
+    """Shorten a wait for messages, so that it delivers none after the client's token has expired."""
+    return int(max(0, min(wait_ms, _left_ms(context))))
 
 
 def by_certificate(context: RequestContext) -> bool:
@@ -100,7 +168,10 @@ def _answer(context: RequestContext, text: str) -> str:
 
 
 def _admit(context: RequestContext, principal: Principal) -> None:
-    session = context.session
+    session, before = context.session, context.session.principal
+    # The connection's fetch session and locks would pass to the other user.
+    if before is not None and (before.token or principal.token) and before.who != principal.who:
+        raise _denied(f"this connection belongs to {before.who}: connect again to change the user")
     session.principal = principal if principal.is_proxied else replace(principal, host=session.host)
 
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from woodpecker.kafka.api.fetch import ANSWER_MAX_BYTES, WAIT_MAX_MS, count_consumer
 from woodpecker.kafka.api.group_access import all_topics
-from woodpecker.kafka.api.login import check
+from woodpecker.kafka.api.login import check, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of, group_error_of
 from woodpecker.kafka.api.share_groups import queues_for
 from woodpecker.kafka.context import RequestContext
@@ -171,7 +171,7 @@ class _SharePoll:
         request, session = self._request, self._session
         for key in list(session.wanted):
             await self._attach(key)
-        wait_ms = min(max(request.max_wait_ms, 0), WAIT_MAX_MS)
+        wait_ms = within_session(self._context, min(request.max_wait_ms, WAIT_MAX_MS))
         try:
             with suppress(TimeoutError):
                 partitions = list(self._usable().values())

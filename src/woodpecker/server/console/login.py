@@ -2,7 +2,7 @@
 
 Scripts send user and key with each request (``curl -u``). Pages log in once and get a token that
 expires after 12 hours. The token leaves the page's storage only in a header, which no other site's
-page can send.
+page can send. An OAuth token works in its place, and a login that began with one ends with it.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Protocol
 
+from woodpecker.errors import Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
 from woodpecker.streaming.core.access.permissions import Action
@@ -72,6 +73,9 @@ class AccessPolicy(Protocol):
         Raises: Refused.
         """
 
+    async def admit_token(self, token: str) -> Visitor:
+        """Authenticate a visitor by an OAuth token. Raises: Refused."""
+
     def is_current(self, visitor: Visitor) -> bool:
         """Return whether the visitor's credential is still valid."""
 
@@ -108,6 +112,9 @@ class UsersOnly:
             return self._authorizer.basic(f"{user}:{key}")
         return self._authorizer.admit(BEARER + token_of(key.encode()), "")
 
+    async def admit_token(self, token: str) -> Visitor:
+        return await self._authorizer.oauth(token)
+
     def is_current(self, visitor: Visitor) -> bool:
         return self._authorizer.is_current(visitor)
 
@@ -139,6 +146,10 @@ class OwnerOnly:
     def admit(self, user: str, key: str) -> Visitor:
         """Always refuse, because this policy has no users or keys."""
         raise Refused(Refusal(kind=ErrorCode.DENIED, message=self.how))
+
+    async def admit_token(self, token: str) -> Visitor:
+        """Always refuse, because this policy knows no issuer."""
+        return self.admit("", token)
 
     def is_current(self, visitor: Visitor) -> bool:
         """The link stays valid until the command exits."""
@@ -179,6 +190,29 @@ class Logins:
         return visitor if self._runtime.monotonic_ms() < until_ms else None
 
 
+def _is_oauth_token(text: str) -> bool:
+    """Tell a JSON Web Token from the tokens of pages, which have no dots."""
+    return text.count(".") == 2
+
+
+async def _admit(gate: AccessPolicy, shown: str) -> Visitor:
+    """Authenticate the credentials of the scheme Basic. Raises: AccessDenied, Refused."""
+    try:
+        text = b64decode(shown, validate=True).decode()
+    except ValueError:
+        raise AccessDenied(LOGIN, "the Authorization header is malformed") from None
+    if ":" not in text:
+        return gate.admit(text, "")
+    # Names, passwords and secrets may contain colons. Only a secret or a token has no name.
+    user, _, key = text.partition(":") if text.startswith(":") else text.rpartition(":")
+    try:
+        return gate.admit(user, key)
+    except Refused:
+        if user or not _is_oauth_token(key):
+            raise
+    return await gate.admit_token(key.strip())
+
+
 class Authenticator:
     """Applies the current ``AccessPolicy`` to console requests. Use it on one event loop."""
 
@@ -193,32 +227,29 @@ class Authenticator:
     async def greet(self, shown: str) -> Visitor:
         """Return the visitor named by an ``Authorization`` header, or None if access is open.
 
-        Raises: AccessDenied.
+        Raises: AccessDenied. Unavailable: a token cannot be verified now.
         """
         gate = self._find_gate()
         if gate.is_open and self._is_remote:
             raise AccessDenied(str(ErrorCode.DENIED), NEEDS_USERS)
         if gate.is_open:
             return None
-        if shown.startswith(BASIC):
-            return await self._admit(gate, shown.removeprefix(BASIC))
-        visitor = self.logins.find(shown.removeprefix(BEARER))
+        token = shown.removeprefix(BEARER)
+        try:
+            if shown.startswith(BASIC):
+                return await _admit(gate, shown.removeprefix(BASIC))
+            if _is_oauth_token(token):
+                return await gate.admit_token(token)
+        except Refused as error:
+            gate.note(LOG_IN, "", None, error.refusal.message)
+            if error.refusal.kind is ErrorCode.UNAVAILABLE:
+                raise Unavailable(error.refusal.message) from None
+            await self._runtime.sleep_ms(WRONG_KEY_MS)
+            raise AccessDenied(LOGIN, error.refusal.message) from None
+        visitor = self.logins.find(token)
         if visitor is None or not gate.is_current(visitor):
             raise AccessDenied(LOGIN, gate.how)
         return visitor
-
-    async def _admit(self, gate: AccessPolicy, shown: str) -> Visitor:
-        try:
-            text = b64decode(shown, validate=True).decode()
-            # Names, passwords and secrets may contain colons. Only a secret comes without a name.
-            user, _, key = text.partition(":") if text.startswith(":") else text.rpartition(":")
-            return gate.admit(user, key) if ":" in text else gate.admit(text, "")
-        except ValueError:
-            raise AccessDenied(LOGIN, "the Authorization header is malformed") from None
-        except Refused as error:
-            gate.note(LOG_IN, "", None, error.refusal.message)
-            await self._runtime.sleep_ms(WRONG_KEY_MS)
-            raise AccessDenied(LOGIN, error.refusal.message) from None
 
     def check(self, action: Action | None, name: str, visitor: Visitor, topic: str = "") -> None:
         """Check that the visitor is still logged in and has the permission for ``action``.

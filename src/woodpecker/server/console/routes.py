@@ -146,7 +146,7 @@ def document() -> dict[str, Any]:
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "A token from /login.",
+                    "description": "A token from /login, or an OAuth token.",
                 },
             },
         },

@@ -40,6 +40,7 @@ from woodpecker.server.roles.streaming_settings import (
     alone_with,
     with_test_settings,
 )
+from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
@@ -135,6 +136,7 @@ class StreamingRole:
             settings=self._stream,
             observer=process.observer,
             keyring=keyring,
+            verifier=self._start_verifier(process),
             refuses=refusing(address) if settings.roles.host or settings.stream is None else never,
             spent=process.observer.spent if is_billed(store.environment.url) else None,
         )
@@ -162,6 +164,14 @@ class StreamingRole:
             pid=os.getpid(),
             workers=settings.workers,
         )
+
+    def _start_verifier(self, process: process.Process[Any]) -> TokenVerifier | None:
+        if self._settings.oauth is None:
+            return None
+        verifier = TokenVerifier(self._settings.oauth, process.runtime)
+        verifier.start()
+        process.parts.push_async_callback(verifier.close)
+        return verifier
 
     def _attend(
         self, node: StreamingNode, stream: StreamSettings, process: process.Process[Any]

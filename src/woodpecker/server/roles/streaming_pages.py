@@ -11,10 +11,12 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any
 
-from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.coordinator.membership import Membership
+from woodpecker.streaming.core.access.tokens import Verdict
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.member import Member
@@ -39,6 +41,7 @@ PCHANNEL = {
     "total_bytes": "of an opening: to be read",
 }
 DOWN, BLOCKED = "member_down", "dead_letters_blocked"
+TOKEN_CHECKS, ISSUER_UP = "token_checks_total", "issuer_up"
 ASSIGNMENTS = "pchannels that this node has been given, by what it does with them"
 
 
@@ -70,6 +73,16 @@ def _down_by_name(membership: Membership) -> dict[str, bool]:
     }
 
 
+def _token_metrics(verifier: TokenVerifier) -> list[Metric]:
+    meaning = "OAuth tokens that were checked, at a Kafka login or a call, by result"
+    checks = CounterMetricFamily(PREFIX + TOKEN_CHECKS, meaning, labels=("result",))
+    for verdict in Verdict:
+        checks.add_metric([verdict], verifier.verdicts[verdict])
+    meaning = "1 if the last request for the OAuth issuer's keys succeeded"
+    is_up = bool(verifier.keys) and not verifier.trouble
+    return [checks, GaugeMetricFamily(PREFIX + ISSUER_UP, meaning, value=is_up)]
+
+
 class StreamCollector(Collector):
     """Turns one status snapshot into Prometheus metrics, for a single scrape."""
 
@@ -80,8 +93,10 @@ class StreamCollector(Collector):
         self._blocked = node.dead_letters.blocked() if node else 0
         term = coordinator and coordinator.leadership
         self._down = _down_by_name(term.membership) if term else {}
+        verifier = member and member.authorizer.verifier
+        self._tokens = _token_metrics(verifier) if verifier else []
 
-    def collect(self) -> Iterator[GaugeMetricFamily]:
+    def collect(self) -> Iterator[Metric]:
         """Yield all metrics that have a value."""
         for name, meaning in MEMBER.items():
             value = self._status.get(name)
@@ -92,6 +107,7 @@ class StreamCollector(Collector):
         for name, is_down in self._down.items():
             down.add_metric([name], is_down)
         yield down
+        yield from self._tokens
         if "node" not in self._status:
             return
         meaning = "rejected messages that cannot be sent to their dead-letter channel"

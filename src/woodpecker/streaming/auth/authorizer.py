@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import re
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from woodpecker.core import passes
 from woodpecker.core.ids import MAX_NAME_CHARS
@@ -29,6 +31,7 @@ from woodpecker.core.scram import (
     salted,
     stored_of,
 )
+from woodpecker.host.sockets import is_loopback
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
@@ -44,7 +47,11 @@ from woodpecker.streaming.core.access.grants import (
     known_by_certificate,
 )
 from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
+from woodpecker.streaming.core.access.tokens import TokenRefused, Verdict, VerifiedToken, user_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+
+if TYPE_CHECKING:
+    from woodpecker.streaming.auth.verifier import TokenVerifier
 
 BEARER, BASIC = "Bearer ", "Basic "
 _OLD_PURPOSE = b"woodpecker.streaming.v1"
@@ -53,11 +60,15 @@ _KNOWN_CALLERS = 2_000
 _KNOWN_DECISIONS = 50_000
 _CLOSED = Rules(demands_secret=True)
 _KNOWN_PASSWORDS = 1_000  # cached, because each takes a millisecond to check
+_CLUSTER_TOKEN = re.compile("[0-9a-f]{64}")
+# Each native call is a login, so the audit log has one for each user and host in this time.
+_LOGIN_NOTED_MS = 3_600_000
 
 HOW_TO_SHOW = (
     "give the shared secret with WOODPECKER_SECRET_FILE (secret_file=, or --secret-file for a server), or the key of "
     "a user with WOODPECKER_KEY (key=)"
 )
+NO_ISSUER = "this server accepts no OAuth tokens: start it with --oauth-issuer, or use a key"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +82,7 @@ class Principal:
         is_inner: whether this is a process of the service that has already checked its own caller.
         is_proxied: whether the console is asking for a visitor, whose host is unknown.
         is_forwarded: whether a member is asking for this caller. ``key`` is then the member's.
+        token: the OAuth token, if that was the credential.
     """
 
     who: Who = ANYBODY
@@ -80,6 +92,7 @@ class Principal:
     is_inner: bool = False
     is_proxied: bool = False
     is_forwarded: bool = False
+    token: VerifiedToken | None = None
 
     def acting_for(self, caller: Principal | None) -> Principal:
         """Return the principal of a request that this one says it forwards for ``caller``.
@@ -116,8 +129,8 @@ class Authorizer:
     """Authenticates the callers of one process and checks their permissions.
 
     A caller proves their identity with a request signature in the headers (``core/passes.py``), the
-    token of the cluster, SCRAM, a plain key on a private connection, or a client certificate. Use
-    it on one event loop.
+    token of the cluster, SCRAM, a plain key or an OAuth token on a private connection, or a client
+    certificate. Use it on one event loop.
 
     Attributes:
         rules: the rules as last read. None means that they were never read, and only members of the
@@ -125,10 +138,21 @@ class Authorizer:
         on_event: receives the events for the audit log.
         topics: maps a vcid to the topic of which that channel is a partition, or to "". It holds
             what grants and quotas have needed so far.
+        verifier: verifies OAuth tokens. Like a configured secret, it closes the service to strangers.
     """
 
-    def __init__(self, keyring: Keyring, runtime: Runtime, rules: Rules | None = None) -> None:
+    def __init__(
+        self,
+        keyring: Keyring,
+        runtime: Runtime,
+        rules: Rules | None = None,
+        verifier: TokenVerifier | None = None,
+    ) -> None:
         self.rules = rules
+        self.verifier = verifier
+        if verifier is not None:
+            verifier.on_withdrawal = self.tell
+        self._noted_ms: dict[tuple[str, str], float] = {}  # logins with tokens, by user and host
         self.on_event: Callable[[Event], None] = lambda _: None
         self.topics: dict[int, str] = {}
         self.channel_quotas = ChannelQuotas()
@@ -190,7 +214,9 @@ class Authorizer:
     @property
     def is_open(self) -> bool:
         """Whether everyone is admitted and may do everything."""
-        return self.rules is not None and self.rules.is_open and not self._keyring.given
+        if self.rules is None or self.verifier is not None:
+            return False
+        return self.rules.is_open and not self._keyring.given
 
     def permissions(self, principal: Principal) -> Permissions:
         """Return what ``principal`` may do now. Until the rules are read, only members may act."""
@@ -268,11 +294,56 @@ class Authorizer:
         user = rules.users.get(who.user)
         if user is None:
             return self.is_open
+        if principal.token is not None:
+            signers = () if self.verifier is None else self.verifier.keys
+            return principal.token.is_valid(self._runtime.now_us(), signers)
         if principal.certificate:
             return user.certificate == principal.certificate
         return principal.key in user.credentials
 
     # --- authentication ---
+
+    async def authenticate(
+        self, shown: str, path: str, *, names: Sequence[str], is_private: bool, host: str
+    ) -> Principal:
+        """Like ``admit``, but also accept an OAuth token. Raises: Refused."""
+        token = shown.removeprefix(BEARER)
+        if token == shown or _CLUSTER_TOKEN.fullmatch(token) or self.is_open:
+            return self.admit(shown, path, names=names, is_private=is_private)
+        if self.verifier is None and "." not in token:
+            return self.admit(shown, path)
+        if not is_private and not is_loopback(host):
+            text = "an OAuth token is accepted only over TLS, or from this machine"
+            raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
+        return await self.oauth(token, host)
+
+    async def oauth(self, token: str, host: str = "") -> Principal:
+        """Authenticate a user by an OAuth token. Use this only on private connections.
+
+        Raises: Refused: DENIED, or UNAVAILABLE if the issuer's keys or the rules are missing.
+        """
+        if self.verifier is None:
+            raise Refused(Refusal(kind=ErrorCode.DENIED, message=NO_ISSUER))
+        if self.rules is None:
+            raise Refused(unread())
+        try:
+            verified = await self.verifier.verify(token)
+            principal = Principal(who=user_of(self.rules, verified), host=host, token=verified)
+        except TokenRefused as error:
+            self.verifier.verdicts[error.verdict] += 1
+            raise
+        self.verifier.verdicts[Verdict.ACCEPTED] += 1
+        self._note_login(principal)
+        return principal
+
+    def _note_login(self, principal: Principal) -> None:
+        key, now_ms = (principal.who.user, principal.host), self._runtime.monotonic_ms()
+        if key in self._noted_ms and now_ms - self._noted_ms[key] < _LOGIN_NOTED_MS:
+            return
+        if len(self._noted_ms) >= _KNOWN_DECISIONS:
+            self._noted_ms.clear()
+        self._noted_ms[key] = now_ms
+        self.note("log in with a token", principal=principal)
 
     def admit(
         self, shown: str, path: str, *, names: Sequence[str] = (), is_private: bool = False
@@ -306,6 +377,8 @@ class Authorizer:
         if self.is_open:
             return Principal()
         text = why or f"the token of this cluster is missing or wrong: {HOW_TO_SHOW}"
+        if self.verifier is not None and not shown:
+            text += ", or an OAuth token with WOODPECKER_OAUTH_TOKEN (token=)"
         raise Refused(Refusal(kind=ErrorCode.DENIED, message=text))
 
     def _by_proof(self, shown: str, path: str) -> tuple[Principal | None, str]:
@@ -422,12 +495,13 @@ class Authorizer:
         user = self._user(acting_as)
         for secret in self._keyring.all:
             stored = self._scram_key_of(secret, hash_name)
+            member = passes.stored_pass(passes.member_pass(secret)).stored
             if not acting_as:
-                member = passes.stored_pass(passes.member_pass(secret))
-                yield stored, Principal(who=MEMBER, key=member.stored)
-            elif user is not None and user.credentials:
+                yield stored, Principal(who=MEMBER, key=member)
+            elif user is not None:
+                # The console checks its visitor's credential, which may be a token.
                 who = Who(user=user.name)
-                yield stored, Principal(who=who, key=user.credentials[0], is_proxied=True)
+                yield stored, Principal(who=who, key=member, is_proxied=True, is_forwarded=True)
 
     def _scram_key_of(self, secret: bytes, hash_name: str) -> StoredKey:
         """Derive and cache a secret's SCRAM key, so that login attempts cannot stall the loop."""

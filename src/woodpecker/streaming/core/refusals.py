@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 NOBODY = "nobody"  # the ``Refusal.reason`` when no connection could be made
+LOGIN_OVER = "login over"  # the ``Refusal.reason`` when a token is refused and cannot be renewed
 TABLE_FULL = (
     "table full"  # the ``Refusal.reason`` when a log has too many producers or transactions
 )

@@ -15,6 +15,7 @@ from woodpecker.rpc.tls import client_context, server_context, state_of
 HEADER = "authorization"
 INNER = "wp-inner"  # the caller is a member, which has already authorized its own client
 FOR = "wp-for"  # the caller whose request a member forwards
+SESSION = "wp-session"  # names the streams that the token of this call renews
 SPEAKS = "wp-proofs"  # marks a server that accepts proofs; those of 73890b9 need the token
 
 _log = logging.getLogger("woodpecker.access")

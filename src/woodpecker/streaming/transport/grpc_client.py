@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar, cast
@@ -17,14 +17,15 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import speaks_tls, state_of, why_refused
+from woodpecker.rpc.tokens import TokenFunction, check_private, issuer_of
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
-from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import LOGIN_OVER, NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import Locate, Request
 from woodpecker.streaming.transport import direct_port, grpc_route
 from woodpecker.streaming.transport.grpc_access import client_credentials
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY, StreamMethod, invalid
@@ -32,6 +33,7 @@ from woodpecker.streaming.transport.grpc_identity import Identity
 from woodpecker.streaming.transport.grpc_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import cause_of, refusal_of
+from woodpecker.streaming.transport.grpc_tokens import TokenKeeper
 from woodpecker.streaming.transport.services import StreamKind, ended
 
 NO_METHOD = "/woodpecker.streaming/None"  # no server has this method, so a call that gets through does no harm
@@ -60,6 +62,7 @@ class GrpcDialer:
 
     Args:
         keyring: the keys of a member's process, or None in a client.
+        tokens: a client's function that returns its OAuth token.
     Raises: InvalidRequest: a TLS file or ``access.key`` is invalid.
     """
 
@@ -69,6 +72,7 @@ class GrpcDialer:
         access: Access | None = None,
         settings: GrpcSettings = DEFAULTS,
         keyring: Keyring | None = None,
+        tokens: Callable[[], str] | None = None,
     ) -> None:
         use_threads_of("grpc")
         access = access or Access()
@@ -79,6 +83,9 @@ class GrpcDialer:
         self._credentials = client_credentials(access)
         self._files = state_of(access)
         self.identity = Identity(runtime, access, keyring)
+        issuer = None if keyring else TokenFunction(tokens) if tokens else issuer_of(access)
+        self.tokens = None if issuer is None else TokenKeeper(issuer, runtime, self._renew_streams)
+        self._renewing: dict[str, asyncio.Task[None]] = {}  # by address
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._former: list[
             grpc.aio.Channel
@@ -96,6 +103,9 @@ class GrpcDialer:
         self.is_closed = True
         for stream in list(self._streams.values()):
             stream.cut()
+        if self.tokens is not None:
+            await self.tokens.close()
+        await cancel_and_wait(*self._renewing.values())
         await asyncio.gather(*self._tasks, return_exceptions=True)
         for channel in (*self._channels.values(), *self._former):
             await channel.close()
@@ -119,6 +129,38 @@ class GrpcDialer:
                 else grpc.aio.secure_channel(address, self._credentials, options=self._options)
             )
         return self._channels[address]
+
+    async def token_for(self, address: str) -> str:
+        """Return the OAuth token for a call, or "" if this client has none. Raises: Refused."""
+        if self.tokens is None:
+            return ""
+        try:
+            check_private(address.rpartition(":")[0].strip("[]"), has_tls=self.access.has_tls)
+        except InvalidRequest as error:
+            raise Refused(Refusal(kind=ErrorCode.DENIED, message=str(error))) from None
+        return await self.tokens.token()
+
+    def _renew_streams(self, token: str) -> None:
+        """Show a new token to each server that has streams with an older one."""
+        for stream in self._streams.values():
+            if stream.token not in ("", token) and stream.address not in self._renewing:
+                work = self._renew_at(stream.address, token)
+                self._renewing[stream.address] = self.runtime.spawn(work, "renew streams")
+
+    async def _renew_at(self, address: str, token: str) -> None:
+        streams = [one for one in self._streams.values() if one.address == address and one.token]
+        try:
+            # Any call renews them, and this one asks for nothing.
+            await self.endpoint(address).call(Locate(names=(), cached=True))
+        except Refused as error:
+            if error.refusal.kind in (ErrorCode.UNAVAILABLE, ErrorCode.UNKNOWN):
+                return
+            if error.refusal.kind is ErrorCode.DENIED:
+                _log.warning("the new token is refused: %s", error)
+        finally:
+            del self._renewing[address]
+        for stream in streams:
+            stream.token = token
 
     async def state_change(
         self, channel: grpc.aio.Channel, state: grpc.ChannelConnectivity
@@ -208,6 +250,9 @@ class GrpcEndpoint:
         return self._open(StreamKind.STATUS)
 
     async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
+        return await self._call(request, timeout_ms, may_renew=True)
+
+    async def _call(self, request: Request[Reply], timeout_ms: int, *, may_renew: bool) -> Reply:
         method = UNARY[type(request)]
         what = f"{type(request).__name__} to {self.address}"
         try:
@@ -221,18 +266,25 @@ class GrpcEndpoint:
             request_serializer=method.request_message.SerializeToString,
             response_deserializer=method.reply_message.FromString,
         )
-        identity = self._dialer.identity
+        identity, tokens, token = self._dialer.identity, self._dialer.tokens, ""
         try:
             await self._connect(channel, what, timeout_ms)
+            if tokens is not None:
+                token = await self._token(timeout_ms)
             left_ms = timeout_ms - (self._dialer.runtime.monotonic_ms() - start_ms)
             call = unary(
                 message,
-                metadata=identity.headers(self.address, method.path),
+                metadata=identity.headers(self.address, method.path, token),
                 timeout=max(left_ms, 1) / 1000,
             )
             reply = await keep_after_fork(call)
         except grpc.aio.AioRpcError as error:
-            if identity.is_to_try_again(self.address, error):
+            if tokens is not None and error.code() is grpc.StatusCode.UNAUTHENTICATED:
+                # The token may have expired on its way, or its key may have been withdrawn.
+                tokens.discard(token)
+                if may_renew and await self._token(timeout_ms) != token:
+                    return await self._call(request, timeout_ms, may_renew=False)
+            elif identity.is_to_try_again(self.address, error):
                 return await self.call(request, timeout_ms=timeout_ms)
             raise Refused(refusal_of(error, what)) from error
         except asyncio.CancelledError:
@@ -241,6 +293,14 @@ class GrpcEndpoint:
                 raise
             raise ended(what) from None  # closing a channel cancels its pending calls
         return method.decode_reply(reply)  # type: ignore[no-any-return]  # the request's reply
+
+    async def _token(self, timeout_ms: int) -> str:
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                return await self._dialer.token_for(self.address)
+        except TimeoutError:
+            text = "the function given as token= has not returned yet; nothing was sent"
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text)) from None
 
     async def _connect(self, channel: grpc.aio.Channel, what: str, timeout_ms: int) -> None:
         """Wait until the channel is connected, so that a failure proves that nothing was sent."""
@@ -287,23 +347,44 @@ async def _why_not(channel: grpc.aio.Channel) -> str:
 
 
 class GrpcStream:
-    """The client's end of a stream."""
+    """The client's end of a stream.
+
+    Attributes:
+        token: the newest OAuth token that the server has for this stream, or "".
+    """
 
     def __init__(self, dialer: GrpcDialer, method: StreamMethod, address: str, what: str) -> None:
         self.what = what
-        self._address = address
-        self._identity = dialer.identity
+        self.address = address
+        self.token = ""
+        self._identity, self._tokens = dialer.identity, dialer.tokens
         down, parse = method.down, cast("Any", method.down.message.FromString)
         self._pipes = FramePipes(what, method.up.encode, lambda data: down.decode(parse(data)))
         self._out, self._into = self._pipes.out, self._pipes.into
         self._call: Any = None
+        if self._tokens is None:
+            self._begin(dialer, method)
+        else:
+            dialer.run(self, self._begin_with_token(dialer, method))
+
+    async def _begin_with_token(self, dialer: GrpcDialer, method: StreamMethod) -> None:
         try:
-            channel = dialer.channel(address)
+            self.token = await dialer.token_for(self.address)
+        except Refused as error:
+            self._into.close(error)
+        if not self._into.is_closed:
+            self._begin(dialer, method)
+        else:
+            self._out.cut()
+
+    def _begin(self, dialer: GrpcDialer, method: StreamMethod) -> None:
+        try:
+            channel = dialer.channel(self.address)
         except Refused:
             self.cut()
             return
         open_stream: Any = channel.stream_stream(method.path)
-        headers = self._identity.headers(address, method.path)
+        headers = self._identity.headers(self.address, method.path, self.token)
         self._call = keep_after_fork(open_stream(metadata=(*headers, (grpc_route.HEADER, "1"))))
         least_bytes = LEAST_FRAME_BYTES.get(method.path, 0)
         route = self._route = grpc_route.GrpcRoute(
@@ -331,7 +412,7 @@ class GrpcStream:
         await self._route.busy.wait()
         offer = (await self._call.initial_metadata()).get(grpc_route.HEADER, "")
         timeout_ms = dialer.settings.connect_ms
-        if direct := await direct_port.connect(self._address, offer, dialer.access, timeout_ms):
+        if direct := await direct_port.connect(self.address, offer, dialer.access, timeout_ms):
             self._route.attach(direct)
 
     async def _write(self) -> None:
@@ -374,7 +455,10 @@ class GrpcStream:
 
     def _refusal(self, error: grpc.aio.AioRpcError) -> Refusal:
         found = refusal_of(error, self.what)
-        if self._identity.is_to_try_again(self._address, error):
+        if self._tokens is not None and error.code() is grpc.StatusCode.UNAUTHENTICATED:
+            self._tokens.discard(self.token)
+            return replace(found, reason=LOGIN_OVER) if self._tokens.is_fixed else found
+        if self._identity.is_to_try_again(self.address, error):
             # Report a broken connection, so that the caller reconnects, which will now succeed.
             return replace(found, kind=ErrorCode.UNKNOWN)
         return found

@@ -15,7 +15,7 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import BEARER, ON_BEHALF, Principal, passes_of, token_of
 from woodpecker.streaming.core.access.grants import MEMBER, Who
-from woodpecker.streaming.transport.grpc_access import FOR, HEADER, INNER, SPEAKS
+from woodpecker.streaming.transport.grpc_access import FOR, HEADER, INNER, SESSION, SPEAKS
 
 _log = logging.getLogger("woodpecker.access")
 
@@ -43,9 +43,13 @@ class Identity:
         self._passes = passes_of(self._keyring)
         self._secrets = self._keyring.all
         self._old: dict[str, None] = {}  # addresses of servers that want the token
+        self._session = ""
 
-    def headers(self, address: str, path: str) -> Headers:
+    def headers(self, address: str, path: str, oauth_token: str = "") -> Headers:
         """Return the headers of one call to ``address``."""
+        if oauth_token:
+            self._session = self._session or self._runtime.token()
+            return (HEADER, BEARER + oauth_token), (SESSION, self._session)
         own, caller = self._own_headers(address, path), ON_BEHALF.get()
         return own if caller is None else (*own, (FOR, _encode_caller(caller)))
 

@@ -29,6 +29,7 @@ from woodpecker.streaming.transport.grpc_access import (
     FOR,
     HEADER,
     INNER,
+    SESSION,
     SPEAKS,
     server_credentials,
 )
@@ -42,6 +43,7 @@ from woodpecker.streaming.transport.grpc_frames import (
 from woodpecker.streaming.transport.grpc_identity import decode_caller
 from woodpecker.streaming.transport.grpc_pipes import FramePipes
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
+from woodpecker.streaming.transport.grpc_sessions import TokenSessions
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS, GrpcSettings
 from woodpecker.streaming.transport.grpc_status import status_of
 from woodpecker.streaming.transport.services import Services, StreamKind, ended, failed
@@ -74,6 +76,7 @@ class GrpcServer:
         self._tasks = TaskSet(runtime)
         self._ends: dict[int, _ServerEnd] = {}
         self._streams: Counter[str] = Counter()  # by connection
+        self._sessions = TokenSessions(runtime)
         self._made = 0
         self._has_served = False
         self._has_tls = access.has_tls
@@ -134,11 +137,12 @@ class GrpcServer:
         names: Any = context.auth_context().get("x509_common_name", ())
         host = host_of(context.peer())
         try:
-            principal = self._authorizer.admit(
+            principal = await self._authorizer.authenticate(
                 _text(shown[0]) if len(shown) == 1 else "",
                 path,
                 names=[_text(name) for name in names],
                 is_private=self._has_tls,
+                host=host,
             )
         except Refused as error:
             self._refusals.add(host, str(error))
@@ -147,6 +151,8 @@ class GrpcServer:
                 await _refuse(context, error)
             code = grpc.StatusCode.UNAUTHENTICATED
             await context.abort(code, str(error), ((SPEAKS, "1"),))
+        if principal.token is not None:
+            self._sessions.renew(principal, _session_of(context))
         is_inner = principal.who.is_member and any(name == INNER for name, _ in headers)
         caller = next((decode_caller(_text(value)) for name, value in headers if name == FOR), None)
         PRINCIPAL.set(replace(principal, host=host, is_inner=is_inner).acting_for(caller))
@@ -199,7 +205,10 @@ class GrpcServer:
         self._tasks.spawn(self._work(kind, end), f"serve {kind}")
         reading = self._tasks.spawn(end.read(self._runtime), f"read {kind}")
         try:
-            with self._direct.offer(route) as offer:
+            with (
+                self._sessions.limit(end, _session_of(context)),
+                self._direct.offer(route) as offer,
+            ):
                 headers: Any = context.invocation_metadata() or ()
                 if offer and any(name == grpc_route.HEADER for name, _ in headers):
                     await context.send_initial_metadata(((grpc_route.HEADER, offer),))
@@ -293,6 +302,11 @@ async def _refuse(context: grpc.aio.ServicerContext[Any, Any], error: Refused) -
 def host_of(peer: str) -> str:
     """Return the host of a gRPC peer such as ``ipv4:127.0.0.1:5`` or ``ipv6:%5B::1%5D:5``."""
     return unquote(peer.partition(":")[2]).rpartition(":")[0].strip("[]") or peer
+
+
+def _session_of(context: grpc.aio.ServicerContext[Any, Any]) -> str:
+    headers: Any = context.invocation_metadata() or ()
+    return next((_text(value) for name, value in headers if name == SESSION), "")
 
 
 def _text(value: str | bytes) -> str:

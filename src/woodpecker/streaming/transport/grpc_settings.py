@@ -59,6 +59,8 @@ class GrpcSettings:
             *self._common(),
             ("grpc.server_handshake_timeout_ms", self.handshake_ms),
             ("grpc.max_connection_idle_ms", self.idle_ms),
+            # By default gRPC refuses some calls with more than 8 KiB, and a token can be larger.
+            ("grpc.max_metadata_size", 32 << 10),
             ("grpc.so_reuseport", 0),  # two servers at one port would share it
             ("grpc.http2.min_ping_interval_without_data_ms", self.keepalive_ms // 2),
         )

@@ -24,7 +24,7 @@ export function LoginPage({ message, onDone }) {
     <p class="lead"><${Text} value=${message} /></p>
     <form onSubmit=${send}>
       <label>User<input name="user" autocomplete="username" autocapitalize="none" /></label>
-      <p class="hint">To log in with the cluster's secret, leave the user empty.</p>
+      <p class="hint">To log in with the cluster's secret or an OAuth token, leave the user empty.</p>
       <label>Key or password<input name="key" type="password" autocomplete="current-password" required /></label>
       <button class="main" disabled=${isBusy}>${isBusy ? "Logging in …" : "Log in"}</button>
     </form>

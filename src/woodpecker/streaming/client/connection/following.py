@@ -24,6 +24,7 @@ async def follow_owner(
     route: Route,
     dial: Callable[[Endpoint], Stream[Out, In]],
     talk: Callable[[Stream[Out, In], MapEntry], Awaitable[None]],
+    on_end: Callable[[Refusal], None] = lambda _: None,
 ) -> None:
     """Open a stream to the owner, ``talk`` until it ends, and go to the next owner, for ever.
 
@@ -32,6 +33,8 @@ async def follow_owner(
     while True:
         entry = await route.next()
         await _visit(env, route, dial(env.dialer.endpoint(entry.address)), entry, talk)
+        if route.refusal is not None:
+            on_end(route.refusal)
 
 
 async def _visit(

@@ -8,14 +8,14 @@ from typing import Generic, Self, TypeVar
 
 from woodpecker.errors import Closed
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.client.connection.failures import ROUTING
+from woodpecker.streaming.client.connection.failures import ROUTING, as_error
 from woodpecker.streaming.client.connection.lane_group import LaneGroup
 from woodpecker.streaming.client.connection.routing import Route, pause_ms
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.queues.worker import Worker
 from woodpecker.streaming.client.read.consumer import Consumer
 from woodpecker.streaming.client.wakeup import Wakeup
-from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.refusals import LOGIN_OVER, Refusal
 from woodpecker.streaming.frames import MapEntry
 from woodpecker.streaming.ports import Stream
 
@@ -96,6 +96,12 @@ class ReceivingLane(ABC, Generic[Reader, Up, Down]):
             self._task = None
             for reader in list(self._readers.values()):
                 reader.end(Closed("this client's task was cancelled: connect again"))
+
+    def _on_stream_end(self, refusal: Refusal) -> None:
+        """End all readers if no further stream can be opened, since they have no deadline."""
+        if refusal.reason == LOGIN_OVER:
+            for reader in list(self._readers.values()):
+                reader.end(as_error(refusal, "receive messages"))
 
     def _remove(self, reader: Reader) -> None:
         del self._readers[reader.number]

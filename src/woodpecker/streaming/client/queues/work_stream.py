@@ -69,7 +69,9 @@ class WorkLane(ReceivingLane[Worker, WorkUp, WorkDown]):
     # --- the stream to the current leader ---
 
     async def _follow(self) -> None:
-        await follow_owner(self._env, self._route, lambda at: at.work(), self._talk)
+        await follow_owner(
+            self._env, self._route, lambda at: at.work(), self._talk, self._on_stream_end
+        )
 
     async def _talk(self, stream: Stream[WorkUp, WorkDown], entry: MapEntry) -> None:
         await greet(self._env, stream, entry, WorkHello, WorkReady)

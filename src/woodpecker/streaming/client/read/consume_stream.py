@@ -74,7 +74,9 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
     # --- the stream to the current leader ---
 
     async def _follow(self) -> None:
-        await follow_owner(self._env, self._route, lambda at: at.consume(), self._talk)
+        await follow_owner(
+            self._env, self._route, lambda at: at.consume(), self._talk, self._on_stream_end
+        )
 
     async def _talk(self, stream: Stream[ConsumeUp, ConsumeDown], entry: MapEntry) -> None:
         await greet(self._env, stream, entry, ConsumeHello, ConsumeReady)
