@@ -1,4 +1,5 @@
 # Start with: prometheus --config.file=deploy/monitoring/prometheus.yaml
+# For members that run with --http-tls on, use prometheus-tls.yaml instead.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s

@@ -41,6 +41,7 @@ class UsersWithTls(Feature):
             *("--tls-ca", str(files.ca_file)),
             *("--tls-cert", str(files.server_certificate_file)),
             *("--tls-key", str(files.server_key_file)),
+            *("--http-tls", "on"),
         )
         day.operator = Login(tls=files)
 
@@ -59,6 +60,9 @@ class UsersWithTls(Feature):
         KafkaClient(day.service, admin).set_up_reader("reader", PASSWORD, "shop.", NEIGHBOUR)
 
     def check(self, day):
+        for server in day.service.alive:
+            assert day.service.url(server).startswith("https://")
+            assert b"woodpecker_" in day.service.page(server, "/metrics")
         login = replace(day.operator, key=f"reader:{PASSWORD}")
         assert KafkaClient(day.service, login, "SCRAM-SHA-512").topics() == [TOPIC]
         reader = day.client_of(self._reader)

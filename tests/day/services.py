@@ -9,12 +9,15 @@ import shutil
 import signal
 import time
 from functools import partial
+from pathlib import Path
 
 from tests.day.clients.base import TIMEOUT_S
 from tests.day.clients.kafka import KafkaClient
 from tests.day.topics import TOPIC
 
 from woodpecker.host.direct_http import open_directly
+from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.tls import client_context
 from woodpecker.testing.servers.member import WOODPECKER, MemberNode
 from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
@@ -26,8 +29,19 @@ class Service:
         self.location = location
         self.servers = servers
         self.dead = []
+        self.http_tls = None
+        if "--http-tls" in flags:
+            self.http_tls = client_context(Access(tls_ca=Path(flags[flags.index("--tls-ca") + 1])))
         for server in servers:
             server.argv += ["--console", "write", *flags]
+            server.ready_url = f"{self.url(server)}/readyz"
+
+    def url(self, server):
+        return f"{'https' if self.http_tls else 'http'}://{server.http}"
+
+    def page(self, server, path):
+        with open_directly(self.url(server) + path, timeout_s=TIMEOUT_S, tls=self.http_tls) as page:
+            return page.read()
 
     @property
     def alive(self):
@@ -84,8 +98,7 @@ class TwoWorkers(Standalone):
 
     def disturb(self, day):
         """Kill worker 2, which is started again while the day goes on."""
-        with open_directly(f"http://{self.servers[0].http}/status", timeout_s=TIMEOUT_S) as page:
-            (worker,) = json.load(page)["workers"]
+        (worker,) = json.loads(self.page(self.servers[0], "/status"))["workers"]
         os.kill(worker["pid"], signal.SIGKILL)
 
 

@@ -117,6 +117,12 @@ _LOGSTORE = (
         bounds="HOST:PORT",
     ),
     Setting(name="logstore.http", text="the HTTP address for metrics and health checks", bounds="HOST:PORT"),
+    Setting(
+        name="logstore.http_tls",
+        text="serve the HTTP address over TLS, with the certificate in tls_cert",
+        default="off",
+        bounds="on, off",
+    ),
     Setting(name="logstore.group", text="the node's resource group, to which a log can be restricted"),
     _number(
         "logstore.journal_file_bytes", "the size of a journal file, which must exceed the largest block",
@@ -155,6 +161,12 @@ _STREAMING = (
     ),
     Setting(name="streaming.http", text="the HTTP address for the console, metrics and health checks", bounds="HOST:PORT"),
     Setting(
+        name="streaming.http_tls",
+        text="serve the HTTP address over TLS, with the certificate in tls_cert",
+        default="off",
+        bounds="on, off",
+    ),
+    Setting(
         name="streaming.console",
         text="whether the console only shows the service, or also allows changes to it",
         default="read",
@@ -162,7 +174,7 @@ _STREAMING = (
     ),
     Setting(
         name="streaming.console_hosts",
-        text="host names under which a reverse proxy may serve the console",
+        text="the host names at which browsers open the console; other machines get it only if this is set",
         bounds="NAME,NAME",
     ),
     Setting(

@@ -5,7 +5,7 @@ Bounded: a few connections at a time, each with a short time for a whole request
 oldest connection that has not asked for anything makes room. What the site answers has places of its own, so that
 probes get their answer whoever else is silent, slow or looking at the site.
 Made of the standard library's server, which speaks HTTP/1.1 well enough for probes, scrapers and browsers. Metrics,
-health and status have no login: keep them on loopback or a private network.
+health and status have no login, even over TLS: keep them on loopback or a private network.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import math
 import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Protocol
@@ -25,6 +25,7 @@ from typing import Any, Protocol
 from woodpecker.errors import Unavailable
 from woodpecker.host.sockets import keep_alive
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.server.http_tls import HttpTls
 
 CONNECTIONS = 16
 SITE_CONNECTIONS = 64  # at most so many are answered by the site at once
@@ -32,6 +33,7 @@ BODY_MAX_BYTES = 64 << 10
 REQUEST_TIMEOUT_S = 5.0  # to send a request, and for the next one on the same connection
 PROBE_S, DEAD_MS = 15, 30_000  # for streams, whose readers send nothing
 LOOP_TIMEOUT_S = 2.0  # the loop has to answer within this
+BUSY = b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
 _CLOCK = SystemRuntime()
 _log = logging.getLogger("woodpecker.http")
@@ -75,6 +77,7 @@ class Request:
     query: str
     headers: Mapping[str, str]
     body: bytes = b""
+    is_tls: bool = False
 
 
 class Site(Protocol):
@@ -89,13 +92,20 @@ Look = Callable[[], Callable[[], Page]]
 
 
 class HttpServer:
-    """Serves ``pages`` by path, and ``site`` beside them, on ``address`` from the running loop's process until ``close``."""
+    """Serves ``pages`` by path, and ``site`` beside them, on ``address`` from the running loop's process until ``close``.
+
+    With ``tls``, it serves HTTPS only.
+    """
 
     def __init__(
-        self, address: tuple[str, int], pages: Mapping[str, Look], site: Site | None = None
+        self,
+        address: tuple[str, int],
+        pages: Mapping[str, Look],
+        site: Site | None = None,
+        tls: HttpTls | None = None,
     ) -> None:
         try:
-            self._server = _Server(address, pages, site, asyncio.get_running_loop())
+            self._server = _Server(address, pages, site, tls, asyncio.get_running_loop())
         except (OSError, OverflowError) as error:
             raise Unavailable(
                 f"HTTP cannot listen on {address[0]}:{address[1]}: {error}; choose another --http"
@@ -128,10 +138,12 @@ class _Server(ThreadingHTTPServer):
         address: tuple[str, int],
         pages: Mapping[str, Look],
         site: Site | None,
+        tls: HttpTls | None,
         loop: asyncio.AbstractEventLoop,
     ) -> None:
         self.pages = pages
         self.site = site
+        self.tls = tls
         self._loop = loop
         self._lock = threading.Lock()
         # By connection: until when a whole request must be there; inf: it is being answered.
@@ -149,10 +161,10 @@ class _Server(ThreadingHTTPServer):
             if has_room:
                 self._open[request] = _until()
         if not has_room:
-            with suppress(OSError):
-                request.sendall(
-                    b"HTTP/1.1 503 Busy\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-                )
+            # A handshake could stall this thread, so a TLS client only sees the connection close.
+            if self.tls is None:
+                with suppress(OSError):
+                    request.sendall(BUSY)
             self.shutdown_request(request)
             return
         try:
@@ -243,6 +255,15 @@ class _Handler(BaseHTTPRequestHandler):
     # Headers and body are separate writes, so the body would wait for a delayed ACK.
     disable_nagle_algorithm = True
 
+    def __init__(self, accepted: socket.socket, peer: tuple[str, int], server: _Server) -> None:
+        """Serve a connection. The handshake counts towards the time for its first request."""
+        # The server knows the connection by this socket, which lies beneath any TLS.
+        self._accepted = accepted
+        accepted.settimeout(REQUEST_TIMEOUT_S)
+        tls = server.tls
+        with nullcontext(accepted) if tls is None else tls.secured(accepted) as connection:
+            super().__init__(connection, peer, server)
+
     def setup(self) -> None:
         super().setup()
         keep_alive(self.connection, after_s=PROBE_S, dead_ms=DEAD_MS)
@@ -266,7 +287,7 @@ class _Handler(BaseHTTPRequestHandler):
     def _answer(self, *, with_body: bool) -> None:
         site = self.server.site
         if site is None or self._path in self.server.pages:
-            self.server.begin(self.connection)
+            self.server.begin(self._accepted)
             if (
                 self.headers.get("Content-Length", "0") != "0"
                 or "Transfer-Encoding" in self.headers
@@ -278,14 +299,14 @@ class _Handler(BaseHTTPRequestHandler):
             return
         else:
             request = self._request()
-            self.server.begin(self.connection)
-            if self.server.lead_to_site(self.connection):
+            self.server.begin(self._accepted)
+            if self.server.lead_to_site(self._accepted):
                 self._send(site.answer(request), with_body=with_body)
             else:
                 self._send(
                     Page(status=503, body=b"too many look at this process\n"), with_body=with_body
                 )
-        self.server.end(self.connection)
+        self.server.end(self._accepted)
 
     def _refusal_of_body(self) -> Page | None:
         length = self.headers.get("Content-Length", "0")
@@ -318,6 +339,7 @@ class _Handler(BaseHTTPRequestHandler):
             query=self.path.partition("?")[2],
             headers={name.lower(): value for name, value in self.headers.items()},
             body=self.rfile.read(int(self.headers.get("Content-Length", "0"))) if is_read else b"",
+            is_tls=self.server.tls is not None,
         )
 
     def _send(self, answer: Page | Stream, *, with_body: bool) -> None:

@@ -32,6 +32,7 @@ from woodpecker.server.child import Child
 from woodpecker.server.disk_metrics import DiskCollector
 from woodpecker.server.exposition import joined, of_workers, tidy
 from woodpecker.server.http import HttpServer, Look, Page, Site
+from woodpecker.server.http_tls import HttpTls
 from woodpecker.server.pauses import measure_loop_lag
 from woodpecker.server.tally import Tally
 
@@ -53,6 +54,19 @@ def is_on(values: Mapping[str, Any], name: str) -> bool:
     return bool(value == "on")
 
 
+def has_http_tls(values: Mapping[str, Any], access: Access) -> bool:
+    """Return whether the HTTP port uses TLS. A certificate alone does not turn that on.
+
+    Raises: InvalidRequest: it is turned on without a certificate.
+    """
+    is_wanted = "http_tls" in values and is_on(values, "http_tls")
+    if is_wanted and access.tls_cert is None:
+        raise InvalidRequest(
+            "--http-tls is on, but this server has no certificate: give --tls-cert and --tls-key"
+        )
+    return is_wanted
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessBase:
     """The settings that all roles of a process share.
@@ -61,6 +75,7 @@ class ProcessBase:
         area: names the logger, ``woodpecker.<area>``.
         title: what the process calls itself in log lines, such as "node n1".
         background: whether its client runs sealing, retention and garbage collection.
+        http_tls: whether ``http`` is served over TLS, with the certificate in ``access``.
     """
 
     area: str
@@ -70,6 +85,7 @@ class ProcessBase:
     buffer: str | None = None
     background: bool = True
     http: tuple[str, int] | None = None
+    http_tls: bool = False
     access: Access
 
 
@@ -149,7 +165,8 @@ class Process(Generic[Facts]):
         Raises: Unavailable if an address is in use, and whatever the roles raise.
         """
         if self.base.http is not None:
-            server = HttpServer(self.base.http, self._pages(), self._site())
+            tls = HttpTls(self.base.access) if self.base.http_tls else None
+            server = HttpServer(self.base.http, self._pages(), self._site(), tls)
             self.parts.push_async_callback(server.close)
             self.http = server.address
         for role in self._roles:

@@ -12,6 +12,8 @@ from urllib.parse import urlencode
 
 from tests.day.clients.base import TIMEOUT_S, Client, Reason, Refused, position_text
 
+from woodpecker.host.direct_http import open_directly
+
 REASONS = {401: Reason.DENIED, 403: Reason.DENIED, 404: Reason.NOT_FOUND}
 UNAVAILABLE = 503
 PAGE = 25
@@ -19,20 +21,20 @@ PAGE = 25
 GROUPS_CACHED_S = 2
 _cached_until = {}
 
-_OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
 
 class HttpClient(Client):
     def _ask(self, path, method="GET", **query):
         """The answer of a route. It asks again while the service says that it is unavailable."""
-        url = f"http://{self.service.alive[-1].http}/api/v1{path}?{urlencode(query)}"
+        url = f"{self.service.url(self.service.alive[-1])}/api/v1{path}?{urlencode(query)}"
         request = urllib.request.Request(url, method=method)
         if credential := self.login.key or (self.login.secret and f":{self.login.secret}"):
             request.add_header("Authorization", f"Basic {b64encode(credential.encode()).decode()}")
         deadline = time.monotonic() + TIMEOUT_S
         while True:
             try:
-                with _OPENER.open(request, timeout=TIMEOUT_S) as reply:
+                with open_directly(
+                    request, timeout_s=TIMEOUT_S, tls=self.service.http_tls
+                ) as reply:
                     return json.load(reply)
             except urllib.error.HTTPError as error:
                 with error:

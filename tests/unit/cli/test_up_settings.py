@@ -60,6 +60,7 @@ ELSEWHERE = {
     "streaming.oauth_jwks_url": "with oauth_issuer",
     "streaming.oauth_ca": "with oauth_issuer",
     "streaming.kafka_client_certificates": "with tls_ca",
+    "streaming.http_tls": "with tls_cert",
     "streaming.max_cost_per_month": "of a bucket",
     "streaming.address": "of commands that ask a service",
     "streaming.advertise": "refused",
@@ -125,6 +126,25 @@ def test_what_contradicts_itself_is_refused(cli: Cli, monkeypatch: pytest.Monkey
     monkeypatch.setenv("WOODPECKER_STREAMING_BEAT_MS", "4000")
     monkeypatch.setenv("WOODPECKER_STREAMING_SESSION_TTL_MS", "5000")
     assert "above a third" in cli.fails(3, "up")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "up",
+        "up --advertise 127.0.0.1",
+        "node serve --node n",
+        "coordinator serve",
+        "logstore serve --node n --dir d",
+    ],
+)
+def test_http_tls_needs_a_certificate_and_is_not_implied_by_one(cli, started, command):
+    words = (*command.split(), "--http", "127.0.0.1:0", "--tls-ca", __file__)
+    assert "--http-tls is on, but" in cli.fails(3, *words, "--http-tls", "on")
+    words += ("--tls-cert", __file__, "--tls-key", __file__)
+    cli.ok(*words)
+    cli.ok(*words, "--http-tls", "on")
+    assert [getattr(one, "serving", one).http_tls for one in started] == [False, True]
 
 
 def test_a_limit_on_the_cost_is_refused_where_it_cannot_apply(

@@ -50,6 +50,13 @@ def test_an_allowed_host_name_admits_only_its_own_pages():
     assert origin_check.why_not("GET", {"host": "x.ops.example.com"}, hosts)
 
 
+def test_over_tls_an_unencrypted_page_of_the_same_host_is_another_origin():
+    headers = {"host": "localhost", "origin": "https://localhost"}
+    assert origin_check.why_not("POST", headers, is_tls=True) == ""
+    headers["origin"] = "http://localhost"
+    assert "with https://" in origin_check.why_not("POST", headers, is_tls=True)
+
+
 @pytest.mark.parametrize("text", ["*", "*.example.com", "https://a.example", "a.example:80", "a b"])
 def test_only_plain_host_names_can_be_allowed(text):
     with pytest.raises(InvalidRequest, match="is not a host name"):

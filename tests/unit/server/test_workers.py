@@ -34,14 +34,14 @@ def test_a_worker_has_the_next_ports_and_no_coordinator():
         zone="a",
         kafka="in@0.0.0.0:0,out@0.0.0.0:9092=kafka.example:19092",
     )
-    third = worker_settings(first, 3)
+    third = worker_settings(replace(first, http_tls=True), 3)
     assert (third.roles.node, third.roles.zone, third.roles.coordinator) == (
         "m.worker-3",
         "a",
         False,
     )
     assert (third.listen, third.advertise) == ("[::]:7302", "m.example:17302")
-    assert (third.direct_port, third.http) == (7502, ("127.0.0.1", 0))
+    assert (third.direct_port, third.http, third.http_tls) == (7502, ("127.0.0.1", 0), False)
     listeners = ("in@0.0.0.0:0", "out@0.0.0.0:9094=kafka.example:19094")
     assert third.kafka.listeners == tuple(map(parse_listener, listeners))
     with pytest.raises(InvalidRequest, match="too high"):

@@ -74,6 +74,7 @@ def _say_ready(facts: Ready, *, as_json: bool) -> None:
     if as_json:
         print_json(facts)
     else:
-        http = f", http://{facts.http}" if facts.http else ""
+        scheme = "https" if facts.http_tls else "http"
+        http = f", {scheme}://{facts.http}" if facts.http else ""
         print(f"ready: node {facts.node} on {facts.address}{http}")
     sys.stdout.flush()

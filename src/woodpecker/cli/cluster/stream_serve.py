@@ -24,7 +24,7 @@ OAUTH = tuple(name for name in SETTINGS if name.startswith("streaming.oauth_"))
 COMMON = (
     "secret_file", "tls_ca", "tls_cert", "tls_key",
     "streaming.listen", "streaming.advertise", "streaming.http", "streaming.console",
-    "streaming.console_hosts", "schema_registry",
+    "streaming.http_tls", "streaming.console_hosts", "schema_registry",
     "streaming.client_certificates", *OAUTH,
     "streaming.session_ttl_ms", "streaming.beat_ms",
 )  # fmt: skip
@@ -137,7 +137,8 @@ def say_ready(facts: Ready, *, as_json: bool) -> None:
     if as_json:
         print_json(facts)
     else:
-        http = f", http://{facts.http}" if facts.http else ""
+        scheme = "https" if facts.http_tls else "http"
+        http = f", {scheme}://{facts.http}" if facts.http else ""
         what = f"{facts.role} {facts.node}".strip() if facts.role != "standalone" else "streaming"
         kafka = f", Kafka on {facts.kafka}" if facts.kafka else ""
         workers = f", {facts.workers} workers" if facts.workers > 1 else ""

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 FLAGS = (
     *STORE, "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "streaming.http", "streaming.console",
-    "streaming.console_hosts", "schema_registry",
+    "streaming.http_tls", "streaming.console_hosts", "schema_registry",
     "streaming.client_certificates", "streaming.kafka_auto_create", "streaming.direct_port",
     "streaming.kafka_client_certificates", "streaming.pchannels", "streaming.workers", *PACING,
     "streaming.metrics_limit", *OAUTH,

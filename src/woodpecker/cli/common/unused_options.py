@@ -95,6 +95,8 @@ RULES = (
         _SERVERS, ("--console", "--console-hosts", "--schema-registry"), "the console is served at --http, which is not set",
         lambda line: not line.setting("streaming.http"),
     ),
+    Rule(_SERVERS, ("--http-tls",), "--http is not set", lambda line: not line.setting("streaming.http")),
+    Rule(("logstore serve",), ("--http-tls",), "--http is not set", lambda line: not line.setting("logstore.http")),
     Rule(
         ("up", "node serve"), ("--metrics-limit",), "metrics are served at --http, which is not set",
         lambda line: not line.setting("streaming.http"),

@@ -19,11 +19,14 @@ _HOST_NAME = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)*")
 _OWN_SITES = ("same-origin", "none")
 
 
-def why_not(method: str, headers: Mapping[str, str], hosts: Collection[str] = ()) -> str:
+def why_not(
+    method: str, headers: Mapping[str, str], hosts: Collection[str] = (), *, is_tls: bool = False
+) -> str:
     """Return why a request is refused, or "" if it is allowed.
 
     Args:
         hosts: further host names that the operator has allowed, in lower case.
+        is_tls: whether the request came over TLS. If not, a proxy may still have terminated TLS.
     """
     host = headers.get("host", "")
     if not _is_ours(host, hosts):
@@ -36,6 +39,10 @@ def why_not(method: str, headers: Mapping[str, str], hosts: Collection[str] = ()
         return (
             f"requests from the origin {origin!r} are not allowed at {host!r}; "
             "a reverse proxy must pass the Host header on unchanged"
+        )
+    if is_tls and origin is not None and not origin.startswith("https://"):
+        return (
+            f"requests from the origin {origin!r} are not allowed: open the console with https://"
         )
     site = headers.get("sec-fetch-site", "none")
     is_visit = method == "GET" and headers.get("sec-fetch-mode") == "navigate"

@@ -103,7 +103,9 @@ class Console:
         """See ``Site``."""
         try:
             hosts = self._backend.view.hosts
-            why_not = self._closed or origin_check.why_not(request.method, request.headers, hosts)
+            why_not = self._closed or origin_check.why_not(
+                request.method, request.headers, hosts, is_tls=request.is_tls
+            )
             if why_not:
                 return _problem(403, "denied", why_not)
             if request.path == ROOT or request.path.startswith(f"{ROOT}/"):

@@ -38,7 +38,7 @@ from woodpecker.rpc.tcp_server import TcpServer
 from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console.origin_check import is_loopback
-from woodpecker.server.process import Process, ProcessBase
+from woodpecker.server.process import Process, ProcessBase, has_http_tls
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import ANNOUNCED
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -73,6 +73,7 @@ class ServiceSettings:
     group: str
     access: Access
     pages: str = ""
+    http_tls: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +87,7 @@ class Ready:
     http: str
     store: str
     pid: int
+    http_tls: bool = False
 
 
 def make_settings(values: Mapping[str, Any], environ: Mapping[str, str]) -> ServiceSettings:
@@ -110,6 +112,8 @@ def make_settings(values: Mapping[str, Any], environ: Mapping[str, str]) -> Serv
             f"--listen {values['listen']} is a wildcard address: give --advertise HOST:PORT with the address at which "
             "clients and other nodes reach this node"
         )
+    access_names = ("secret_file", "tls_ca", "tls_cert", "tls_key", "zone")
+    access = make_access(environ, **{name: values[name] for name in access_names})
     return ServiceSettings(
         node=_node_settings(values),
         directory=expanded(str(values["dir"])).absolute(),
@@ -119,14 +123,9 @@ def make_settings(values: Mapping[str, Any], environ: Mapping[str, str]) -> Serv
         store=store,
         metadata=values["metadata"],
         group=values["group"] or "",
-        access=make_access(
-            environ,
-            **{
-                name: values[name]
-                for name in ("secret_file", "tls_ca", "tls_cert", "tls_key", "zone")
-            },
-        ),
+        access=access,
         pages=values.get("pages", ""),
+        http_tls=has_http_tls(values, access),
     )
 
 
@@ -222,6 +221,7 @@ class LogStoreRole:
             boot=node.boot,
             address=address,
             http=process.http,
+            http_tls=settings.http_tls,
             store=env.url,
             pid=os.getpid(),
         )
@@ -346,6 +346,7 @@ class Service(Process[Ready]):
             store=settings.store,
             metadata=settings.metadata,
             http=settings.http,
+            http_tls=settings.http_tls,
             access=settings.access,
         )
         super().__init__(base, [role], lambda: role.ready)

@@ -178,6 +178,7 @@ class JoiningRole:
             "listen": f"{listen}:{settings.journal_port}",
             "advertise": f"{host}:{settings.journal_port}",
             "http": "127.0.0.1:0",
+            "http_tls": "off",
             "pages": process.http,
         }
 
@@ -228,6 +229,7 @@ class MemberProcess(process.Process[Ready]):
             store=serving.store,
             metadata=serving.metadata,
             http=serving.http,
+            http_tls=serving.http_tls,
             access=serving.access,
         )
         self._streaming = streaming = StreamingRole(serving)

@@ -80,6 +80,7 @@ class Ready:
     pid: int
     kafka: str = ""  # The address for Kafka clients, or "" if they are not served.
     workers: int = 1
+    http_tls: bool = False
 
 
 class StreamingRole:
@@ -160,6 +161,7 @@ class StreamingRole:
             node=settings.roles.node,
             address=address,
             http=process.http,
+            http_tls=settings.http_tls,
             store=url,
             pid=os.getpid(),
             workers=settings.workers,
@@ -370,23 +372,28 @@ def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
         schema_registry=role.schema_registry,
         is_remote=not is_loopback(base.http[0]),
     )
-    console = Console(view, process.runtime, closed=_why_closed(view, base.http[0]))
+    console = Console(
+        view, process.runtime, closed=_why_closed(view, base.http[0], has_tls=base.http_tls)
+    )
     process.parts.push_async_callback(console.close)
     return console
 
 
-def _why_closed(view: View, host: str) -> str:
+def _why_closed(view: View, host: str, *, has_tls: bool) -> str:
     """Return why the console is disabled, or "" if it is enabled.
 
-    The console sends messages and keys in clear text, so they leave this machine only if the
-    operator has named a proxy's host.
+    The console shows messages, so other machines get it only if the operator has named its hosts.
+    TLS alone does not enable it, because that may be meant for the metrics.
     """
     if not view.is_remote or view.hosts:
         return ""
-    return (
-        f"the console is disabled because other machines can reach {host}: set --http to 127.0.0.1 "
-        "and use `ssh -L`, or put a reverse proxy in front and set --console-hosts"
-    )
+    advice = "set --console-hosts to the names or addresses at which you open it"
+    if not has_tls:
+        advice = (
+            "set --http to 127.0.0.1 and use `ssh -L`, or set --console-hosts and encrypt it with "
+            "--http-tls on or a reverse proxy"
+        )
+    return f"the console is disabled because other machines can reach {host}: {advice}"
 
 
 def _direct_port(settings: ProcessSettings) -> int | None:

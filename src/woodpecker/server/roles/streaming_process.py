@@ -31,6 +31,7 @@ class StreamingProcess(process.Process[Ready]):
             buffer=settings.buffer,
             background=bool(node),
             http=settings.http,
+            http_tls=settings.http_tls,
             access=settings.access,
         )
         self._role = role = StreamingRole(settings)

@@ -17,7 +17,7 @@ from woodpecker.kafka.server import Listener, parse_listener
 from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
 from woodpecker.schemas.registry import SchemaRegistry, configured
 from woodpecker.server.console.origin_check import parse_hosts
-from woodpecker.server.process import is_on
+from woodpecker.server.process import has_http_tls, is_on
 from woodpecker.streaming.auth import issuer
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
@@ -104,6 +104,7 @@ class ProcessSettings:
     buffer: str | None
     stream: StreamSettings | None
     access: Access
+    http_tls: bool = False
     console_writes: bool = False
     console_hosts: frozenset[str] = frozenset()
     schema_registry: SchemaRegistry | None = None
@@ -162,6 +163,7 @@ def make_settings(
         listen=str(values["listen"]),
         advertise=values["advertise"],
         http=None if values["http"] is None else parse_address(str(values["http"]), "--http"),
+        http_tls=has_http_tls(values, access),
         store=str(values["store"]),
         metadata=values["metadata"],
         buffer=values["buffer"],

@@ -58,6 +58,7 @@ def worker_settings(first: ProcessSettings, number: int) -> ProcessSettings:
         direct_port=first.direct_port and _next_port(first.direct_port, step),
         # Worker 1 fetches the status and the metrics from here.
         http=first.http and ("127.0.0.1", 0),
+        http_tls=False,
         kafka=kafka,
     )
 

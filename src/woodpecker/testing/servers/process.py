@@ -95,7 +95,7 @@ class ServerProcess:
     ) -> None:
         self.argv = list(argv)
         self.data_dir = data_dir
-        self._ready_url = ready_url
+        self.ready_url = ready_url
         self._env = dict(env or {})
         self._host = host
         self._process: subprocess.Popen[bytes] | None = None
@@ -173,7 +173,8 @@ class ServerProcess:
                 if self._process is None or self._process.poll() is not None:
                     raise Unavailable("the process ended")
                 with contextlib.suppress(aiohttp.ClientError, TimeoutError):
-                    async with session.get(self._ready_url) as response:
+                    # A probe sends nothing secret, so it accepts any certificate.
+                    async with session.get(self.ready_url, ssl=False) as response:
                         if response.status < 500:
                             return
                 await asyncio.sleep(POLL_S)
