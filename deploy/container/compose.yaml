@@ -5,6 +5,7 @@
 # Kafka clients on this machine connect to 127.0.0.1:19091, and other containers to member-1:9092.
 # For clients on other machines, set KAFKA_HOST to this machine's IP address. There is no TLS and
 # no login, so do that only in a network that you trust. Prometheus is at http://127.0.0.1:9090.
+# compose.console.yaml adds TLS, a login and the console.
 x-member: &member
   # Each member gets an image name of its own, because parallel builds of one name collide.
   build:

@@ -6,7 +6,7 @@ import json
 import re
 import secrets
 import shlex
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import yaml
 from tests.docs.pages import ROOT
@@ -22,6 +22,9 @@ class Launch:
         hosts: the names by which the file refers to this member.
         kafka_ports: the ports that the file opens for Kafka clients.
         probes: the HTTP paths that the file expects to succeed, with their port.
+        scheme: the scheme with which the file expects to reach that port.
+        console: a host name at which the file turns the console on, or "".
+        health_check: Python code with which the file checks the member, or "".
     """
 
     args: list[str]
@@ -29,6 +32,9 @@ class Launch:
     hosts: list[str]
     kafka_ports: list[int]
     probes: list[tuple[int, str]] = field(default_factory=list)
+    scheme: str = "http"
+    console: str = ""
+    health_check: str = ""
 
 
 def _expand(text, pattern, values):
@@ -47,6 +53,18 @@ def unit():
     return [Launch(args, env, ["auto"], [9092], [(7400, "/metrics")])]
 
 
+def _with_console(launch, env):
+    hosts = env["WOODPECKER_STREAMING_CONSOLE_HOSTS"]
+    return replace(launch, env=launch.env | env, scheme="https", console=hosts)
+
+
+def unit_with_console():
+    """The unit with the lines for TLS and the console enabled, but without a secret."""
+    text = (DEPLOY / "systemd/woodpecker.env").read_text()
+    env = dict(re.findall(r"^#(WOODPECKER_(?:TLS|STREAMING)_\w+)=(.*)", text, re.MULTILINE))
+    return [_with_console(launch, env) for launch in unit()]
+
+
 def container_steps():
     """Return the last use of each instruction in the Containerfile, and its pip requirement."""
     text = (DEPLOY / "container/Containerfile").read_text().replace("\\\n", " ")
@@ -61,9 +79,19 @@ def container():
     return [Launch(json.loads(steps["CMD"]), {}, ["localhost"], [9092], [(7400, "/metrics")])]
 
 
+def container_with_console():
+    text = (DEPLOY / "container/Containerfile").read_text()
+    env = dict(re.findall(r" -e (\w+)=(\S+)", text))
+    return [_with_console(launch, env) for launch in container()]
+
+
+def compose_services(name):
+    text = (DEPLOY / "container" / name).read_text()
+    return yaml.safe_load(re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", text))["services"]
+
+
 def compose():
-    text = (DEPLOY / "container/compose.yaml").read_text()
-    services = yaml.safe_load(re.sub(r"\$\{\w+:-([^}]*)\}", r"\1", text))["services"]
+    services = compose_services("compose.yaml")
     (scraped,) = yaml.safe_load((DEPLOY / "container/targets.yaml").read_text())
     launches = []
     for name, _, http_port in (target.partition(":") for target in scraped["targets"]):
@@ -74,6 +102,15 @@ def compose():
         probes = [(int(health[1]), health[2]), (int(http_port), "/metrics")]
         args, env = service["command"], service["environment"]
         launches.append(Launch(args, env, [name, host], [9092, int(port)], probes))
+    return launches
+
+
+def compose_with_console():
+    services, launches = compose_services("compose.console.yaml"), []
+    for launch in compose():
+        added = services[launch.hosts[0]]
+        launch.health_check = added["healthcheck"]["test"][-1]
+        launches.append(_with_console(launch, added["environment"]))
     return launches
 
 
@@ -113,4 +150,6 @@ def pod_launch(stateful_set, number, secret, kafka_ports):
         env[one["name"]] = one.get("value") or fields[one["valueFrom"]["fieldRef"]["fieldPath"]]
     args = [_expand(word, r"\$\((\w+)\)", env) for word in member["args"]]
     domains = f"{stateful_set['spec']['serviceName']}.default.svc", env["OUTSIDE_DOMAIN"]
-    return Launch(args, env, [f"{pod}.{domain}" for domain in domains], kafka_ports, probes)
+    schemes = {check.get("scheme", "HTTP").lower() for check in checks}
+    (scheme,) = schemes | {template["metadata"]["annotations"].get("prometheus.io/scheme", "http")}
+    return Launch(args, env, [f"{pod}.{domain}" for domain in domains], kafka_ports, probes, scheme)

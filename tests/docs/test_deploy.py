@@ -13,8 +13,11 @@ import shutil
 import subprocess
 import sys
 import time
+from base64 import b64encode
 from contextlib import ExitStack, contextmanager, suppress
-from urllib.request import ProxyHandler, build_opener
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import Request
 
 import pytest
 import yaml
@@ -24,12 +27,17 @@ from tests.docs.kafka_client import PATIENCE_S, produce_and_consume
 from tests.docs.pages import ROOT
 from tests.processes import clean_env, running
 
+from woodpecker.host.direct_http import open_directly
+from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.tls import client_context
+from woodpecker.testing.servers.certificates import make_certificates
+
 WOODPECKER = (sys.executable, "-m", "woodpecker")
 FILES = (deploy_files.unit, deploy_files.container, deploy_files.compose, deploy_files.kubernetes)
 
 
-def responds(url):
-    with suppress(OSError), build_opener(ProxyHandler({})).open(url, timeout=PATIENCE_S):
+def responds(url, tls=None):
+    with suppress(OSError), open_directly(url, timeout_s=PATIENCE_S, tls=tls):
         return True
     return False
 
@@ -47,6 +55,10 @@ def address_of(number):
 @contextmanager
 def started(launch, number, directory, env, program):
     def local(word):
+        # A member takes this short spelling of its loopback address for an address that other
+        # machines can reach, so it guards its console as it does on 0.0.0.0.
+        network, third, fourth = address_of(number).rsplit(".", 2)
+        word = word.replace("0.0.0.0:7400", f"{network}.{int(third) * 256 + int(fourth)}:7400")
         for host in (*launch.hosts, "0.0.0.0"):
             word = word.replace(host, address_of(number))
         return word.replace("/var/lib/woodpecker", str(directory / str(number)))
@@ -63,9 +75,7 @@ def started(launch, number, directory, env, program):
 
 
 def login(env, program):
-    """Add a user as the file's comment says, if the file sets a secret."""
-    if "WOODPECKER_SECRET" not in env:
-        return {}
+    """Add a user as the file's comment says, and return the settings of their Kafka client."""
     add = [*program, "user", "add", "shop", "--read", "*", "--write", "*", "--manage", "*"]
     key = subprocess.run(add, env=env, capture_output=True, text=True, check=True).stdout
     transport = {"security.protocol": "SASL_PLAINTEXT"}
@@ -78,23 +88,61 @@ def login(env, program):
     }
 
 
+def ask_console(launch, number, tls, credential=""):
+    """Return the status and the text with which a member answers a request for its channels."""
+    headers = (
+        {"Authorization": f"Basic {b64encode(credential.encode()).decode()}"} if credential else {}
+    )
+    if launch.console:
+        headers["Host"] = launch.console
+    request = Request(f"{launch.scheme}://{address_of(number)}:7400/api/v1/channels", None, headers)
+    try:
+        with open_directly(request, timeout_s=PATIENCE_S, tls=tls) as reply:
+            return reply.status, reply.read().decode()
+    except HTTPError as error:
+        with error:
+            return error.code, error.read().decode()
+
+
+def check_refuses_strangers(launch, number, tls, has_secret):
+    status, text = ask_console(launch, number, tls)
+    if not launch.console:
+        assert (status, "the console is disabled" in text) == (403, True)
+    elif has_secret:
+        assert status == 401, text
+    else:
+        assert (status, "the service has no login" in text) == (403, True)
+
+
 def check_serves_kafka(launches, directory, env, program=WOODPECKER):
     with ExitStack() as stack:
         members = [
             stack.enter_context(started(launch, number, directory, env, program))
             for number, launch in enumerate(launches)
         ]
+        env, tls = members[0][1], None
+        if launches[0].scheme == "https":
+            tls = client_context(Access(tls_ca=Path(env["WOODPECKER_TLS_CA"])))
+        has_secret = not {"WOODPECKER_SECRET", "WOODPECKER_SECRET_FILE"}.isdisjoint(env)
         until = time.monotonic() + PATIENCE_S
         for number, (process, _) in enumerate(members):
-            for port, path in [(7400, "/readyz"), *launches[number].probes]:
-                while not responds(f"http://{address_of(number)}:{port}{path}"):
+            launch = launches[number]
+            for port, path in [(7400, "/readyz"), *launch.probes]:
+                while not responds(f"{launch.scheme}://{address_of(number)}:{port}{path}", tls):
                     is_starting = process.poll() is None and time.monotonic() < until
                     assert is_starting, (directory / f"{number}.log").read_text()
                     time.sleep(0.1)
-        settings = login(members[0][1], program)
+            if code := launch.health_check.replace("127.0.0.1", address_of(number)):
+                subprocess.run([sys.executable, "-c", code], env={}, check=True, timeout=PATIENCE_S)
+            check_refuses_strangers(launch, number, tls, has_secret)
+        settings = login(env, program) if has_secret or launches[0].console else {}
         for port in launches[0].kafka_ports:
             bootstrap = {"bootstrap.servers": f"{address_of(0)}:{port}"}
             produce_and_consume(settings | bootstrap, f"through-{port}")
+        if launches[0].console:
+            status, text = ask_console(launches[0], 0, tls, f"shop:{settings['sasl.password']}")
+            assert (status, "through-9092" in text) == (200, True), text
+            assert ask_console(launches[0], 0, tls)[0] == 401
 
 
 @pytest.mark.integration
@@ -111,6 +159,47 @@ def test_one_member_serves_kafka(read, tmp_path):
 def test_three_members_serve_kafka_inside_and_outside(read, tmp_path, seaweed):
     env = clean_env(WOODPECKER_STORE=seaweed.url(prefix=tmp_path.name), **seaweed.credentials)
     check_serves_kafka(read(), tmp_path, env)
+
+
+def check_serves_console(launches, directory, env):
+    """Put real files where the deployment expects its certificates and its secret."""
+    files = make_certificates(directory, addresses=[address_of(number) for number in range(3)])
+    (directory / "secret").write_text("0123456789abcdef" * 4)
+    files.server_certificate_file.rename(directory / "member.pem")
+    files.server_key_file.rename(directory / "member.key")
+    for name, value in launches[0].env.items():
+        if name.startswith(("WOODPECKER_TLS_", "WOODPECKER_SECRET_FILE")):
+            env[name] = str(directory / Path(value).name)
+    check_serves_kafka(launches, directory, env)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("read", "store"),
+    # The image keeps its store in the volume, where its settings file lets commands find it.
+    [(deploy_files.unit_with_console, "store"), (deploy_files.container_with_console, "0/store")],
+)
+def test_one_member_serves_the_console_over_tls_and_never_without_a_login(read, store, tmp_path):
+    check_serves_console(read(), tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / store)))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_compose_serves_the_console_over_tls(tmp_path, seaweed):
+    env = clean_env(WOODPECKER_STORE=seaweed.url(prefix=tmp_path.name), **seaweed.credentials)
+    check_serves_console(deploy_files.compose_with_console(), tmp_path, env)
+
+
+def test_prometheus_settings_for_tls_differ_only_in_tls_and_compose_mounts_their_files():
+    plain, secure = (
+        yaml.safe_load((DEPLOY / "monitoring" / name).read_text())
+        for name in ("prometheus.yaml", "prometheus-tls.yaml")
+    )
+    plain["scrape_configs"][0] |= {"scheme": "https", "tls_config": {"ca_file": "ca.pem"}}
+    assert secure == plain
+    service = deploy_files.compose_services("compose.console.yaml")["prometheus"]
+    mounted = {volume.split(":")[1] for volume in service["volumes"]}
+    assert mounted == {service["command"][0].partition("=")[2], "/etc/prometheus/ca.pem"}
 
 
 @pytest.mark.slow
@@ -174,6 +263,11 @@ def test_the_manuals_bucket_rules_keep_deleted_data_for_a_day_at_most():
     [
         ("systemd/woodpecker.service", "systemd-analyze verify {}", "apt install systemd"),
         ("container/compose.yaml", "docker-compose -f {} config", "docker-compose 2 or newer"),
+        (
+            "container/compose.console.yaml",
+            "docker-compose -f container/compose.yaml -f {} config",
+            "docker-compose 2 or newer",
+        ),
         *(
             (file, "kubernetes-validate --strict {}", "pip install kubernetes-validate")
             for file in ("kubernetes/woodpecker.yaml", "kubernetes/outside.yaml")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 
 import pytest
@@ -16,10 +17,13 @@ from woodpecker.testing.servers.certificates import make_certificates
 pytestmark = pytest.mark.integration
 
 TRIAL = "members=1,separateMachines=false,zones.spread=false"
+PROXIED = "console.enabled=true,console.behindTlsProxy=true"
 EVERYTHING = (
     "members=5,existingSecret=store,tls.existingSecret=certificate,zones.only={east},"
     "outside.domain=example.com,outside.annotations.scheme=internal,extraArgs={--linger-ms=5},"
-    "serviceAccountName=bucket,storageClassName=fast,imagePullSecrets[0].name=registry"
+    "serviceAccountName=bucket,storageClassName=fast,imagePullSecrets[0].name=registry,"
+    "tls.http=true,console.enabled=true,console.hosts={ops.example.com},console.write=true,"
+    "serviceMonitor.enabled=true,serviceMonitor.labels.release=metrics"
 )
 
 
@@ -69,6 +73,53 @@ def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
         rendered(values)
 
 
+@pytest.mark.parametrize(
+    ("values", "said"),
+    [
+        ("tls.http=true", "tls.http needs a certificate"),
+        ("console.enabled=true", "unencrypted"),
+        ("console.enabled=true,tls.existingSecret=certificate", "unencrypted"),
+        ("console.write=true", "console.write needs console.enabled"),
+        ("console.hosts={https://ops.example.com}", "does not match pattern"),
+        ("serviceMonitor.labels.release=metrics", "needs serviceMonitor.enabled"),
+        ("extraArgs={--http-tls=on}", "use tls.http"),
+        # On loopback, a member would ask for no login.
+        (f"{PROXIED},extraArgs={{--http=127.0.0.1:7400}}", "extraArgs cannot have --http="),
+    ],
+)
+def test_an_unsafe_or_ineffective_combination_is_refused(values, said):
+    with pytest.raises(ValueError, match=f"(?i){said}"):
+        rendered(values)
+
+
+def test_a_certificate_alone_leaves_the_http_port_as_it_was():
+    _, _, pod = rendered("tls.existingSecret=certificate")
+    assert not re.search("https|http-tls|console", str(pod), re.IGNORECASE)
+
+
+def test_the_console_has_a_service_that_keeps_a_client_on_one_member():
+    objects, _, pod = rendered(PROXIED)
+    (service,) = (one for one in objects if one["metadata"]["name"] == "events-console")
+    assert service["spec"]["sessionAffinity"] == "ClientIP"
+    assert service["spec"]["ports"] == [{"name": "http", "port": 7400}]
+    wanted = ["--console-hosts=events-console.default.svc", "--console=read"]
+    assert pod["containers"][0]["args"][-2:] == wanted
+
+
+def test_the_service_monitor_scrapes_each_member_once_and_verifies_it():
+    objects, _, _ = rendered(EVERYTHING)
+    (monitor,) = (one for one in objects if one["kind"] == "ServiceMonitor")
+    assert monitor["metadata"]["labels"] == {"release": "metrics"}
+    (endpoint,) = monitor["spec"]["endpoints"]
+    selected = monitor["spec"]["selector"]["matchLabels"]
+    (service,) = (one for one in objects if one["metadata"].get("labels") == selected)
+    assert {"name": endpoint["port"], "port": 7400} in service["spec"]["ports"]
+    assert endpoint["scheme"] == "https"
+    authority = {"secret": {"name": "certificate", "key": "ca.crt"}}
+    assert endpoint["tlsConfig"] == {"serverName": "events", "ca": authority}
+    assert endpoint["relabelings"][0]["replacement"].startswith("woodpecker")
+
+
 def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():
     objects, _, pod = rendered(TRIAL)
     assert sorted(one["kind"] for one in objects) == [
@@ -80,7 +131,7 @@ def test_a_trial_fits_on_one_machine_and_has_no_secret_or_load_balancer():
     assert "outside" not in str(pod).lower()
 
 
-def test_a_member_with_every_value_set_serves_kafka_over_tls(tmp_path):
+def test_a_member_with_every_value_set_serves_kafka_and_the_console_over_tls(tmp_path):
     objects, members, pod = rendered(EVERYTHING)
     assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5
     (container,) = pod["containers"]
@@ -97,5 +148,7 @@ def test_a_member_with_every_value_set_serves_kafka_over_tls(tmp_path):
         shutil.copy(path, tmp_path / name)
     launch = pod_launch(members, 0, {"WOODPECKER_SECRET": "0123456789abcdef" * 4}, [9092, 9094])
     assert launch.env["WOODPECKER_ZONE"] == "east"
+    assert launch.scheme == "https"
+    launch.console = "ops.example.com"
     launch.env = {k: v.replace(mount["mountPath"], str(tmp_path)) for k, v in launch.env.items()}
     check_serves_kafka([launch], tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / "store")))

@@ -25,6 +25,25 @@ tolerations: []
 tls:
   # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it. Naming one turns TLS on.
   existingSecret: ""
+  # Also serves the metrics, the probes and the console over TLS. Scrapers must then use https.
+  http: false
+
+console:
+  # Serves the console through the Service RELEASE-console. It always asks for a login, and needs
+  # tls.http or behindTlsProxy.
+  enabled: false
+  # The host names that users type, besides localhost and RELEASE-console.NAMESPACE.svc.
+  hosts: []
+  # Lets users send messages, reset consumers and drain members, within their permissions.
+  write: false
+  # States that a proxy terminates TLS, and that the network between it and the pods is trusted.
+  behindTlsProxy: false
+
+serviceMonitor:
+  # Adds a ServiceMonitor for the Prometheus Operator.
+  enabled: false
+  # The labels by which your Prometheus selects it.
+  labels: {}
 
 zones:
   # Spreads the members evenly over zones. The machines then need zone labels.

@@ -1,3 +1,12 @@
+{{- $http := include "woodpecker.http" . }}
+{{- if and .Values.tls.http (not .Values.tls.existingSecret) }}
+{{- fail "tls.http needs a certificate: set tls.existingSecret" }}
+{{- end }}
+{{- range .Values.extraArgs }}
+{{- if hasPrefix "--http-tls" . }}
+{{- fail "extraArgs cannot have --http-tls, because the probes must follow it: use tls.http" }}
+{{- end }}
+{{- end -}}
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +21,7 @@ spec:
     - {name: channels, port: 7300}
     - {name: journal, port: 7100}
     - {name: kafka, port: 9092}
-    - {name: http, port: 7400}
+    - {name: {{ $http }}, port: 7400}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -46,6 +55,9 @@ spec:
         {{- merge (dict "app" .Release.Name) .Values.podLabels | toYaml | nindent 8 }}
       annotations:
         {{- $scraping := dict "prometheus.io/scrape" "true" "prometheus.io/port" "7400" }}
+        {{- if .Values.tls.http }}
+        {{- $_ := set $scraping "prometheus.io/scheme" "https" }}
+        {{- end }}
         {{- mergeOverwrite $scraping .Values.podAnnotations | toYaml | nindent 8 }}
     spec:
       # Kubernetes would otherwise set variables that begin with WOODPECKER_, as settings do.
@@ -111,6 +123,14 @@ spec:
             - --kafka=outside@0.0.0.0:9094=$(POD_NAME).$(OUTSIDE_DOMAIN):9094
             {{- end }}
             - --http=0.0.0.0:7400
+            {{- if .Values.tls.http }}
+            - --http-tls=on
+            {{- end }}
+            {{- if (.Values.console).enabled }}
+            {{- $service := printf "%s-console.%s.svc" .Release.Name .Release.Namespace }}
+            - --console-hosts={{ prepend (.Values.console.hosts | default list) $service | join "," }}
+            - --console={{ if .Values.console.write }}write{{ else }}read{{ end }}
+            {{- end }}
             {{- range .Values.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -144,13 +164,13 @@ spec:
             {{- if .Values.outside.domain }}
             - {name: kafka-outside, containerPort: 9094}
             {{- end }}
-            - {name: http, containerPort: 7400}
+            - {name: {{ $http }}, containerPort: 7400}
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /readyz, port: {{ $http }}{{ if .Values.tls.http }}, scheme: HTTPS{{ end }}}
             periodSeconds: 2
             timeoutSeconds: 5
           livenessProbe:
-            httpGet: {path: /healthz, port: http}
+            httpGet: {path: /healthz, port: {{ $http }}{{ if .Values.tls.http }}, scheme: HTTPS{{ end }}}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
