@@ -21,7 +21,9 @@ def mirror_to_a_standby(day):
     wanted = [key for key in options if key.startswith(("bootstrap", "security", "sasl", "ssl"))]
     file.write_text("".join(f"{key}={options[key]}\n" for key in wanted))
     shell = CliClient(standby, day.operator)
-    shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once")
+    # The standby has no journals.
+    modes = ["--no-modes"] if day.topic.mode == "quorum" else []
+    shell.run("mirror", "run", "--topics", "shop.*", "--client-config", str(file), "--once", *modes)
     shell.run("mirror", "promote", "shop.*", "--watch=0s")
     reverted = shell.json("mirror", "revert", "shop.*")["topics"]
     assert [one["action"] for one in reverted] == ["revert", "revert"]

@@ -36,7 +36,9 @@ class Directory(Feature):
         return Location(str(day.directory / name / "store"))
 
     def check(self, day):
-        assert day.shell.json("status")["modes"] == [self.mode]
+        status = day.shell.json("status")
+        unpinned = status["by_mode"][0] if status["by_mode"] else status
+        assert unpinned["modes"] == [self.mode]
 
 
 class Quorum(Directory):

@@ -16,7 +16,7 @@ from tests.day.feature import Feature
 from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
 from tests.day.splits import Rebalanced
 from tests.day.stores import Bucket, BucketWithEtcd, Directory, Quorum
-from tests.day.topics import Compacted, OwnLog
+from tests.day.topics import Compacted, OwnLog, OwnMode
 from tests.day.transactions import WithTransactions
 
 # Each value is a class, or another callable that makes its object.
@@ -33,6 +33,7 @@ CHOICES = {
         "compacted_partitions": partial(Compacted, partitions=3),
         "own_log": partial(OwnLog, partitions=2),
         "retention": Expiring,
+        "own_mode": partial(OwnMode, partitions=3),
     },
     "access": {"open": Feature, "secret": Secret, "users_tls": UsersWithTls, "quota": Quota},
     "service": {

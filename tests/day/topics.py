@@ -15,6 +15,7 @@ class Topic(Feature):
     """How a topic is created. Each client's ``create`` reads these attributes."""
 
     own_log = False
+    mode = None
     compaction_lag_ms = 0  # the topic is compacted if this is set
 
     def __init__(self, *, partitions=1, retention_s=None):
@@ -36,6 +37,25 @@ class OwnLog(Topic):
         super().check(day)
         logs = {part["pchannel"] for part in day.shell.json("channel", "describe", TOPIC)["parts"]}
         assert len(logs - self._shared) == self.partitions
+
+
+class OwnMode(Topic):
+    """Mode quorum where the cluster has journals and another mode, and otherwise mode object."""
+
+    def configure(self, day):
+        has_journals = len(day.service.servers) == 3
+        self.mode = "quorum" if has_journals and day.store.mode != "quorum" else "object"
+
+    def check(self, day):
+        super().check(day)
+        # A restored store has no journals yet, so it writes to the store until it is told otherwise.
+        if day.is_restored:
+            day.shell.run("cluster", "mode", "pinned", "--yes")
+        found = day.shell.json("channel", "describe", TOPIC)
+        pins = {log["pchannel"]: log["mode"] for log in day.shell.json("assignment", "list")}
+        assert {found["mode"], *(pins[part["pchannel"]] for part in found["parts"])} == {self.mode}
+        _, pinned = day.shell.json("status")["by_mode"]
+        assert pinned["modes"] == [self.mode]
 
 
 class Compacted(Topic):

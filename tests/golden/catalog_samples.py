@@ -7,6 +7,7 @@ from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     Life,
+    PchannelRecord,
     RestoreRecord,
     TopicDefaults,
     VchannelRecord,
@@ -19,6 +20,9 @@ CATALOG_PAGE = CatalogPage(
     token="0123456789ab",
     channels=(VchannelRecord(name="orders", vcid=4, pchannel="p1", state=Life.ACTIVE),),
     large=("wide",),
+)
+PINNED_PCHANNEL = PchannelRecord(
+    name="p20000", log="stream.p20000", log_id="a" * 32, term=3, mode="quorum"
 )
 TOPIC_DEFAULTS = TopicDefaults(retention_ms=604_800_000)
 CUT = CutRecord(

@@ -23,7 +23,14 @@ from tests.golden import (
     txn_samples,
 )
 from tests.golden.access_samples import ACCESS_RULES
-from tests.golden.catalog_samples import CATALOG_HEAD, CATALOG_PAGE, CUT, RESTORE, TOPIC_DEFAULTS
+from tests.golden.catalog_samples import (
+    CATALOG_HEAD,
+    CATALOG_PAGE,
+    CUT,
+    PINNED_PCHANNEL,
+    RESTORE,
+    TOPIC_DEFAULTS,
+)
 
 from woodpecker.codec import endmark, records
 from woodpecker.codec.block import PackedBlock, pack
@@ -541,6 +548,11 @@ JSON = [
         file="stream-defaults.v1.json",
         make=lambda: stream_records.encode(TOPIC_DEFAULTS, nonce="5" * 32),
         value=TOPIC_DEFAULTS,
+    ),
+    Golden(
+        file="stream-pchannel.v2.json",
+        make=lambda: stream_records.encode(PINNED_PCHANNEL, nonce="5" * 32),
+        value=PINNED_PCHANNEL,
     ),
     Golden(
         file="stream-layout.v1.json",

@@ -32,7 +32,12 @@ from woodpecker.streaming.codec.needs import decode_needs
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.mirror import health
-from woodpecker.streaming.core.records import CatalogHead, CatalogPage, RestoreRecord
+from woodpecker.streaming.core.records import (
+    CatalogHead,
+    CatalogPage,
+    PchannelRecord,
+    RestoreRecord,
+)
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 
 HERE = Path(__file__).parent
@@ -84,6 +89,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "stream-split-columns.v1": decode_columns,
     "stream-split-checkpoint.v5": decode_checkpoint,
     "stream-moved-group-checkpoint.v5": decode_checkpoint,
+    "stream-pchannel.v2.json": partial(stream_records.decode, type_=PchannelRecord, where="golden"),
     "stream-layout.v1.json": partial(stream_records.decode, type_=LayoutRecord, where="golden"),
     "stream-start-columns.v1": decode_columns,
     "stream-queue-columns.v1": decode_columns,

@@ -19,6 +19,16 @@ async def test_twenty_kills_and_pauses(tmp_path):
     assert report.counts["transactions aborted"] > 5
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+async def test_a_transaction_over_two_modes_stays_whole(tmp_path):
+    modes = ("quorum", "object")
+    report = await transactions(tmp_path, strikes=5, seed=2, command=AGAIN, modes=modes)
+    assert_good(report)
+    assert [report.counts[name] for name in STRIKES] == [1] * 5
+    assert report.counts["transactions committed"] > 10
+
+
 @pytest.mark.parametrize(
     ("left", "outcomes", "rules"),
     [

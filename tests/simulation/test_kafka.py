@@ -9,6 +9,7 @@ from woodpecker.testing.sim.mutants import all_mutants
 from woodpecker.testing.sim.run import run_seed
 
 LATE_CONSUMER = 286  # a consumer begins while its stream is ending
+MIXED_MODES = 29
 SLOW_FETCH = 383  # one Fetch meets many native transactions, and none of them is cached
 
 FOUND_BY_SEED = {
@@ -28,6 +29,13 @@ FOUND_BY_SEED = {
 def test_a_seed_of_kafka_applications_is_sound(seed):
     result = run_seed(seed, kind="kafka")
     assert result.is_good, result.violations
+
+
+def test_some_seeds_commit_over_two_modes_while_journals_are_killed():
+    result = run_seed(MIXED_MODES, kind="kafka")
+    assert result.is_good, result.violations
+    assert result.coverage["message Append"]
+    assert result.coverage["node starts"] > 3
 
 
 def test_the_same_seed_is_the_same_run():

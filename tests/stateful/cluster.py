@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import random
 from contextlib import contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
@@ -12,6 +13,8 @@ from unittest.mock import patch
 import msgspec
 
 from woodpecker.app import backup
+from woodpecker.core.ids import Kind
+from woodpecker.metadata.catalog import Catalog
 from woodpecker.rpc.credentials import Access
 from woodpecker.server.console import groups
 from woodpecker.server.console.backend import Backend, View
@@ -22,6 +25,7 @@ from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.stream_sim import brokers
 from woodpecker.testing.internal.stream_sim.plan import Plan
 from woodpecker.testing.internal.stream_sim.town import Town, serve
+from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.weather import Weather
 
 LARGE_BYTES = 3_000
@@ -66,6 +70,10 @@ class Cluster:
         self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)
         self._numbers = itertools.count()
         self._members = {}
+        self._journals = Fleet(self.town, random.Random(0), lambda: (Weather(), Weather()))
+        if setup.mode:
+            self.town.kind = Kind.QUORUM if setup.mode == "object" else Kind.OBJECT
+            self._journals.start(3, "j")
         self.application = self._new_machine("application")
         view = View(
             store=None,
@@ -86,6 +94,7 @@ class Cluster:
 
     async def start(self):
         """Start the members that do not run, and wait until every log has a leader."""
+        await self._journals.wait_up()
         for name in self.town.addresses:
             if name not in self._members or self._members[name].has_ended:
                 machine = self._members[name] = self._new_machine(name)
@@ -107,6 +116,14 @@ class Cluster:
 
     async def _logs(self):
         return (await self.ask(DescribeCluster())).pchannels
+
+    async def modes(self):
+        """Return the mode of the log that serves each partition."""
+        catalog, found = Catalog(self.town.records, self.town.runtime), {}
+        for _, leader in self.town.leaders():
+            names = [one.name for one in leader.sequencer.fold.vchannels.values()]
+            found |= dict.fromkeys(names, (await catalog.read(leader.log.name)).options.mode)
+        return found
 
     def _chosen(self, member):
         machines = list(self._members.values())
@@ -143,12 +160,14 @@ class Cluster:
             await backup.back_up(store, directory, lambda *_: None)
 
     async def restore(self, directory):
+        await self._journals.wait_up()
         async with self._new_machine("restore").client(background=False) as store:
             await backup.restore(store, directory, lambda *_: None)
 
     async def close(self):
         await self._console.close()
         await self.kill()
+        await self._journals.end()
 
     async def get(self, path, **query):
         """Answer a request to the console's API. Only HTTP and the login are left out."""

@@ -44,8 +44,12 @@ class Mirror(Recreate):
 
     async def create(self, trial):
         age_s = trial.setup.retention_age_s
+        mode = trial.setup.mode
         await _copier(trial).create(
-            partitions=self.partitions, own_log=trial.setup.own_log, retention_age_s=age_s or None
+            partitions=self.partitions,
+            own_log=trial.setup.own_log,
+            retention_age_s=age_s or None,
+            attributes=(("kafka.woodpecker.mode", mode),) if mode else (),
         )
         trial.old_handle = await trial.handle()
         trial.reference = Channel(self.partitions, Policy(retention_age_s=age_s))

@@ -49,7 +49,8 @@ def draw(seed, *, new_features=True):
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
     In every fourth seed the channel begins as a mirror, every third one splits logs, and every
-    fifth one makes a backup under load or protects it, unless ``new_features`` is false.
+    fifth one makes a backup under load or protects it. Every seventh one mixes modes. All that is
+    left out if ``new_features`` is false.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -81,6 +82,8 @@ def draw(seed, *, new_features=True):
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)
     fixed = {"own_log": False, "old_client": rng.random() < 0.5} if splits else {}
+    if new_features and seed % 7 == 5:
+        fixed["mode"] = "quorum" if seed % 2 else "object"
     return [draw_step(Setup, **fixed), *map(draw_step, middle), *itertools.chain(*ending)]
 
 

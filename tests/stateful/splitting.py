@@ -8,9 +8,10 @@ from contextlib import suppress
 from tests.stateful.administration import RETRIED, Restart, note_leader_change
 from tests.stateful.reference import require
 from tests.stateful.step import Step, one_of
-from tests.stateful.trial import NEIGHBOUR
+from tests.stateful.trial import FILLER
 
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.requests import CreateChannel
 from woodpecker.testing.internal.stream_sim.town import SlotDialer
 
 # ``known_faults.py`` imports this module with a release that cannot split, and draws no such step.
@@ -27,10 +28,19 @@ def _leader_of(trial, vcid):
 
 async def split_order(trial, vcid, moves):
     """Return the machine that leads a partition's log, and the order to split that log."""
-    # A new channel goes to the log with the fewest, so this one soon has something to divide.
-    while len(_leader_of(trial, vcid)[1].sequencer.fold.vchannels) < 2:
-        count = (await trial.client.open_channel(NEIGHBOUR)).partitions
-        await trial.client.alter_channel(NEIGHBOUR, partitions=count + 1)
+    leader = _leader_of(trial, vcid)[1]
+    # A log needs two partitions to have something to divide.
+    if len(leader.sequencer.fold.vchannels) < 2:
+        mode = trial.setup.mode
+        await trial.cluster.ask(
+            CreateChannel(
+                name=f"{FILLER}{leader.name}-{leader.term}",
+                request="",
+                exist_ok=True,
+                pchannel=leader.name,
+                attributes=(("kafka.woodpecker.mode", mode),) if mode else (),
+            )
+        )
     machine, leader = _leader_of(trial, vcid)
     others = [one for one in leader.sequencer.fold.vchannels if one != vcid]
     moving = {

@@ -71,6 +71,18 @@ def test_a_partition_keeps_its_state_through_two_splits_and_a_restore(old_client
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize("mode", ["quorum", "object"])
+def test_a_channel_keeps_its_mode_through_a_split_a_crash_and_a_restore(mode):
+    steps = (
+        f"Setup(members=2, {mode=}); Send(count=6); Take(); KafkaTransaction(); Split(); "
+        "AddPartition(); Restart(); Send(); Restore(); Send(); Take(); Poll(); Read()"
+    )
+    coverage = Counter()
+    assert run(parse(steps), coverage) is None
+    assert coverage["splits decided"] == 1
+
+
+@pytest.mark.deep
 @pytest.mark.parametrize("split", ["before", "during"])
 def test_a_backup_under_load_is_one_moment(split):
     changes = "send see broadcast finish commit alter"

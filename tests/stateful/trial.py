@@ -15,6 +15,7 @@ import woodpecker as wp
 from woodpecker.testing.virtual import START_US
 
 NAME, NEIGHBOUR = "orders", "neighbour"
+FILLER = "filler-"  # begins the names of empty channels in the logs of the first one
 COMPACTION = wp.streaming.Compaction(max_lag_ms=2_000, delete_retention_ms=15_000)
 
 
@@ -35,6 +36,8 @@ class Setup(Step):
     retention_age_s: int = one_of(0, 20)
     # The application knows nothing of splits, so its old handles depend on forwarding.
     old_client: bool = False
+    # The mode of the channel. Its neighbour, groups and transactions then have the other one.
+    mode: str = ""
 
     async def run(self, trial):
         trial.setup = self
@@ -80,10 +83,19 @@ class Trial:
             await consumer.catch_up()
         await asyncio.sleep(max(0, self.commits_due_s - self.now_s))
         self.mark_removable()
+        if self.setup.mode:
+            await self._check_modes()
         self.was_interrupted = False
         self.coverage[type(step).__name__] += 1
         failures = self.cluster.town.failures + self.cluster.town.loop.complaints
         require(not failures, "the simulator reports a failure", failures)
+
+    async def _check_modes(self):
+        for name, mode in (await self.cluster.modes()).items():
+            is_pinned = name.partition(":")[0] == NAME or name.startswith(FILLER)
+            require(
+                (mode == self.setup.mode) == is_pinned, "a log has the wrong mode", (name, mode)
+            )
 
     async def connect(self, cluster):
         await cluster.start()
@@ -92,8 +104,14 @@ class Trial:
 
     async def create_channel(self, partitions):
         age_s = self.setup.retention_age_s
+        # ``known_faults.py`` uses releases that do not know the argument.
+        more = {"mode": self.setup.mode} if self.setup.mode else {}
         self.old_handle = await self.client.create_channel(
-            NAME, partitions=partitions, own_log=self.setup.own_log, retention_age_s=age_s or None
+            NAME,
+            partitions=partitions,
+            own_log=self.setup.own_log,
+            retention_age_s=age_s or None,
+            **more,
         )
         self.reference = Channel(partitions, Policy(retention_age_s=age_s))
 

@@ -199,7 +199,7 @@ def scenario(client, partitions):
     client.open().create_channel("orders", partitions=partitions, retention_age_s=60)
     client.alter_channel("orders", attributes={"team": "shop"})
     channel = client.open_channel("orders")
-    yield channel.own_log, channel.partition(partitions - 1).partition_number
+    yield channel.mode, channel.own_log, channel.partition(partitions - 1).partition_number
     yield channel.name, channel.partitions, channel.attributes, channel.retention_age_s
     yield channel.vcid, channel.pchannel, repr(channel), client.trouble
     yield from produce(channel)

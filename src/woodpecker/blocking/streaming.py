@@ -401,6 +401,7 @@ class StreamingClient(Shown, Handle):
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
         protected: bool = False,
+        mode: str | None = None,
     ) -> list[Channel]:
         """Create many channels. See ``woodpecker.streaming.StreamingClient.create_channels``."""
         work = self._inner.create_channels(
@@ -413,6 +414,7 @@ class StreamingClient(Shown, Handle):
             compact=compact,
             retention_bytes=retention_bytes,
             protected=protected,
+            mode=mode,
         )
         return [Channel(made, self._portal) for made in self._portal.call(work)]
 
@@ -452,6 +454,11 @@ class Channel(Shown):
     def own_log(self) -> bool:
         """Whether each partition has a log of its own."""
         return self._inner.own_log
+
+    @property
+    def mode(self) -> str | None:
+        """The mode that the channel was created with, or None if it follows the cluster's."""
+        return self._inner.mode
 
     @property
     def settings_withheld(self) -> bool:

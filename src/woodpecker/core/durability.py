@@ -9,14 +9,23 @@ from woodpecker.core.ids import Kind
 COPIES = 2  # journals that must have a block before it is acknowledged
 
 
-def promise(kinds: Collection[Kind], journals: int, *, in_bucket: bool = True) -> str:
+def promise(
+    kinds: Collection[Kind], journals: int, *, in_bucket: bool = True, is_pinned: bool = False
+) -> str:
     """Return the weakest promise that holds for messages in open segments of these kinds.
 
     Args:
         in_bucket: whether the store is a bucket. A directory can hold logs of any mode, for
             instance after a restore, and is never safer than its disk.
+        is_pinned: whether some of the logs in mode quorum are pinned to it.
     """
-    if Kind.QUORUM in kinds:
+    if Kind.QUORUM in kinds and journals < COPIES:
+        return (
+            "Too few journals answer: nothing new is acknowledged until a second one is back. To run without journals, "
+            "for example in a restored store, run: woodpecker cluster mode object"
+        ) + (" --all" if is_pinned else "")
+    is_on_one_disk = Kind.FILE in kinds or (Kind.OBJECT in kinds and not in_bucket)
+    if Kind.QUORUM in kinds and not is_on_one_disk:
         return _by_journals(journals, in_bucket=in_bucket)
     if not kinds:
         return "No segment is open: nothing is being written now."
@@ -36,12 +45,7 @@ def _by_journals(journals: int, *, in_bucket: bool) -> str:
         return "An acknowledged message is on two disks or more: it survives the loss of one" + (
             ", and the loss of all disks once it is in the bucket." if in_bucket else f".{later}"
         )
-    if journals == COPIES:
-        return (
-            "An acknowledged message is on both disks that are left: it survives the loss of one, but producing would "
-            "stop."
-        ) + ("" if in_bucket else later)
     return (
-        "Too few journals answer: nothing new is acknowledged until a second one is back. To run without journals, "
-        "for example in a restored store, run: woodpecker cluster mode object"
-    )
+        "An acknowledged message is on both disks that are left: it survives the loss of one, but producing would "
+        "stop."
+    ) + ("" if in_bucket else later)

@@ -56,6 +56,7 @@ class Workload:
         zones: The number of zones over which servers and clients are spread evenly.
         consumer_groups: How often a service's clients read each entry. It is None for a log that
             a program writes itself, which has no clients.
+        quorum_bytes_s: The part of ``bytes_s`` that goes to topics in mode quorum.
     """
 
     bytes_s: float
@@ -63,6 +64,7 @@ class Workload:
     days: float
     zones: int = USUAL_ZONES
     consumer_groups: int | None = None
+    quorum_bytes_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,17 +108,25 @@ def forecast(
         *(_object(mode, wait, load, prices, speeds) for mode, wait in waits.items()),
         _quorum(load, prices, speeds),
     ]
+    if load.quorum_bytes_s:
+        modes += [_mixed(mode, wait, load, prices, speeds) for mode, wait in waits.items()]
     if load.consumer_groups is None:
         return modes
-    usd = _crossing_usd(load, prices) * (1 - 1 / load.zones)
+    usd = _crossing_usd(load.bytes_s, prices) * (1 - 1 / load.zones)
     return [
         replace(one, producers_usd=usd, consumers_usd=usd * load.consumer_groups) for one in modes
     ]
 
 
-def _crossing_usd(load: Workload, prices: Prices) -> float:
+def replication_usd(bytes_s: float, zones: int, prices: Prices) -> float:
+    """Return the monthly cost of sending every byte to those replicas that are in other zones."""
+    replicas = Options().replicas
+    return _crossing_usd(bytes_s, prices) * (replicas - replicas / zones)
+
+
+def _crossing_usd(bytes_s: float, prices: Prices) -> float:
     """Return the monthly cost of sending every byte to another zone once."""
-    return load.bytes_s * MONTH_S / GIB * prices.transfer
+    return bytes_s * MONTH_S / GIB * prices.transfer
 
 
 def _budget_wait_ms(usd: int) -> float:
@@ -194,7 +204,7 @@ def _object(mode: str, wait_ms: float, load: Workload, prices: Prices, speeds: S
 
 def _quorum(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
     replicas = Options().replicas
-    moved = _crossing_usd(load, prices) * (replicas - replicas / load.zones)
+    moved = replication_usd(load.bytes_s, load.zones, prices)
     return Forecast(
         mode=f"quorum, {replicas} nodes",
         block_bytes=max(load.entry_bytes, load.bytes_s * speeds.sync_ms / 1000),
@@ -205,4 +215,21 @@ def _quorum(load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
         storage_usd=_kept_gib(load) * prices.storage,
         machines_usd=replicas * prices.node + moved,
         note=f"of this ${moved:,.0f} for traffic between zones; nodes serve other logs too",
+    )
+
+
+def _mixed(mode: str, wait_ms: float, load: Workload, prices: Prices, speeds: Speeds) -> Forecast:
+    """Estimate a log in mode object beside one in mode quorum. The latencies are the former's."""
+    rest = replace(load, bytes_s=load.bytes_s - load.quorum_bytes_s)
+    cheap = _object(mode, wait_ms, rest, prices, speeds)
+    quick = _quorum(replace(load, bytes_s=load.quorum_bytes_s), prices, speeds)
+    moved = replication_usd(load.quorum_bytes_s, load.zones, prices)
+    note = f"the part in mode quorum has p50 {quick.p50_ms:.1f} ms, and ${moved:,.0f} of traffic"
+    return replace(
+        cheap,
+        mode=f"mixed: {mode}",
+        requests_usd=cheap.requests_usd + quick.requests_usd,
+        storage_usd=cheap.storage_usd + quick.storage_usd,
+        machines_usd=quick.machines_usd,
+        note="; ".join(filter(None, (cheap.note, note))),
     )

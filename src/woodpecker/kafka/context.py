@@ -66,6 +66,9 @@ class Administration(Protocol):
     async def set_default_retention_ms(self, retention_ms: int | None) -> None:
         """Set the default retention, or remove it with None."""
 
+    async def mode_problem(self, mode: str) -> str:
+        """Say why a new topic cannot have this mode, or return ""."""
+
     async def set_replication_factor(self, topic: str, factor: int) -> None:
         """Change the replication factor that a topic reports."""
 

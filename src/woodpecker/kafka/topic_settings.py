@@ -15,6 +15,7 @@ from enum import IntEnum, StrEnum
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.kafka.ports import BatchRules, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.channels.modes import MODE, MODES, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (
     ACTIVE_PREFIX,
@@ -126,6 +127,7 @@ SETTINGS = {
     AFTER_MS: Setting(_APPLIED, Type.LONG, str(AHEAD_MS)),
     BEFORE_MS: Setting(_APPLIED, Type.LONG, str(LONG_MAX)),
     OWN_LOG: Setting(_APPLIED, Type.BOOLEAN),
+    MODE: Setting(_APPLIED, Type.STRING, words=MODES),
     PROTECTED: Setting(_APPLIED, Type.BOOLEAN),
     RETENTION_BYTES: Setting(_APPLIED, Type.LONG, "-1", least=-LONG_MAX - 1),
     DELETE_RETENTION: Setting(_APPLIED, Type.LONG, "86400000"),
@@ -175,8 +177,8 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
         if value is None or (stored is not None and stored.get(name) == value):
             continue
         problem = _problem(name, value)
-        if not problem and name == OWN_LOG and stored is not None:
-            problem = "can only be set when the topic is created"
+        if not problem and name in (OWN_LOG, MODE) and stored is not None:
+            problem = ONLY_AT_CREATION
         if problem:
             raise KafkaRefusal(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
     before = stored or {}
@@ -212,6 +214,8 @@ def _caveat(name: str, value: str, *, is_active: bool) -> str:
         return f"the value should be {expected}"
     if setting.default is not None and value.strip().lower() == setting.default.lower():
         return ""
+    if name == MODE and not is_active:
+        return "an earlier version stored it, and the topic follows the cluster's mode"
     if name in NEED_ACTIVATION and not is_active:
         return INACTIVE
     if name == MAX_BYTES and int(value) > BATCH_MAX_BYTES:

@@ -21,12 +21,14 @@ from woodpecker.kafka.api.offsets import EARLIEST, LATEST
 from woodpecker.kafka.backend.topics import change_request, create_request
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, is_name
 from woodpecker.mirror.core.rules import HALF_REVERTED, NOT_A_MIRROR, Comparison, identity_problem
-from woodpecker.mirror.core.settings import CopiedSettings, changes
+from woodpecker.mirror.core.settings import CopiedSettings, changes, without_mode
 from woodpecker.mirror.source import Source, SourcePartition, SourceTopic, grouped
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.client.modes import mode_problem
+from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.topic_attributes import settings_of
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.mirror.source import (
@@ -62,11 +64,12 @@ class Compared:
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """Holds the clients of both clusters."""
+    """Holds the clients of both clusters. With ``keeps_modes``, a new copy gets its topic's mode."""
 
     source: Source
     mirrors: Mirrors
     runtime: Runtime
+    keeps_modes: bool = True
 
     async def patiently(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat ``attempt`` while leaders change. A source that never answered fails at once."""
@@ -81,11 +84,21 @@ class Link:
         if len(topic.partitions) > MOST_PARTITIONS:
             raise InvalidRequest(f"a topic can have at most {MOST_PARTITIONS} partitions")
         settings = await self.source.settings(topic.name)
+        if not self.keeps_modes:
+            settings = without_mode(settings)
         try:
             topic_settings.check(settings.values)
         except KafkaRefusal as refusal:
             raise InvalidRequest(refusal.message) from None
         return settings
+
+    async def check_mode(self, settings: CopiedSettings) -> None:
+        """Check that a new copy can have its mode. Raises: InvalidRequest, Unavailable."""
+        mode = settings.values.get(MODE)
+        if mode and (problem := await mode_problem(self.mirrors.environment, mode)):
+            raise InvalidRequest(
+                f"it has {MODE}={mode}, which only `mirror run --no-modes` leaves out, and {problem}"
+            )
 
     async def align(
         self, topic: SourceTopic, here: Channel | None, settings: CopiedSettings
@@ -93,6 +106,7 @@ class Link:
         """Create a topic's copy, or give it the source's partitions, settings and address."""
         count, servers = len(topic.partitions), self.source.servers
         if here is None:
+            await self.check_mode(settings)
             new = create_request(
                 topic.name, count, settings.values, topic.replication_factor, self.runtime.token()
             )

@@ -188,6 +188,8 @@ async def locate(link: Link, scope: Scope) -> Topics:
         if topic and not facts.refusal:
             try:
                 found.facts = replace(facts, settings=await link.settings_for(topic))
+                if own is None:
+                    await link.check_mode(found.facts.settings)
             except (InvalidRequest, Unavailable) as error:
                 found.fail(error)
         return found

@@ -7,7 +7,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.client.client import Client
-from woodpecker.errors import NotFound, WoodpeckerError
+from woodpecker.core.ids import Kind
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
@@ -18,9 +20,11 @@ from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.queues.dead_letters import DeadLetterOutlet
 from woodpecker.streaming.coordinator.context import Refuses, never
 from woodpecker.streaming.coordinator.service import Coordinator
+from woodpecker.streaming.core.channels.modes import RESUME, journals_problem, pin_of, pinned_names
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.features import INDEXED_SEGMENTS
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import find_level
@@ -115,15 +119,17 @@ class Member:
         self.coordinator: Coordinator | None = None
         self.node: StreamingNode | None = None
         if roles.coordinator:
+            logs = PchannelLogs(client, roles.mode, settings.append_timeout_ms)
             self.coordinator = Coordinator(
                 env.catalog.store,
                 env.runtime,
                 dialer,
-                PchannelLogs(client, roles.mode, settings.append_timeout_ms).make,
+                logs.make,
                 address=address,
                 settings=settings,
                 observer=observer,
                 refuses=refuses,
+                mode_problem=logs.mode_problem,
                 rules=lambda: self.authorizer.rules,
             )
         if roles.node:
@@ -226,15 +232,42 @@ class PchannelLogs:
 
     async def make(self, name: str) -> str:
         """Create the log unless it exists, and return its id. Raises: WoodpeckerError."""
-        options = {**self._options, **await self._mode()}
+        options = {**self._options, **await self._mode(name)}
         env = self._client.environment
         level = await find_level(StreamRecords(env.catalog.store, env.runtime))
         options["sealing"] = "auto" if level >= INDEXED_SEGMENTS else "rewrite"
         log = await self._client.create_log(name, exist_ok=True, **options)
         return log.log_id
 
-    async def _mode(self) -> dict[str, Any]:
-        """Return the first log's mode, which `cluster mode` can change, unless one was given."""
+    async def mode_problem(self, mode: str) -> str:
+        """Say why a new channel cannot have this mode, or return "". Raises: Unavailable."""
+        env, kind = self._client.environment, Kind(mode)
+        if kind is Kind.QUORUM:
+            journals = await NodeRecords(env.catalog.store, env.runtime).all()
+            if problem := journals_problem(one.record for one in journals):
+                return problem
+        try:
+            env.places.check_kind(kind, "")
+        except InvalidRequest as error:
+            if kind is not Kind.FILE:
+                return str(error)
+            return (
+                "mode file needs a store in a local directory, or a single server with --buffer: "
+                "give mode quorum for low latency on a bucket, or leave the mode out"
+            )
+        with contextlib.suppress(NotFound):
+            found = (await env.catalog.read(log_of(next(pinned_names(mode))))).options.mode
+            if found is not kind:
+                return f"the logs for mode {mode} write in mode {found} for now: run `{RESUME}`"
+        return ""
+
+    async def _mode(self, name: str) -> dict[str, Any]:
+        """Return a log's pin, or the mode that was given, or that of the first log.
+
+        The last is the cluster's mode, which `cluster mode` can change.
+        """
+        if pin := pin_of(name.removeprefix(log_of(""))):
+            return {"mode": pin}
         if "mode" not in self._options:
             with contextlib.suppress(NotFound):
                 first = await self._client.open_log(FIRST_LOG)

@@ -13,6 +13,7 @@ from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
+from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
@@ -169,6 +170,7 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     split_requests.Rebalance,
     retention_requests.GetDefaultRetention,
     retention_requests.SetDefaultRetention,
+    mode_requests.CheckMode,
     requests.Broadcast,
     requests.GetBroadcast,
     requests.ListBroadcasts,

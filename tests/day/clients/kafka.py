@@ -165,6 +165,7 @@ class KafkaClient(Client):
 
     def create(self, name, topic):
         config = {"woodpecker.own.log": "true"} if topic.own_log else {}
+        config |= {"woodpecker.mode": topic.mode} if topic.mode else {}
         config |= {"retention.ms": str(topic.retention_s * 1000)} if topic.retention_s else {}
         if topic.compaction_lag_ms:
             config["cleanup.policy"] = "compact"

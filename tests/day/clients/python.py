@@ -62,6 +62,7 @@ def _options(topic):
     return {
         "partitions": topic.partitions,
         "own_log": topic.own_log,
+        "mode": topic.mode,
         "retention_age_s": topic.retention_s,
         "compact": bool(topic.compaction_lag_ms)
         and wp.streaming.Compaction(min_lag_ms=topic.compaction_lag_ms),

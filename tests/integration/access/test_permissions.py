@@ -45,6 +45,7 @@ from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.requests.backup import PauseLog
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
+from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
 
 # Who succeeds. Each of these users has just the grant of that name, and None has not logged in.
@@ -298,6 +299,7 @@ GRPC = {
     "Discover": (ANY_USER, stream("discover", frames.DiscoverHello(client="test"))),
     "Status": (NO_USER, stream("status", None)),
     "Prove": (ANY_USER, fixed(requests.Prove())),
+    "CheckMode": (ANY_USER, fixed(CheckMode(mode="object"))),
     "Locate": (ANY_GRANT, fixed(locate(TOPIC), has_topic)),
     "ListChannels": (ANY_GRANT, fixed(requests.ListChannels(), has_topic)),
     "GetReadPoint": (ANY_GRANT, unary(of_channel(requests.GetReadPoint))),

@@ -74,3 +74,12 @@ def test_traffic_between_zones_is_part_of_the_total(options, clients, replicas):
     traffic = quorum["total_usd"] - quorum["requests_usd"] - quorum["storage_usd"]
     assert traffic == pytest.approx(sum(clients) + replicas, abs=2)
     assert ("client.rack" in run(*words).stdout) == bool(clients[1])
+
+
+def test_a_mixture_pays_for_the_replicas_of_only_its_part_in_mode_quorum():
+    words = ["plan", "--rate", "50MB/s", "--node-price", "0", "--linger-ms", "250"]
+    _, cheap, quorum, mixed = json.loads(run("-o", "json", *words, "--quorum-rate", "1MB/s").stdout)
+    assert mixed["machines_usd"] == pytest.approx(quorum["machines_usd"] / 50)
+    assert mixed["storage_usd"] == pytest.approx(cheap["storage_usd"])
+    assert cheap["total_usd"] < mixed["total_usd"] < quorum["total_usd"]
+    assert run(*words, "--quorum-rate", "50MB/s").exit_code

@@ -14,6 +14,7 @@ from woodpecker.core.ids import Kind
         ([Kind.OBJECT], 0, "loss of all machines"),
         ([Kind.FILE], 3, "lost with that disk"),
         ([Kind.OBJECT, Kind.QUORUM], 3, "survives the loss of one, and the loss of all disks once"),
+        ([Kind.FILE, Kind.QUORUM], 3, "lost with that disk"),
         ([Kind.QUORUM], 2, "producing would stop"),
         ([Kind.QUORUM], 1, "nothing new is acknowledged"),
         ([], 3, "No segment is open"),

@@ -11,11 +11,12 @@ from woodpecker.core.membership import Load, NodeRecord
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console import origin_check
-from woodpecker.server.console.attention import needs_of, survival_of
+from woodpecker.server.console.attention import mode_needs, needs_of, survival_of
 from woodpecker.server.console.history import KEPT_SAMPLES, Recorder
 from woodpecker.server.console.login import AccessDenied, Authenticator
 from woodpecker.server.console.messages import KEPT_BYTES, Newest, text_of
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.cluster.mixture import parts_of, transfer_per_month
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
@@ -162,3 +163,21 @@ def test_text_is_cut_between_characters() -> None:
     assert text_of("payload", "aé".encode(), 2) == {"payload": "a"}
     assert text_of("payload", "aé".encode(), 3) == {"payload": "aé"}
     assert text_of("payload", b"a\xff", 2) == {"payload_base64": "Yf8="}
+
+
+def test_a_mixture_is_summed_up_by_pin_and_a_log_in_another_mode_is_reported():
+    def log(name, pin, bytes_s):
+        status = PchannelStatus(
+            pchannel=name, term=1, state="serving", vchannels=2, bytes_s=bytes_s
+        )
+        return PchannelInfo(
+            pchannel=name, log=name, term=1, state="assigned", node="n", status=status, mode=pin
+        )
+
+    logs = [log("p20000", "quorum", 1e6), log("p0", "", 49e6)]
+    parts = parts_of(logs, {"p0": Kind.OBJECT, "p20000": Kind.QUORUM})
+    assert ([part.pin for part in parts], mode_needs(parts)) == (["", "quorum"], [])
+    assert round(transfer_per_month(parts) * 50) == 4_828
+    parts = parts_of(logs, dict.fromkeys(("p0", "p20000"), Kind.OBJECT))
+    assert [need.command for need in mode_needs(parts)] == ["woodpecker cluster mode pinned"]
+    assert transfer_per_month(parts) == 0

@@ -28,6 +28,7 @@ from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
 from woodpecker.streaming.core.backup.history import term_after_restore
+from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.records import (
     Counters,
 )
@@ -78,7 +79,8 @@ async def restore_service(
         term=term,
         next_vcid=counters.next_vcid,
     )
-    await _do_without_journals(client, [one.log for one in copied])
+    pinned = {record.log for record in pchannels if record.mode}
+    await _do_without_journals(client, [one.log for one in copied], pinned)
     # The new term alone is above every leader epoch that Kafka's clients know.
     channels = {
         codec.VCHANNELS.key(name).path: encoded(replace(record, epoch=0))
@@ -94,8 +96,11 @@ async def restore_service(
         )
 
 
-async def _do_without_journals(client: Client, logs: Sequence[Log]) -> None:
-    """Take pchannels out of ``quorum`` mode if the new store has no journals to write to."""
+async def _do_without_journals(client: Client, logs: Sequence[Log], pinned: set[str]) -> None:
+    """Take pchannels out of ``quorum`` mode if the new store has no journals to write to.
+
+    The ``pinned`` logs keep their pins, so that they can return to their mode.
+    """
     env = client.environment
     waiting = [
         log for log in logs if (await env.catalog.read(log.name)).options.mode is Kind.QUORUM
@@ -105,9 +110,14 @@ async def _do_without_journals(client: Client, logs: Sequence[Log]) -> None:
     mode = env.places.default_kind if env.url.startswith("file:") else Kind.OBJECT
     for log in waiting:
         await log.alter(mode=str(mode))
+    commands = {
+        RESUME if log.name in pinned else "woodpecker cluster mode quorum" for log in waiting
+    }
     _log.warning(
-        "the channels were in mode quorum, but this store has no journals yet, so they write to the store "
-        "directly. Once three members run with --dir, switch back with `woodpecker cluster mode quorum`"
+        "%s channels were in mode quorum, but this store has no journals yet, so they write to the store "
+        "directly. Once three members run with --dir, switch back with %s",
+        "the" if len(waiting) == len(logs) else "some",
+        " and ".join(f"`{command}`" for command in sorted(commands)),
     )
 
 

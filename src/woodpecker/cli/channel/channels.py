@@ -53,6 +53,7 @@ SETTINGS = (
     "compaction",
     "attributes",
     "own_log",
+    "mode",
     "protected",
 )
 WITHHELD = "withheld, because you lack the ACL describe-configs on this topic"
@@ -85,6 +86,14 @@ OwnLog = Annotated[
     typer.Option(
         "--own-log",
         help="Give each partition its own log instead of a shared one. This suits large channels.",
+    ),
+]
+Mode = Annotated[
+    str | None,
+    typer.Option(
+        metavar="object|quorum|file",
+        help="Always write the channel in this mode, whatever the cluster's mode is. It cannot be "
+        "changed later.",
     ),
 ]
 Protected = Annotated[
@@ -127,6 +136,7 @@ def create(
     attribute: NewAttributes = None,
     partitions: Partitions = 1,
     own_log: OwnLog = False,
+    mode: Mode = None,
     retention_bytes: policy.RetentionBytes = None,
     compact: policy.Compact = None,
     min_compaction_lag_ms: policy.MinLag = None,
@@ -153,6 +163,7 @@ def create(
         "attributes": attributes_of(attribute),
         "partitions": partitions,
         "own_log": own_log,
+        "mode": mode,
         "compact": compaction or False,
         "retention_bytes": retention_bytes,
         "protected": bool(protected),
@@ -179,6 +190,7 @@ def _differences(channel: ClientChannel, wanted: dict[str, Any]) -> dict[str, bo
         "retention_bytes": wanted["retention_bytes"] not in (None, channel.retention_bytes or 0),
         "attribute": not wanted["attributes"].items() <= channel.attributes.items(),
         "own_log": wanted["own_log"] and not channel.own_log,
+        "mode": wanted["mode"] not in (None, channel.mode),
         "protected": wanted["protected"] and not channel.protected,
     }
 
@@ -227,8 +239,15 @@ def list_channels(
     elif session.is_json:
         print_json([_facts(info) for info in found])
     else:
-        head = ("name", "number", "pchannel", "partitions", "state")
-        print_table(head, [(c.name, c.vcid, c.pchannel, c.partitions, c.state) for c in found])
+        _print_list([_facts(info) for info in found])
+
+
+def _print_list(channels: list[dict[str, Any]]) -> None:
+    fields = ["name", "vcid", "pchannel", "partitions", "state"]
+    if any(one["mode"] for one in channels):
+        fields.append("mode")
+    head = ["number" if field == "vcid" else field for field in fields]
+    print_table(head, [[one[field] or "" for field in fields] for one in channels])
 
 
 def describe(ctx: typer.Context, name: ChannelName) -> None:
@@ -286,6 +305,7 @@ def _print_description(name: str, found: dict[str, Any]) -> None:
     found["cursors"] = "\n".join(
         f"{c['cursor']}: acknowledged up to seq {c['seq']}.{c['index']}" for c in cursors
     )
+    found["mode"] = found["mode"] or "that of the cluster"
     found["compaction"] = policy.compaction_text(found["compaction"])
     if source := found.pop("mirror"):
         found["mirror"] = (
@@ -387,7 +407,10 @@ def alter(
 
 
 def _facts(info: Channel) -> dict[str, Any]:
-    return {**asdict(info), "attributes": dict(info.attributes)}
+    from woodpecker.streaming.core.channels.modes import mode_of
+
+    mode = mode_of(info.attributes) or None
+    return {**asdict(info), "attributes": dict(info.attributes), "mode": mode}
 
 
 def _cursor(state: CursorState) -> dict[str, Any]:

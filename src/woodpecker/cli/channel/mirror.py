@@ -43,6 +43,14 @@ AllowGaps = Annotated[
         help="Continue if the source has deleted messages before they were copied.",
     ),
 ]
+NoModes = Annotated[
+    bool,
+    typer.Option(
+        "--no-modes",
+        help="Let new copies follow this cluster's mode, even if their topics have their own.",
+    ),
+]
+Once = Annotated[bool, typer.Option("--once", help="Copy what the source holds now, and exit.")]
 CheckAcls = Annotated[bool, typer.Option("--acls", help="Also check the ACLs and their users.")]
 WATCH = "How long to wait for a commit of groups that have messages left, but no members."
 
@@ -64,15 +72,14 @@ def run(
     exclude: Excluded = None,
     client_config: ConfigFile = None,
     acls: Annotated[bool, typer.Option("--acls", help="Also copy ACLs.")] = False,
-    once: Annotated[
-        bool, typer.Option("--once", help="Copy what the source holds now, and exit.")
-    ] = False,
+    once: Once = False,
     allow_gaps: AllowGaps = False,
     allow: Allowed = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only list what would be copied, and what cannot be.")
     ] = False,
     kafka: Brokers = None,
+    no_modes: NoModes = False,
 ) -> None:
     """Copy topics with their offsets, settings and consumer groups, until they are promoted.
 
@@ -98,6 +105,7 @@ def run(
             kafka=kafka,
             allow_gaps=allow_gaps,
             allowed=allowed,
+            modes=not no_modes,
         )
         with_admin(session, plan)
         return
@@ -112,6 +120,7 @@ def run(
         once=once,
         allow_gaps=allow_gaps,
         gaps_in=[key.partition(":")[2] for key in allowed],
+        modes=not no_modes,
     )
     with_admin(session, work)
 

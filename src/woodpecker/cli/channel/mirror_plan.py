@@ -32,10 +32,11 @@ class DryRun:
     kafka: str | None
     allow_gaps: bool
     allowed: frozenset[str]
+    modes: bool = True
 
     async def __call__(self, admin: AdminClient) -> None:
         async with (
-            open_link(admin.mirrors, self.servers, self.config) as link,
+            open_link(admin.mirrors, self.servers, self.config, keeps_modes=self.modes) as link,
             open_acls(self.session, link, self.kafka, is_wanted=self.with_acls) as acls,
         ):
             scope = await link.patiently(lambda: scope_of(link, self.selection))

@@ -46,10 +46,11 @@ class MirrorRun:
     once: bool
     allow_gaps: bool
     gaps_in: Sequence[str] = ()
+    modes: bool = True
 
     async def __call__(self, admin: AdminClient) -> None:
         async with (
-            open_link(admin.mirrors, self.servers, self.config) as link,
+            open_link(admin.mirrors, self.servers, self.config, keeps_modes=self.modes) as link,
             open_acls(self.session, link, self.kafka, is_wanted=self.with_acls) as acls,
         ):
             await self._prepare(link, acls)

@@ -58,13 +58,15 @@ def find_source(typed: str | None, file: Path | None, stored: str = "") -> tuple
 
 
 @asynccontextmanager
-async def open_link(mirrors: Mirrors, servers: str, config: ClientConfig) -> AsyncIterator[Link]:
+async def open_link(
+    mirrors: Mirrors, servers: str, config: ClientConfig, *, keeps_modes: bool = True
+) -> AsyncIterator[Link]:
     """Join the service to a source, to which it connects when the first request is sent."""
     runtime = SystemRuntime()
     addresses = [parse_address(one, "the source") for one in servers.split(",")]
     async with Router(addresses, lambda stack, one: config.connect(stack, one, runtime)) as router:
         user = "" if config.login is None else config.login.user
-        yield Link(Source(servers, router, user), mirrors, runtime)
+        yield Link(Source(servers, router, user), mirrors, runtime, keeps_modes)
 
 
 @asynccontextmanager

@@ -280,10 +280,11 @@ async def _check_last_journals(nodes: Nodes, node: str) -> None:
     manifests = await asyncio.gather(*(catalog.read(each.log) for each in pchannels))
     needing = [manifest.name for manifest in manifests if manifest.options.mode is Kind.QUORUM]
     if needing:
+        flag = " --all" if any(each.mode and each.log in needing for each in pchannels) else ""
         raise InvalidRequest(
             f"node {node} keeps one of the last {len(others) + 1} journals, and "
             f"{len(needing)} logs need {COPIES} ({needing[0]}, ...): run `woodpecker "
-            "cluster mode object` first"
+            f"cluster mode object{flag}` first"
         )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
@@ -19,7 +19,7 @@ import typer
 from woodpecker.cli.cluster import nodes, stream_nodes
 from woodpecker.cli.cluster.open_ports import open_ports
 from woodpecker.cli.cluster.upgrade import upgrade
-from woodpecker.cli.common.output import bytes_text, print_json, time_text
+from woodpecker.cli.common.output import bytes_text, counted, print_json, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.costs import is_billed
@@ -30,10 +30,11 @@ from woodpecker.streaming.core.cluster.workers import member_of
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
-    from woodpecker.core.manifest import Segment
+    from woodpecker.core.manifest import Manifest
     from woodpecker.core.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
     from woodpecker.streaming.client.cluster.admin import AdminClient
+    from woodpecker.streaming.core.cluster.mixture import Part
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.requests import ClusterState
 
@@ -44,10 +45,14 @@ MODE_TIMEOUT_MS = 60_000.0
 
 
 class Mode(StrEnum):
-    """Where new messages are written first: to the store, or to a quorum of journals."""
+    """Where new messages are written first: to the store, or to a quorum of journals.
+
+    PINNED stands for the mode that each pinned log was created for.
+    """
 
     OBJECT = "object"
     QUORUM = "quorum"
+    PINNED = "pinned"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,20 +99,18 @@ async def look(session: Session, client: Client) -> Cluster:
     )
 
 
-async def open_segments(client: Client, cluster: Cluster) -> dict[str, Segment]:
-    """The open segment of each pchannel's log that has one, by the log's name."""
+async def _manifests(client: Client, logs: Sequence[str]) -> dict[str, Manifest]:
+    """The manifest of each of these logs that exists, by its name."""
     catalog, gate = client.environment.catalog, asyncio.Semaphore(AT_ONCE)
 
-    async def read(log: str) -> Segment | None:
+    async def read(log: str) -> Manifest | None:
         async with gate:
             try:
-                return (await catalog.read(log)).open_segment
+                return await catalog.read(log)
             except NotFound:
                 return None
 
-    logs = [record.log for record in cluster.pchannels]
-    found = await asyncio.gather(*map(read, logs))
-    return {log: segment for log, segment in zip(logs, found, strict=True) if segment is not None}
+    return {one.name: one for one in await asyncio.gather(*map(read, logs)) if one is not None}
 
 
 # ------------------------------------------------------------------------------------- status
@@ -121,11 +124,10 @@ def status(ctx: typer.Context) -> None:
 
     async def work(client: Client) -> dict[str, Any]:
         cluster = await look(session, client)
-        segments = await open_segments(client, cluster)
+        manifests = await _manifests(client, [record.log for record in cluster.pchannels])
         state, of_mirrors = await _ask_leader(session, client, cluster)
         more = [*of_mirrors, *await open_ports(session, client, cluster.members)]
-        kinds = await _modes(client, cluster, segments)
-        facts = _facts(client, cluster, kinds, state, more, _promise(client, cluster, kinds))
+        facts = _facts(client, cluster, _parts(cluster, manifests, state), state, more)
         backup = await load_last_backup(client.environment.catalog.store)
         return {**facts, "last_backup_at_ms": backup and backup.started_ms}
 
@@ -137,23 +139,81 @@ def status(ctx: typer.Context) -> None:
         print(line)
 
 
-async def _modes(client: Client, cluster: Cluster, segments: dict[str, Segment]) -> set[Kind]:
-    """The modes of the open segments or, while none is open, the mode that the next one will have."""
-    kinds = {segment.kind for segment in segments.values()}
-    if not kinds and cluster.pchannels:
-        with suppress(NotFound):
-            manifest = await client.environment.catalog.read(cluster.pchannels[0].log)
-            kinds = {manifest.options.mode}
-    return kinds
+def _parts(
+    cluster: Cluster, manifests: Mapping[str, Manifest], state: ClusterState | None
+) -> list[Part]:
+    """Sum up the logs by their pins. One without an open segment has the mode of its next one."""
+    from woodpecker.streaming.core.cluster.mixture import parts_of
+    from woodpecker.streaming.requests import PchannelInfo
+
+    kinds = {
+        name: one.options.mode if one.open_segment is None else one.open_segment.kind
+        for name, one in manifests.items()
+    }
+    statuses = {one.pchannel: one.status for one in state.pchannels} if state else {}
+    infos = [
+        PchannelInfo(
+            pchannel=one.name, log=one.log, term=one.term, state=one.state, node="",
+            status=statuses.get(one.name), mode=one.mode,
+        )
+        for one in cluster.pchannels
+    ]  # fmt: skip
+    return parts_of(infos, kinds)
 
 
-def _promise(client: Client, cluster: Cluster, kinds: set[Kind]) -> str:
+def _promise(client: Client, cluster: Cluster, kinds: Collection[Kind]) -> str:
     """What a message survives, or what the next one waits for."""
     from woodpecker.core.membership import NodeState
 
     drained = {record.node for record in cluster.journals if record.state is NodeState.DRAINED}
-    in_bucket = is_billed(client.environment.url)
-    return promise(kinds, len(cluster.answering - drained), in_bucket=in_bucket)
+    return promise(
+        kinds,
+        len(cluster.answering - drained),
+        in_bucket=is_billed(client.environment.url),
+        is_pinned=any(record.mode == Kind.QUORUM for record in cluster.pchannels),
+    )
+
+
+def _of_modes(
+    client: Client, cluster: Cluster, parts: Sequence[Part], state: ClusterState | None
+) -> dict[str, Any]:
+    """``promise`` is the weakest of all logs. ``by_mode`` is empty unless some logs are pinned."""
+    from woodpecker.streaming.core.cluster.mixture import transfer_per_month
+
+    kinds = {kind for part in parts for kind in part.kinds}
+    unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
+    by_mode = [
+        {
+            "pin": part.pin or None,
+            "modes": sorted(map(str, part.kinds)),
+            "logs": part.logs,
+            "partitions": None if state is None else part.partitions,
+            "bytes_s": None if state is None else part.bytes_s,
+            "promise": _promise(client, cluster, part.kinds),
+        }
+        for part in parts
+        if len(parts) > 1
+    ]
+    return {
+        "modes": sorted(map(str, kinds)),
+        "promise": _promise(client, cluster, kinds),
+        "by_mode": by_mode,
+        "unsealed_bytes": unsealed if Kind.QUORUM in kinds else 0,
+        "transfer_per_month": transfer_per_month(parts) if state and state.bill else None,
+    }
+
+
+def _shared_machine(cluster: Cluster, parts: Sequence[Part]) -> list[Need]:
+    """`cluster mode quorum` asks for --yes in this case, but the creation of a channel cannot."""
+    from woodpecker.server.console.answers import Need
+    from woodpecker.server.console.attention import NOTICE
+
+    is_used = any(part.pin and part.partitions and Kind.QUORUM in part.kinds for part in parts)
+    text = (
+        "Two journals share a machine, so losing it can lose messages of channels in mode quorum."
+    )
+    need = Need(level=NOTICE, text=text, command="woodpecker docs modes")
+    return [need] if is_used and _share_a_machine(cluster) else []
 
 
 async def _ask_leader(
@@ -183,17 +243,15 @@ async def _ask_leader(
 def _facts(
     client: Client,
     cluster: Cluster,
-    kinds: set[Kind],
+    parts: Sequence[Part],
     state: ClusterState | None,
     more_needs: Sequence[Need],
-    survives: str,
 ) -> dict[str, Any]:
-    from woodpecker.server.console.attention import by_level, needs_of
+    from woodpecker.server.console.attention import by_level, mode_needs, needs_of
 
     journals = {record.node: record for record in cluster.journals}
-    unsealed = max((record.load.unsealed_bytes for record in cluster.journals), default=0)
     needs = [] if state is None else needs_of(state, cluster.journals)
-    needs = by_level([*needs, *more_needs])
+    needs = by_level([*needs, *more_needs, *mode_needs(parts), *_shared_machine(cluster, parts)])
     statuses = [one.status for one in state.pchannels if one.status] if state else []
     bill = None if state is None else state.bill
     members = [
@@ -217,10 +275,8 @@ def _facts(
             {"name": name, "address": record.address, "answers": name in cluster.answering}
             for name, record in journals.items()
         ],
-        "modes": sorted(str(kind) for kind in kinds),
+        **_of_modes(client, cluster, parts, state),
         "metadata": client.environment.catalog.store.url,
-        "promise": survives,
-        "unsealed_bytes": unsealed if Kind.QUORUM in kinds else 0,
         "archive_bytes": sum(one.archive_bytes for one in statuses),
         "archive_backlog_bytes": sum(one.archive_backlog_bytes for one in statuses),
         "cost_per_month": None if bill is None else round(bill.total, 2),
@@ -259,7 +315,10 @@ def _lines(found: dict[str, Any]) -> list[str]:
             filter(None, (count, modes and f"mode {modes}", f"metadata in {found['metadata']}"))
         )
     ]
-    lines += [found["promise"], *backup]
+    lines += [
+        *(map(_part_line, found["by_mode"]) if found["by_mode"] else [found["promise"]]),
+        *backup,
+    ]
     if found["unsealed_bytes"]:
         lines.append(
             f"Not yet copied from the journals to the store: {bytes_text(found['unsealed_bytes'])}."
@@ -269,12 +328,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
             f"The archive holds {bytes_text(found['archive_bytes'])}, and "
             f"{bytes_text(found['archive_backlog_bytes'])} are still to be copied."
         )
-    if found["cost_per_month"] is not None:
-        limit = found["max_cost_per_month"]
-        lines.append(
-            f"At the present rate and S3's prices, requests cost ${found['cost_per_month']:,.0f} a month"
-            + (f" (limit: ${limit:,})." if limit else ".")
-        )
+    lines += _cost_lines(found)
     rows = [
         (
             each["name"], each["address"], each["zone"], _does(each),
@@ -289,6 +343,32 @@ def _lines(found: dict[str, Any]) -> list[str]:
     lines += [f"journal {each['name']} at {each['address']}" for each in found["journals"]]
     if found["needs"]:
         lines += ["", *(f"{need['text']}  {need['command']}" for need in found["needs"])]
+    return lines
+
+
+def _part_line(part: dict[str, Any]) -> str:
+    who = "Channels without a mode, groups and transactions"
+    if part["pin"]:
+        who = f"Channels created in mode {part['pin']}"
+        if part["partitions"] is not None:
+            who += f" ({counted(part['partitions'], 'partition')})"
+    if part["modes"] != [part["pin"]]:
+        who += f" are written in mode {' and '.join(part['modes'])}"
+    return f"{who}: {part['promise']}"
+
+
+def _cost_lines(found: dict[str, Any]) -> list[str]:
+    if found["cost_per_month"] is None:
+        return []
+    limit, transfer = found["max_cost_per_month"], found["transfer_per_month"]
+    lines = [
+        f"At the present rate and S3's prices, requests cost ${found['cost_per_month']:,.0f} a month"
+        + (f" (limit: ${limit:,})." if limit else ".")
+    ]
+    if transfer >= 1:
+        lines.append(
+            f"Traffic to the journals adds ${transfer:,.0f} a month if they are in three zones."
+        )
     return lines
 
 
@@ -308,32 +388,62 @@ def _does(member: dict[str, Any]) -> str:
 def mode(
     ctx: typer.Context,
     wanted: Annotated[
-        Mode, typer.Argument(metavar="object|quorum", help="The mode for new messages.")
+        Mode, typer.Argument(metavar="object|quorum|pinned", help="The mode for new messages.")
     ],
     yes: Annotated[
         bool, typer.Option("--yes", help="Switch to quorum even if two members share a machine.")
+    ] = False,
+    also_pinned: Annotated[
+        bool, typer.Option("--all", help="Also switch the channels that were created with a mode.")
     ] = False,
 ) -> None:
     """Choose whether new messages are first written to the bucket or to members' disks.
 
     Mode quorum has lower latency. Its messages depend on the disks of three members until they
     reach the bucket, which takes minutes. It is safe to repeat this command.
+
+    Channels that were created with a mode keep it. After --all or a restore without journals,
+    `pinned` returns them to it, and changes no other channel.
     """
     session: Session = ctx.obj
+    if wanted is Mode.PINNED and also_pinned:
+        raise InvalidRequest("`pinned` changes only channels that have a mode: leave out --all")
 
     async def work(client: Client) -> str:
         cluster = await look(session, client)
         if not cluster.pchannels:
             raise NotFound("no service has run on this store: start one with `woodpecker up`")
-        if wanted is Mode.QUORUM:
+        if wanted is Mode.PINNED:
+            kinds = _pins(client, cluster)
+        else:
+            chosen = [one for one in cluster.pchannels if also_pinned or not one.mode]
+            kinds = dict.fromkeys(chosen, _kind(client, wanted))
+            if kept := len(cluster.pchannels) - len(chosen):
+                warn(f"channels that were created with a mode keep it, in {counted(kept, 'log')}")
+        if Kind.QUORUM in kinds.values():
             check_journals(cluster, is_sure=yes)
-        kind = _kind(client, wanted)
-        await _alter(client, cluster, kind)
-        await _roll(session, client, cluster, kind)
-        return _promise(client, cluster, {kind})
+        await _alter(client, kinds)
+        await _roll(session, client, kinds)
+        return _promise(client, cluster, set(kinds.values()))
 
     said = session.with_client(work)
     session.report({"mode": wanted, "promise": said}, f"mode {wanted}: {said}")
+
+
+def _pins(client: Client, cluster: Cluster) -> dict[PchannelRecord, Kind]:
+    """The pinned logs whose modes this store can have. Raises: InvalidRequest: there are none."""
+    kinds = {one: Kind(one.mode) for one in cluster.pchannels if one.mode}
+    if not kinds:
+        raise InvalidRequest("no channel was created with a mode: give object or quorum")
+    try:
+        if Kind.FILE in kinds.values():
+            client.environment.places.check_kind(Kind.FILE, "")
+    except InvalidRequest as error:
+        kinds = {one: kind for one, kind in kinds.items() if kind is not Kind.FILE}
+        if not kinds:
+            raise
+        warn(f"the channels that were created in mode file stay as they are: {error}")
+    return kinds
 
 
 def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
@@ -345,13 +455,17 @@ def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
             "start the members with --dir, or stay with mode object if you have only two "
             "machines"
         )
-    machines = {record.node: record.host.partition("/")[0] for record in cluster.records}
-    hosts = [machines.get(name) or name for name in cluster.answering]
-    if len(set(hosts)) < len(hosts) and not is_sure:
+    if _share_a_machine(cluster) and not is_sure:
         raise InvalidRequest(
             "two journals share a machine, so losing it could lose both copies of a "
             "message: give --yes to switch anyway"
         )
+
+
+def _share_a_machine(cluster: Cluster) -> bool:
+    machines = {record.node: record.host.partition("/")[0] for record in cluster.records}
+    hosts = [machines.get(name) or name for name in cluster.answering]
+    return len(set(hosts)) < len(hosts)
 
 
 def _kind(client: Client, wanted: Mode) -> Kind:
@@ -361,33 +475,38 @@ def _kind(client: Client, wanted: Mode) -> Kind:
     return Kind.FILE if client.environment.url.startswith("file:") else Kind.OBJECT
 
 
-async def _alter(client: Client, cluster: Cluster, kind: Kind) -> None:
-    for record in cluster.pchannels:
+async def _alter(client: Client, kinds: Mapping[PchannelRecord, Kind]) -> None:
+    for record, kind in kinds.items():
         log = await client.open_log(record.log)
         if (await client.environment.catalog.read(record.log)).options.mode is not kind:
             await log.alter(mode=str(kind))
 
 
-async def _roll(session: Session, client: Client, cluster: Cluster, kind: Kind) -> None:
+async def _roll(session: Session, client: Client, kinds: Mapping[PchannelRecord, Kind]) -> None:
     """Until no open segment is of another kind. Raises: Unavailable: some are left; repeat it."""
     from woodpecker.cli.common.stream_session import way_from_store, work_with_admin
     from woodpecker.errors import Unavailable
 
-    by_log = {record.log: record.name for record in cluster.pchannels}
+    by_log = {record.log: record.name for record in kinds}
+    wanted = {record.log: kind for record, kind in kinds.items()}
     runtime = client.environment.runtime
     until_ms = runtime.monotonic_ms() + MODE_TIMEOUT_MS
 
     async def work(admin: AdminClient) -> None:
         shown = -1
         while True:
-            segments = await open_segments(client, cluster)
-            left = {log: each for log, each in segments.items() if each.kind is not kind}
+            left = [
+                log
+                for log, one in (await _manifests(client, list(by_log))).items()
+                if one.open_segment is not None and one.open_segment.kind is not wanted[log]
+            ]
             if not left:
-                print(f"all {len(by_log)} pchannels are in mode {kind}", file=sys.stderr)
+                modes = " or ".join(sorted(set(wanted.values())))
+                print(f"all {len(by_log)} pchannels are in mode {modes}", file=sys.stderr)
                 return
             if runtime.monotonic_ms() > until_ms:
                 raise Unavailable(
-                    f"{len(left)} pchannels still write in their old mode, {by_log[next(iter(left))]} among them: "
+                    f"{len(left)} pchannels still write in their old mode, {by_log[left[0]]} among them: "
                     "repeat the command"
                 )
             if len(left) != shown:

@@ -60,6 +60,13 @@ ConsumerGroups = Annotated[
         "The default with --zones is 1.",
     ),
 ]
+QuorumRate = Annotated[
+    str | None,
+    typer.Option(
+        metavar="SIZE/s",
+        help="Also estimate a mixture, in which this part of --rate goes to topics in mode quorum.",
+    ),
+]
 NodePrice = Annotated[float, typer.Option(min=0, help="Dollars per LogStore node and month.")]
 TransferPrice = Annotated[float, typer.Option(min=0, help="Dollars per GiB sent between zones.")]
 
@@ -69,7 +76,7 @@ def parse_size(text: str, flag: str) -> float:
     size = bytes_in(text.removesuffix("/s"))
     if not size:
         raise InvalidRequest(f"{flag} {text!r}: must be a size above 0, as in 20MB/s or 1KiB")
-    if text.endswith("/s") and flag != "--rate":
+    if text.endswith("/s") and not flag.endswith("rate"):
         warn(f"{flag} takes a size, not a rate: {text!r} is read as {text.removesuffix('/s')}")
     return size
 
@@ -105,6 +112,7 @@ def plan(
     rtt_ms: Annotated[float, _milliseconds(0, "The round-trip time to a node.")] = SPEEDS.rtt_ms,
     zones: Zones = None,
     consumer_groups: ConsumerGroups = None,
+    quorum_rate: QuorumRate = None,
 ) -> None:
     """Estimate the latency and monthly cost of a log in each mode.
 
@@ -112,9 +120,11 @@ def plan(
     """
     _check("linger_ms", linger_ms)
     _check("max_cost_per_month", max_cost_per_month)
+    bytes_s = parse_size(rate, "--rate")
     found = forecast(
         Workload(
-            bytes_s=parse_size(rate, "--rate"),
+            bytes_s=bytes_s,
+            quorum_bytes_s=_part_of(bytes_s, quorum_rate),
             entry_bytes=parse_size(entry, "--entry"),
             days=days,
             zones=zones or USUAL_ZONES,
@@ -136,6 +146,15 @@ def plan(
         print_json([asdict(one) | {"total_usd": one.total_usd} for one in found])
     else:
         _print(found)
+
+
+def _part_of(bytes_s: float, quorum_rate: str | None) -> float:
+    part = 0.0 if quorum_rate is None else parse_size(quorum_rate, "--quorum-rate")
+    if part >= bytes_s:
+        raise InvalidRequest(
+            f"--quorum-rate {quorum_rate} is a part of --rate: give less than that"
+        )
+    return part
 
 
 def _print(found: list[Forecast]) -> None:

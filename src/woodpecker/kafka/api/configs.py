@@ -34,6 +34,7 @@ from woodpecker.kafka.wire.topics_api import (
 )
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.modes import MODE, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 
 TOPIC, BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP = 2, 4, 8, 16, 32
@@ -149,6 +150,8 @@ async def _configure(
     topic = await permitted_topic(context, Action.CONFIGURE, name)
     changes = _changes(resource, topic.settings)
     check(changes, topic.settings)
+    if MODE in topic.active and changes.get(MODE, "") is None:
+        raise KafkaRefusal(Error.INVALID_CONFIG, f"{MODE} {ONLY_AT_CREATION}, and not removed")
     if not validate_only:
         warn_of_caveats(await context.topics.configure(topic.name, changes), changes)
 
@@ -158,8 +161,8 @@ def _changes(
 ) -> dict[str, str | None]:
     if isinstance(resource, ChangedResource):
         return {one.name: _changed(one, stored) for one in resource.configs}
-    # A tool that replaces all settings to change one must not lift a protection on the way.
-    reset = dict.fromkeys(name for name in stored if name != PROTECTED)
+    # A tool that replaces all settings to change one must not lift a protection or lose the mode.
+    reset = dict.fromkeys(name for name in stored if name not in (PROTECTED, MODE))
     return reset | {one.name: one.value for one in resource.configs}
 
 

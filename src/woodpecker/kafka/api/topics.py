@@ -41,6 +41,7 @@ from woodpecker.kafka.wire.topics_api import (
 )
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.protection import PROTECTED
 
 NULL_NAME_VERSION = 12  # of Metadata
@@ -234,6 +235,9 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
         check(context, Action.CREATE, topic.name)
         if await all_topics(context).find([topic.name]):
             raise there
+        mode = settings.get(MODE, "").strip().lower()
+        if mode and (problem := await context.admin.mode_problem(mode)):
+            raise KafkaRefusal(Error.INVALID_REQUEST, problem)
         await dry_run.admit(topic.name, count)
         return Topic(
             name=topic.name,

@@ -9,8 +9,10 @@ from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.replicas import FACTOR
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
+from woodpecker.streaming.core.features import TOO_LOW_FOR_MODES
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import ChangeChannel
+from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
@@ -39,6 +41,16 @@ class ClusterAdministration:
         """Set the default retention, or remove it with None."""
         request = SetDefaultRetention(retention_ms=retention_ms)
         await self._ask(request, "set the default retention", changes=True)
+
+    async def mode_problem(self, mode: str) -> str:
+        """Say why a new topic cannot have this mode, or return ""."""
+        try:
+            return (await self._ask(CheckMode(mode=mode), "check the mode")).problem
+        except KafkaRefusal as refused:
+            # A coordinator of an earlier version does not know the request.
+            if refused.reason is Error.INVALID_REQUEST:
+                return TOO_LOW_FOR_MODES
+            raise
 
     async def set_replication_factor(self, topic: str, factor: int) -> None:
         """Change the replication factor that a topic reports."""

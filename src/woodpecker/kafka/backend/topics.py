@@ -21,6 +21,7 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.modes import check_understood
 from woodpecker.streaming.core.channels.default_retention import inherited_ms
 from woodpecker.streaming.core.channels.topic_attributes import (
     RETENTION,
@@ -121,6 +122,10 @@ class ChannelTopics:
             raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, f"{name!r}: {NAME_RULE}")
         token = self._env.runtime.token()
         request = create_request(name, partitions, settings, replication_factor, token)
+        try:
+            await check_understood(self._env, request)
+        except WoodpeckerError as error:
+            raise _refused(error) from error
         made = await self.ask(request, f"create topic {name!r}", changes=True)
         return await self._served(made)
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from woodpecker.kafka.topic_settings import AFTER_MS, BEFORE_MS, OWN_LOG, SETTINGS, Effect, caveats
 from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (
     LONG_MAX,
@@ -75,8 +76,17 @@ def copied_settings(described: Iterable[SettingResponse]) -> CopiedSettings:
     return CopiedSettings(values, tuple(notes))
 
 
+def without_mode(settings: CopiedSettings) -> CopiedSettings:
+    """Return the settings of a copy that follows the mode of this cluster."""
+    if MODE not in settings.values:
+        return settings
+    values = {name: value for name, value in settings.values.items() if name != MODE}
+    note = f"{MODE}={settings.values[MODE]} is not copied, because of --no-modes"
+    return CopiedSettings(values, (*settings.notes, note))
+
+
 def changes(stored: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str | None]:
     """Return the settings that must change in an existing topic. None removes one."""
-    # The copy keeps the layout and the protection that it has, whatever the source has now.
-    names = [name for name in {**stored, **wanted} if name not in (OWN_LOG, PROTECTED)]
+    # The copy keeps its layout, mode and protection, whatever the source has now.
+    names = [name for name in {**stored, **wanted} if name not in (OWN_LOG, MODE, PROTECTED)]
     return {name: wanted.get(name) for name in names if stored.get(name) != wanted.get(name)}

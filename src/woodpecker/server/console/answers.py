@@ -53,6 +53,16 @@ class Survival(Answer):
     zone_lost: str
 
 
+class ModePart(Answer):
+    """The logs that are pinned to one mode. With a null ``pin`` they follow the cluster's mode."""
+
+    pin: str | None
+    logs: int
+    partitions: int
+    bytes_s: float
+    survives: Survival | None
+
+
 class Counters(Answer):
     """Totals since this process started. Subtract two responses to get a rate.
 
@@ -73,6 +83,8 @@ class Overview(Answer):
     ``channels`` counts each channel once, and ``partitions`` counts all their partitions.
     ``cost_per_month`` is in dollars, for the present rate of requests at S3's prices. It is null if requests are free.
     ``last_backup_at_ms`` is when the last successful backup began, or null if none is recorded.
+    ``survives`` is the weakest answer of all logs. ``by_mode`` is empty unless some logs are pinned to a mode.
+    ``transfer_per_month`` is what the traffic of mode quorum costs on top, if the journals are in three zones.
     """
 
     version: str
@@ -95,6 +107,8 @@ class Overview(Answer):
     max_cost_per_month: int | None = None
     partitions: int = 0
     last_backup_at_ms: int | None = None
+    by_mode: tuple[ModePart, ...] = ()
+    transfer_per_month: float | None = None
 
 
 class Member(Answer):
@@ -128,7 +142,7 @@ class Journal(Answer):
 
 
 class Pchannel(Answer):
-    """A log that carries channels, and the member that leads it."""
+    """A log that carries channels, and the member that leads it. ``mode`` is its pin, or null."""
 
     name: str
     log: str
@@ -139,6 +153,7 @@ class Pchannel(Answer):
     bytes_s: float
     lag_ms: int
     why: str
+    mode: str | None = None
 
 
 class Members(Answer):
@@ -159,6 +174,7 @@ class Channel(Answer):
 
     ``mirror_of`` has the addresses of the source while the channel is a read-only mirror.
     With ``settings_withheld``, the user may not see the settings, which then appear as unset.
+    ``mode`` is the one that it was created with, or null if it follows the cluster's.
     """
 
     name: str
@@ -172,6 +188,7 @@ class Channel(Answer):
     mirror_of: str | None = None
     settings_withheld: bool = False
     protected: bool = False
+    mode: str | None = None
 
 
 class Channels(Answer):

@@ -8,6 +8,8 @@ from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
+from woodpecker.streaming.core.channels.modes import RESUME
+from woodpecker.streaming.core.cluster.mixture import Part
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
@@ -34,6 +36,20 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
 def by_level(needs: Iterable[Need]) -> list[Need]:
     """Put problems before notices."""
     return sorted(needs, key=lambda need: need.level != PROBLEM)
+
+
+def mode_needs(parts: Iterable[Part]) -> list[Need]:
+    """Return a notice for each mode whose channels are written in another one."""
+    return [
+        Need(
+            level=NOTICE,
+            text=f"Channels that were created in mode {part.pin} are written in mode "
+            f"{' and '.join(sorted(part.kinds))} for now.",
+            command=RESUME,
+        )
+        for part in parts
+        if part.is_suspended and part.partitions
+    ]
 
 
 def open_to_all(address: str) -> Need:

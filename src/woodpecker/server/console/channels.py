@@ -21,6 +21,7 @@ from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.client.queues.state import QueueState, total_of
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.default_retention import inherited_ms
+from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_attributes import RETENTION, settings_of
 from woodpecker.streaming.core.channels.topic_policy import policy_of
@@ -172,4 +173,5 @@ def _channel(info: ChannelInfo) -> answers.Channel:
         mirror_of=None if source is None else source.servers,
         settings_withheld=info.settings_withheld,
         protected=is_protected(info.attributes),
+        mode=mode_of(info.attributes) or None,
     )

@@ -18,11 +18,19 @@ from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
-from woodpecker.server.console.attention import by_level, is_served, needs_of, survival_of, why_not
+from woodpecker.server.console.attention import (
+    by_level,
+    is_served,
+    mode_needs,
+    needs_of,
+    survival_of,
+    why_not,
+)
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.history import SAMPLE_MS, History
 from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.requests import (
     ClusterState,
@@ -34,7 +42,7 @@ from woodpecker.streaming.requests import (
 RECORDS_MS = 10_000.0
 COUNT_MS = 10_000.0
 BACKUP_MS = 60_000.0
-MOST_LOGS = 16  # A sample is enough to find the mode, because all pchannels are created alike.
+MOST_LOGS = 16  # A sample is enough to find the mode, because logs with the same pin are alike.
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 
 
@@ -49,6 +57,9 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     state, journals = await _look(backend, store)
     serving = [each.status for each in state.pchannels if each.status is not None]
     channels, of_mirrors = await backend.shared("channels", COUNT_MS, lambda: _channels(backend))
+    kinds = await backend.shared("modes", RECORDS_MS, lambda: _kinds(store, state.pchannels))
+    parts = parts_of(state.pchannels, kinds)
+    in_bucket = not store.environment.url.startswith("file:")
     return answers.Overview(
         version=__version__,
         store=store.environment.url,
@@ -62,19 +73,30 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         bytes_s=sum(status.bytes_s for status in serving),
         lag_ms=max((status.lag_ms for status in serving), default=0),
         memory_bytes=sum(status.memory_bytes for status in serving),
-        survives=survival_of(
-            await backend.shared(
-                "modes", RECORDS_MS, lambda: _kinds(store, [each.log for each in state.pchannels])
-            ),
-            in_bucket=not store.environment.url.startswith("file:"),
-        ),
-        needs=by_level([*needs_of(state, journals), *of_mirrors]),
+        survives=survival_of(kinds.values(), in_bucket=in_bucket),
+        needs=by_level([*needs_of(state, journals), *of_mirrors, *mode_needs(parts)]),
         counters=_counters(backend),
         messages_s=sum(status.messages_s for status in serving),
         delivered_s=sum(status.delivered_s for status in serving),
         cost_per_month=None if state.bill is None else round(state.bill.total, 2),
         max_cost_per_month=None if state.bill is None else state.bill.limit or None,
         last_backup_at_ms=backup_ms,
+        by_mode=_by_mode(parts, in_bucket=in_bucket),
+        transfer_per_month=None if state.bill is None else transfer_per_month(parts),
+    )
+
+
+def _by_mode(parts: Sequence[Part], *, in_bucket: bool) -> tuple[answers.ModePart, ...]:
+    return tuple(
+        answers.ModePart(
+            pin=part.pin or None,
+            logs=part.logs,
+            partitions=part.partitions,
+            bytes_s=part.bytes_s,
+            survives=survival_of(part.kinds, in_bucket=in_bucket),
+        )
+        for part in parts
+        if len(parts) > 1
     )
 
 
@@ -155,13 +177,14 @@ async def _look(backend: Backend, store: Client) -> tuple[ClusterState, list[Nod
     return await backend.cluster(), await backend.shared("journals", RECORDS_MS, read)
 
 
-async def _kinds(store: Client, logs: Sequence[str]) -> set[Kind]:
-    """Return the kinds of the segments that are being written."""
-    catalog, found = store.environment.catalog, set[Kind]()
-    for name in logs[:MOST_LOGS]:
-        with suppress(NotFound):
-            manifest = await catalog.read(name)
-            found |= {segment.kind for segment in manifest.segments[-1:]}
+async def _kinds(store: Client, pchannels: Sequence[PchannelInfo]) -> dict[str, Kind]:
+    """Return the kind of the newest segment of some logs of each pin."""
+    catalog, found = store.environment.catalog, dict[str, Kind]()
+    for pin in sorted({one.mode for one in pchannels}):
+        for name in [one.log for one in pchannels if one.mode == pin][:MOST_LOGS]:
+            with suppress(NotFound):
+                if segments := (await catalog.read(name)).segments:
+                    found[name] = segments[-1].kind
     return found
 
 
@@ -208,6 +231,7 @@ def _pchannel(info: PchannelInfo) -> answers.Pchannel:
         bytes_s=0.0 if status is None else status.bytes_s,
         lag_ms=0 if status is None else status.lag_ms,
         why=why_not(info),
+        mode=info.mode or None,
     )
 
 

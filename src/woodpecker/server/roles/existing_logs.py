@@ -25,7 +25,8 @@ async def _of_pchannels(store: Client, wanted: int) -> str:
     if counters is None or not counters.pchannels:
         return ""
     # The counter also includes the logs that another coordinator is still creating.
-    dedicated = sum(each.record.is_own for each in (await records.all(PCHANNELS)).values())
+    found = [each.record for each in (await records.all(PCHANNELS)).values()]
+    dedicated = sum(record.is_own and not record.mode for record in found)
     shared = counters.pchannels - dedicated
     if shared == wanted:
         return ""

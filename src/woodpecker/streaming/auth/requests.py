@@ -25,6 +25,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
+from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
@@ -168,8 +169,8 @@ async def _ask_as(
             return await _of_own_broadcast(principal, request, ask)
         case requests.GetBroadcast():
             return await _of_own_broadcast(principal, request, ask)
-        case requests.AppendControl(kind="vc-trim"):
-            # The node authorizes this one too.
+        case requests.AppendControl(kind="vc-trim") | CheckMode():
+            # The node authorizes a trim too, and every user may ask about modes.
             pass
         case _ if type(request) not in JUDGED_THERE:
             raise members_only()

@@ -44,6 +44,7 @@ from woodpecker.streaming.client.write.partitioned import (
     PartitionedProducer,
 )
 from woodpecker.streaming.client.write.producer import Producer
+from woodpecker.streaming.core.channels.modes import mode_of
 from woodpecker.streaming.core.channels.protection import is_protected
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.values import ANYTHING, Position, Where
@@ -113,6 +114,11 @@ class Channel(ChannelAdmin):
     def own_log(self) -> bool:
         """Whether each partition has a log of its own."""
         return self._info.own_log
+
+    @property
+    def mode(self) -> str | None:
+        """The mode that the channel was created with, or None if it follows the cluster's."""
+        return mode_of(self._info.attributes) or None
 
     @property
     def settings_withheld(self) -> bool:

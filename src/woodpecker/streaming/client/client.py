@@ -18,11 +18,13 @@ from woodpecker.streaming.client.environment import HOW_TO_OPEN, Environment
 from woodpecker.streaming.client.layout import Layouts
 from woodpecker.streaming.client.locating import FIRST_PARTITION, locate, partitions_of
 from woodpecker.streaming.client.messages import Payload, as_bytes
+from woodpecker.streaming.client.modes import check_understood
 from woodpecker.streaming.client.policy import (
     Compaction,
     as_attributes,
     check_applied,
     checked_amount,
+    mode_in,
     protection_in,
     settings_in,
 )
@@ -150,6 +152,7 @@ class StreamingClient:
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
         protected: bool = False,
+        mode: str | None = None,
     ) -> Channel:
         """Create a channel and return it.
 
@@ -168,9 +171,12 @@ class StreamingClient:
                 Pass a ``Compaction`` to change the default settings.
             retention_bytes: The size of a partition above which its oldest messages are removed.
             protected: Refuse to delete the channel until ``alter_channel`` turns this off.
+            mode: Where new messages are written first: ``"quorum"`` or ``"file"`` for low latency,
+                or ``"object"`` for low cost. It cannot be changed later. With None, the channel
+                follows the cluster's mode.
         Raises:
             AlreadyExists: The channel exists, and ``exist_ok`` is false.
-            InvalidRequest: The name or an option is invalid.
+            InvalidRequest: The name or an option is invalid, or the cluster cannot serve the mode.
             Unavailable: The service is unreachable.
             OutcomeUnknown: The channel may have been created. Repeat the call with
                 ``exist_ok=True``.
@@ -185,6 +191,7 @@ class StreamingClient:
                 *_texts(attributes or {}),
                 *as_attributes(settings),
                 *protection_in(protected or None),
+                *mode_in(mode),
             ),
             partitions=partitions,
             own_log=own_log,
@@ -193,6 +200,7 @@ class StreamingClient:
             activate=tuple(settings),
         )
         self._check()
+        await check_understood(self._env, request)
         announcements = self._layouts.announcements
         try:
             info = await ask_coordinator(
@@ -218,6 +226,7 @@ class StreamingClient:
         compact: bool | Compaction = False,
         retention_bytes: int | None = None,
         protected: bool = False,
+        mode: str | None = None,
     ) -> list[Channel]:
         """Create many channels concurrently, and return them in the order of ``names``.
 
@@ -245,6 +254,7 @@ class StreamingClient:
                     compact=compact,
                     retention_bytes=retention_bytes,
                     protected=protected,
+                    mode=mode,
                 )
 
         spawn = self._env.runtime.spawn

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.channels import topic_policy
+from woodpecker.streaming.core.channels.modes import CHOICES, MODE, MODES
 from woodpecker.streaming.core.channels.protection import PROTECTED, is_protected
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, PREFIX, Attributes
 from woodpecker.streaming.requests import Channel as ChannelInfo
@@ -68,6 +69,13 @@ def protection_in(protected: object) -> Attributes:
     if protected is not None and not isinstance(protected, bool):
         raise InvalidRequest(f"protected={protected!r}: give True or False")
     return () if protected is None else as_attributes({PROTECTED: str(protected).lower()})
+
+
+def mode_in(mode: object) -> Attributes:
+    """Return the attribute for the option ``mode``. Raises: InvalidRequest."""
+    if mode is not None and mode not in MODES:
+        raise InvalidRequest(f"mode={mode!r}: give {CHOICES}, or None for the cluster's mode")
+    return () if mode is None else as_attributes({MODE: str(mode)})
 
 
 def as_attributes(settings: dict[str, str]) -> Attributes:

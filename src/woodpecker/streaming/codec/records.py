@@ -39,6 +39,7 @@ from woodpecker.streaming.core.splits.layout import LayoutRecord
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
 ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive
 ACLS_FORMAT = 2  # of access rules with ACLs or passwords, which older commands would drop
+PINNED_FORMAT = 2  # of a pchannel with a mode, which older commands would change or drop
 ROOT = "stream/"
 ALIVE = f"{ROOT}alive/"
 # This is outside ROOT, so that no backup copies it. A restore changes the channels' records.
@@ -64,7 +65,11 @@ _KINDS: dict[type[object], str] = {
     CutRecord: "scut",
     RestoreRecord: "srestore",
 }
-_NEWEST_FORMATS: dict[type[object], int] = {CheckpointsRecord: ARCHIVE_FORMAT, Rules: ACLS_FORMAT}
+_NEWEST_FORMATS: dict[type[object], int] = {
+    CheckpointsRecord: ARCHIVE_FORMAT,
+    Rules: ACLS_FORMAT,
+    PchannelRecord: PINNED_FORMAT,
+}
 
 R = TypeVar("R")
 
@@ -151,6 +156,8 @@ def encode(record: object, *, nonce: str) -> bytes:
     number = ARCHIVE_FORMAT if isinstance(record, CheckpointsRecord) and record.has_archive else 1
     if isinstance(record, Rules) and record.has_acls_or_passwords:
         number = ACLS_FORMAT
+    if isinstance(record, PchannelRecord) and record.mode:
+        number = PINNED_FORMAT
     return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES, format_number=number)
 
 

@@ -33,6 +33,7 @@ from woodpecker.streaming.coordinator.policies import as_settings, check_lags, s
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.channels import default_retention, reconciling, topic_attributes
 from woodpecker.streaming.core.channels.inheritance import MOST_SINGLES, needs_cover, scoped
+from woodpecker.streaming.core.channels.modes import check_same_mode
 from woodpecker.streaming.core.channels.reconciling import Retention, retention_of
 from woodpecker.streaming.core.channels.topic_policy import RETENTION_BYTES, marked
 from woodpecker.streaming.core.features import ARCHIVE
@@ -217,6 +218,7 @@ class Changes:
         attributes, age_s = _changed(record, request, default_ms)
         check_lags(request, record.attributes, attributes)
         check_same_source(record.attributes, attributes)
+        check_same_mode(record.attributes, attributes)
         count = await self._grow(record, request.partitions)
         names = (*dict(request.attributes), *request.without)
         must_check = (

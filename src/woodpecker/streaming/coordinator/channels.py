@@ -20,6 +20,7 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
 from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.mirrors import check_mirror_level
+from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.partitions import Partitions
 from woodpecker.streaming.coordinator.pchannels import Pchannels
@@ -33,6 +34,7 @@ from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
 from woodpecker.streaming.core.channels.catalog import placeholder
 from woodpecker.streaming.core.channels.default_retention import following, without_mark
 from woodpecker.streaming.core.channels.inheritance import needs_cover
+from woodpecker.streaming.core.channels.modes import mode_of, with_mark
 from woodpecker.streaming.core.channels.protection import check_deletable
 from woodpecker.streaming.core.channels.topic_attributes import needs_repair, repaired
 from woodpecker.streaming.core.channels.topic_policy import policy_of
@@ -103,7 +105,8 @@ class ChannelManager:
         self._runtime = context.runtime
         self._owners = owners
         limit = context.settings.vchannels_per_pchannel
-        self._placing = Placing(context.runtime, pchannels, limit, maker, zone_of)
+        self.modes = Modes(context)
+        self._placing = Placing(context.runtime, pchannels, limit, maker, zone_of, self.modes)
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
         self._cover_due_ms: dict[str, float] = {}
@@ -190,7 +193,7 @@ class ChannelManager:
         await check_mirror_level(self._records, request.attributes)
         request = await allowed_by_level(self._records, request)
         attributes, age_s = repaired(
-            without_mark(first_attributes(request)), request.retention_age_s
+            with_mark(without_mark(first_attributes(request))), request.retention_age_s
         )
         if (await self.defaults.allowed_by_level(request)).default_retention:
             attributes, age_s = following(attributes, await self.defaults.load())
@@ -244,8 +247,11 @@ class ChannelManager:
         self, request: CreateChannel, seen: Seen[VchannelRecord], topic: str
     ) -> Seen[VchannelRecord]:
         """Write the record as CREATING with a new vcid, or return that of a request that won."""
+        mode = mode_of(request.attributes)
+        if not topic:
+            await self.modes.require(mode)
         vcid = await self._vcids.take()
-        pchannel = await self._placing.take(request.pchannel, is_own=request.own_log)
+        pchannel = await self._placing.take(request.pchannel, mode, is_own=request.own_log)
         new = VchannelRecord(
             name=request.name,
             vcid=vcid,

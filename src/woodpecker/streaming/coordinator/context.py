@@ -14,6 +14,7 @@ from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.settings import StreamSettings
 
 MakeLog = Callable[[str], Awaitable[str]]
+ModeProblem = Callable[[str], Awaitable[str]]
 Refuses = Callable[[str], Awaitable[bool]]
 """Returns whether an address refuses connections, which means that no process listens there.
 
@@ -24,6 +25,11 @@ The check is quick, and never wrong about a loopback address.
 async def never(_address: str) -> bool:
     """The ``Refuses`` for processes that cannot check. They wait for the session to expire."""
     return False
+
+
+async def no_problem(_mode: str) -> str:
+    """The ``ModeProblem`` of a coordinator whose logs can have any mode."""
+    return ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,6 +45,7 @@ class CoordinatorContext:
         on_deposed: is called with the reason when another coordinator has taken over.
         probe: asks other members whether they reach a node.
         refuses: detects nodes that are certainly gone.
+        mode_problem: says why the store cannot serve a mode, or returns "".
         rules: returns the users and quotas as this process last read them.
     """
 
@@ -54,4 +61,5 @@ class CoordinatorContext:
     on_deposed: Callable[[str], None]
     probe: ReachabilityProbe
     refuses: Refuses = never
+    mode_problem: ModeProblem = no_problem
     rules: Callable[[], Rules | None] = Rules

@@ -200,6 +200,7 @@ class Operations:
             reason=reason,
             waits_for=self._assigner.waits_for(record.name),
             status=status,
+            mode=record.mode,
         )
 
 

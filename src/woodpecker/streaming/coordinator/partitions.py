@@ -16,6 +16,7 @@ from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
+from woodpecker.streaming.core.channels.modes import mode_attributes
 from woodpecker.streaming.core.mirror.source import partition_attributes
 from woodpecker.streaming.core.records import MOST_PARTITIONS, Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -104,9 +105,8 @@ class Partitions:
                 exist_ok=True,
                 pchannel=places[index - begin],
                 retention_age_s=topic.retention_age_s,
-                attributes=partition_attributes(
-                    topic.attributes, is_added=index >= topic.partitions
-                ),
+                attributes=mode_attributes(topic.attributes)
+                + partition_attributes(topic.attributes, is_added=index >= topic.partitions),
             )
             made = await self._make(request, topic.name)
             if made.topic != topic.name:

@@ -13,9 +13,10 @@ from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
 from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.core.channels.modes import MOST_PINNED, pin_of, pinned_names
 from woodpecker.streaming.core.records import Counters, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.splits.layout import Split, holders_of, log_of
+from woodpecker.streaming.core.splits.layout import FIRST_CHILD, Split, holders_of, log_of
 from woodpecker.streaming.core.splits.slots import NO_SPLITS, Holders
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import Stored
@@ -58,7 +59,9 @@ class Pchannels:
         self._nodes = nodes
         self._workers = context.settings.workers
         self._known: set[str] = set()
-        self._shared = 0
+        self._shared = 0  # those that are neither dedicated nor pinned
+        self._counted = 0  # those that the counter of pchannels covers
+        self._chosen = 0
         self._loaded = asyncio.Event()
         self._on_split = on_split
         self._children: dict[str, Split] = {}
@@ -110,6 +113,7 @@ class Pchannels:
         # The layout is read second, so that it has all splits that precede these terms [C208].
         await self._load_children(await self._records.all(PCHANNELS))
         counters = await self._records.change(COUNTERS, self._wanted)
+        self._chosen = counters.record.chosen
         await self._make_missing(counters.record.pchannels)
 
     async def _load_children(self, found: Mapping[str, Stored[PchannelRecord]]) -> None:
@@ -117,17 +121,43 @@ class Pchannels:
         layout = await load_layout(self._records)
         children = {split.cession.child: split for split in layout.splits}
         missing = sorted(children.keys() - self._known - found.keys())
-        created = await together(self._create_child, [children[name] for name in missing])
+        holders = holders_of(layout)
+        create = partial(self._create_child, holders)
+        created = await together(create, [children[name] for name in missing])
         for stored in (*found.values(), *created):
             self._take(stored.record.name, stored)
         if len(children) > len(self._children):
-            before, self.holders, self._children = self.holders, holders_of(layout), children
+            before, self.holders, self._children = self.holders, holders, children
             self._on_split(before)
 
-    async def _create_child(self, split: Split) -> Stored[PchannelRecord]:
+    async def _create_child(self, holders: Holders, split: Split) -> Stored[PchannelRecord]:
         name = split.cession.child
-        new = PchannelRecord(name=name, log=log_of(name), log_id=split.log_id, term=split.term)
+        mode = pin_of(holders.ancestors(name)[-1])
+        new = PchannelRecord(
+            name=name, log=log_of(name), log_id=split.log_id, term=split.term, mode=mode
+        )
         return await self._records.change(PCHANNELS.key(name), partial(_made, new))
+
+    def logs_wanted(self, leading: int, *, is_pinned: bool) -> int:
+        """Return over how many shared logs new partitions should be spread [C293].
+
+        Args:
+            leading: the number of processes that lead a log. A new coordinator knows that before
+                it has heard from them.
+        """
+        processes = max(self._nodes(), self._workers, leading, 1)
+        if is_pinned:
+            return min(processes, self._first_count) if self._is_fixed else processes
+        return max(processes, self._first_count, self._chosen)
+
+    async def wait_loaded(self) -> None:
+        """Wait until all pchannels are adopted. Raises: Refused (LATER)."""
+        try:
+            async with asyncio.timeout(LOAD_PATIENCE_S):
+                await self._loaded.wait()
+        except TimeoutError:
+            text = "the pchannels are still being loaded: try again"
+            raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=500)) from None
 
     async def grow(self, least: int) -> bool:
         """Add shared pchannels until there are ``least``, and one for each node.
@@ -140,16 +170,10 @@ class Pchannels:
         """
         if self._is_fixed:
             return False
-        try:
-            async with asyncio.timeout(LOAD_PATIENCE_S):
-                await self._loaded.wait()
-        except TimeoutError:
-            text = "the pchannels are still being loaded: try again"
-            raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=500)) from None
+        await self.wait_loaded()
         missing = max(least, self._nodes(), self._workers) - self._shared
-        numbered = len(self._known) - len(self._children)
-        target = min(numbered + missing, MOST_PCHANNELS)
-        if target <= numbered:
+        target = min(self._counted + missing, MOST_PCHANNELS)
+        if target <= self._counted:
             return False
 
         def more(before: Counters | None) -> Counters:
@@ -164,6 +188,7 @@ class Pchannels:
     async def add(self, count: int, *, is_own: bool = False) -> None:
         """So many more; ``is_own``: each for one channel alone. Raises: Refused(INVALID): too many; Unavailable, OutcomeUnknown: ask again."""
         target: int | None = None
+        chosen = 0 if is_own else self._shared + count
 
         def more(before: Counters | None) -> Counters:
             nonlocal target
@@ -172,10 +197,27 @@ class Pchannels:
             if count < 1 or target > MOST_PCHANNELS:
                 text = f"{target} pchannels: 1 to {MOST_PCHANNELS} are allowed, and none is ever removed"
                 raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
-            return replace(counters, pchannels=max(counters.pchannels, target))
+            return replace(
+                counters,
+                pchannels=max(counters.pchannels, target),
+                chosen=max(counters.chosen, chosen),
+            )
 
         stored = await self._records.change(COUNTERS, more)
+        self._chosen = stored.record.chosen
         await self._make_missing(stored.record.pchannels, is_own=is_own)
+
+    async def add_pinned(self, mode: str, count: int, *, is_own: bool = False) -> None:
+        """Create ``count`` more pchannels that are pinned to a mode [C292].
+
+        Raises: Refused (INVALID): too many. Unavailable, OutcomeUnknown: ask again.
+        """
+        names = [name for name in pinned_names(mode) if name not in self._known][:count]
+        if len(names) < count:
+            text = f"a store can have {MOST_PINNED} logs for mode {mode}, and none is ever removed"
+            raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
+        for name in names:
+            await self._make(name, is_own=is_own)
 
     def _wanted(self, before: Counters | None) -> Counters:
         before = before or Counters()
@@ -183,18 +225,20 @@ class Pchannels:
 
     async def _make_missing(self, count: int, *, is_own: bool = False) -> None:
         for name in (f"p{number}" for number in range(count)):
-            if name in self._known:
-                continue
-            log = log_of(name)
-            log_id = await self._make_log(log)
-            new = PchannelRecord(name=name, log=log, log_id=log_id, is_own=is_own)
-            decide = partial(_made, new)
-            self._take(name, await self._records.change(PCHANNELS.key(name), decide))
+            if name not in self._known:
+                await self._make(name, is_own=is_own)
+
+    async def _make(self, name: str, *, is_own: bool) -> None:
+        log = log_of(name)
+        log_id = await self._make_log(log)
+        new = PchannelRecord(name=name, log=log, log_id=log_id, is_own=is_own, mode=pin_of(name))
+        self._take(name, await self._records.change(PCHANNELS.key(name), partial(_made, new)))
 
     def _take(self, name: str, stored: Stored[PchannelRecord]) -> None:
         if name not in self._known:
             self._known.add(name)
-            self._shared += not stored.record.is_own
+            self._shared += not (stored.record.is_own or stored.record.mode)
+            self._counted += int(name[1:]) < FIRST_CHILD
             self._adopt(stored)
 
 

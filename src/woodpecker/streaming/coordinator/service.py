@@ -27,7 +27,14 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
-from woodpecker.streaming.coordinator.context import CoordinatorContext, MakeLog, Refuses, never
+from woodpecker.streaming.coordinator.context import (
+    CoordinatorContext,
+    MakeLog,
+    ModeProblem,
+    Refuses,
+    never,
+    no_problem,
+)
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.cluster import election
@@ -63,6 +70,7 @@ class Coordinator:
         make_log: makes the log of that name for a pchannel, or finds it made; its id.
         address: where this process serves, for others to be sent to.
         refuses: tells that a leader or node is surely gone.
+        mode_problem: says why the store cannot serve a mode.
         rules: returns the current quotas, for broadcasts.
 
     Attributes:
@@ -81,6 +89,7 @@ class Coordinator:
         settings: StreamSettings,
         observer: Observer = SILENT,
         refuses: Refuses = never,
+        mode_problem: ModeProblem = no_problem,
         rules: Callable[[], Rules | None] = Rules,
     ) -> None:
         self._records = StreamRecords(store, runtime)
@@ -96,6 +105,7 @@ class Coordinator:
         self._is_too_old = False
         self._probe = ReachabilityProbe(self._records, dialer, address)
         self._refuses = refuses
+        self._mode_problem = mode_problem
         self._rules = rules
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
@@ -332,6 +342,7 @@ class Coordinator:
             on_deposed=end,
             probe=self._probe,
             refuses=self._refuses,
+            mode_problem=self._mode_problem,
             rules=self._rules,
         )
         leadership = CoordinatorTerm(context)

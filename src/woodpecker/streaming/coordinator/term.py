@@ -33,6 +33,7 @@ from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
+from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
@@ -96,6 +97,7 @@ class CoordinatorTerm:
             requests.ChangeChannel: self.channels.change,
             requests.DeleteChannel: self.channels.delete,
             requests.ScopeSubscription: self.channels.scope,
+            CheckMode: self.channels.modes.check,
             PromoteMirror: self.channels.promote,
             RevertMirror: self.channels.revert,
             requests.DescribeCluster: operations.describe,

@@ -11,7 +11,7 @@
        splitting a log; ACLs and passwords; the default retention; indexed segments; a bound on
        the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
 6      protected channels; reverting the promotion of a mirror;
-       copied offsets of groups that have moved
+       copied offsets of groups that have moved; a mode for each channel
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -45,6 +45,7 @@ MIRRORS = 5
 SPLITS = 5
 PROTECTION = 6
 REVERTS = 6
+MODES_BY_CHANNEL = 6
 # Older members would take a copier's commit for a sign that its group has not moved [C270].
 COPIES_BY_PARTITION = 6
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
@@ -63,6 +64,9 @@ def needs_level(what: str, level: int) -> str:
     """Return the message that refuses a feature below its level."""
     advice = "upgrade all members, then run `woodpecker cluster upgrade`"
     return f"{what} needs feature level {level}: {advice}"
+
+
+TOO_LOW_FOR_MODES = needs_level("a mode for one channel", MODES_BY_CHANNEL)
 
 
 def too_old(nodes: Iterable[NodeRecord], level: int) -> list[str]:

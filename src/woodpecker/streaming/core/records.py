@@ -102,6 +102,8 @@ class PchannelRecord:
     epoch: int = 0  # of the coordinator that wrote it
     former: tuple[Owner, ...] = ()  # not yet confirmed gone; at most the newest 4
     is_own: bool = False  # for one channel alone
+    # The mode that it is pinned to. Such a record has format 2, which older commands leave alone.
+    mode: str = ""
 
 
 class Life(StrEnum):
@@ -183,6 +185,7 @@ class Counters:
 
     ``epoch``: of the newest coordinator that takes broadcast ids; older ones take none.
     ``homes``: consumer groups are at home in the first so many pchannels, for ever; 0: not yet decided.
+    ``chosen``: how many shared logs there were after an operator last added some; so many stay in use.
     """
 
     epoch: int = 0
@@ -191,6 +194,7 @@ class Counters:
     next_broadcast: int = 1
     unfinished: tuple[int, ...] = ()
     homes: int = 0
+    chosen: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

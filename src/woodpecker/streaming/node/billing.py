@@ -89,7 +89,10 @@ class Billing:
         for name, owner in self._owners.items():
             if owner.leader is not None:
                 pacer = pacer_of(owner.leader.writer)
-                pacer.space(0 if owner.serving is None else self._spacing_ms(name, pacer))
+                # Its channels have asked for low latency, and its blocks cost no requests.
+                is_exempt = bool(owner.pin) and not pacer.writes_objects
+                is_spaced = owner.serving is not None and not is_exempt
+                pacer.space(self._spacing_ms(name, pacer) if is_spaced else 0)
 
     def _spacing_ms(self, name: str, pacer: Pacer) -> float:
         if not self._limit or self.own is None:

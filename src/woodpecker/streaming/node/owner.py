@@ -107,6 +107,7 @@ class PchannelOwner:
         self._unsaved = 0  # entries after the checkpoint that the leader started from
         self._opening_ms = 0.0
         self._level = LEVEL  # the feature level in force
+        self.pin = ""  # the mode that the log is pinned to, once its record has been read
         self._has_record = True  # assumed until the pchannel's record has been read
         self._checkpoint: Fold | None = None  # loaded before the previous leader is fenced
         self._log: Log | None = None
@@ -311,7 +312,7 @@ class PchannelOwner:
         )
         if record is None or not is_mine:
             return machine.RecordRead(is_mine=False, term=0 if record is None else record.term)
-        self.log_name = record.log
+        self.log_name, self.pin = record.log, record.mode
         if self._level > LEVEL:
             raise CannotOpen(
                 f"the service is at feature level {self._level}, this node knows {LEVEL}"

@@ -417,6 +417,7 @@ class PchannelInfo:
     reason: str = ""
     waits_for: str = ""
     status: PchannelStatus | None = None
+    mode: str = ""  # the mode that it is pinned to, if any
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,6 +29,7 @@ from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import groups as group_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
+from woodpecker.streaming.requests import modes as mode_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
 from woodpecker.streaming.transport.grpc_bounds import Parser
@@ -137,6 +138,7 @@ def _named() -> dict[str, type[Any]]:
             frames,
             requests,
             retention_requests,
+            mode_requests,
             work_frames,
             mirror_requests,
             split_requests,

@@ -251,6 +251,18 @@ class ChangeChannelRequest(_message.Message):
     default_retention: bool
     def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., retention_age_s: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., without: _Optional[_Iterable[str]] = ..., compact: bool = ..., retention_bytes: _Optional[int] = ..., activate: _Optional[_Iterable[str]] = ..., default_retention: bool = ...) -> None: ...
 
+class CheckModeRequest(_message.Message):
+    __slots__ = ("mode",)
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    mode: str
+    def __init__(self, mode: _Optional[str] = ...) -> None: ...
+
+class ModeChecked(_message.Message):
+    __slots__ = ("problem",)
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    problem: str
+    def __init__(self, problem: _Optional[str] = ...) -> None: ...
+
 class DeleteChannelRequest(_message.Message):
     __slots__ = ("name", "request")
     NAME_FIELD_NUMBER: _ClassVar[int]
@@ -304,7 +316,7 @@ class NodeInfo(_message.Message):
     def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., is_alive: bool = ..., draining: bool = ..., frozen: bool = ..., pchannels: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., safe_to_terminate: bool = ..., waits_for: _Optional[str] = ..., pacing: _Optional[_Union[_manager_pb2.Pacing, _Mapping]] = ...) -> None: ...
 
 class PchannelInfo(_message.Message):
-    __slots__ = ("pchannel", "log", "term", "state", "node", "reason", "waits_for", "status")
+    __slots__ = ("pchannel", "log", "term", "state", "node", "reason", "waits_for", "status", "mode")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     LOG_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -313,6 +325,7 @@ class PchannelInfo(_message.Message):
     REASON_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     STATUS_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     log: str
     term: int
@@ -321,7 +334,8 @@ class PchannelInfo(_message.Message):
     reason: str
     waits_for: str
     status: _manager_pb2.PchannelStatus
-    def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ...) -> None: ...
+    mode: str
+    def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ..., mode: _Optional[str] = ...) -> None: ...
 
 class ClusterState(_message.Message):
     __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault")

@@ -26,6 +26,7 @@ from woodpecker.streaming.requests.groups import (
     PartitionEnds,
     ShareGroupSettings,
 )
+from woodpecker.streaming.requests.modes import CheckMode, ModeChecked
 from woodpecker.streaming.requests.retention import (
     DefaultRetention,
     GetDefaultRetention,
@@ -252,6 +253,7 @@ _PCHANNEL = requests.PchannelInfo(
     reason="r",
     waits_for="n2",
     status=STATUS,
+    mode="quorum",
 )
 _CLUSTER = requests.ClusterState(
     coordinator="h:9",
@@ -473,6 +475,7 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
     (requests.SetPolicy(balance=False, expected_nodes=3), _DONE),
     (requests.AddPchannels(count=4), _DONE),
     (GetDefaultRetention(), DefaultRetention()),
+    (CheckMode(mode="quorum"), ModeChecked(problem="too few journals")),
     (SetDefaultRetention(retention_ms=0), DefaultRetention(retention_ms=0, topics=2, pending=1)),
     (
         requests.Broadcast(

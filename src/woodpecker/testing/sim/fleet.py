@@ -76,15 +76,15 @@ class Fleet:
     strike: Callable[[SimNode, str, str], None] = lambda _, __, ___: None
     _is_over: bool = False
 
-    def start(self, count: int) -> None:
-        """Make so many nodes and start them."""
+    def start(self, count: int, letter: str = "n") -> None:
+        """Make so many nodes, whose names begin with ``letter``, and start them."""
         for number in range(1, count + 1):
             disk = SimDisk(
                 random.Random(f"{self.world.seed} disk {number}"),
                 capacity_bytes=self.disk_bytes,
                 sync_ms=self.sync_ms,
             )
-            self.nodes.append(SimNode(name=f"n{number}", disk=disk, zone=f"z{number % 3}"))
+            self.nodes.append(SimNode(name=f"{letter}{number}", disk=disk, zone=f"z{number % 3}"))
             self._begin(self.nodes[-1])
 
     def kill(self, node: SimNode, *, power: bool, down_s: float) -> None:

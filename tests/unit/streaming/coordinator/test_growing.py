@@ -8,9 +8,10 @@ from dataclasses import replace
 
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
-from woodpecker.streaming.codec.records import COUNTERS
-from woodpecker.streaming.core.records import Counters
-from woodpecker.streaming.requests import CreateChannel, Drain, ListChannels
+from woodpecker.streaming.codec.records import COUNTERS, FEATURES
+from woodpecker.streaming.core.features import LEVEL
+from woodpecker.streaming.core.records import Counters, Features
+from woodpecker.streaming.requests import AddPchannels, CreateChannel, Drain, ListChannels
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -19,6 +20,7 @@ async def running(nodes, *, stored=0, **settings):
     world = World(replace(DEFAULTS, **settings))
     if stored:
         await world.records.change(COUNTERS, lambda _: Counters(pchannels=stored))
+        await world.records.change(FEATURES, lambda _: Features(level=LEVEL))
     await world.coordinator()
     await join(world, *(f"n{number}" for number in range(nodes)))
     return world
@@ -33,6 +35,11 @@ async def join(world, *names):
 
 async def create(world, name, partitions=1, **more):
     await world.ask(CreateChannel(name=name, request=name, partitions=partitions, **more))
+
+
+async def logs_of(world, prefix):
+    found = (await world.ask(ListChannels(prefix=prefix, parts=True))).channels
+    return Counter(each.pchannel for each in found)
 
 
 async def partitions_by_node(world, topic):
@@ -85,12 +92,50 @@ async def test_a_chosen_number_stays():
 
 
 @on_virtual_time
-async def test_a_store_with_sixteen_logs_keeps_using_them():
-    world = await running(3, stored=16)
-    for number in range(16):
-        await create(world, f"c{number}")
-    found = (await world.ask(ListChannels(parts=True))).channels
-    assert len({each.pchannel for each in found}) == len(await world.pchannels()) == 16
+async def test_new_channels_leave_spare_logs_idle_until_there_are_processes_for_them():
+    world = await running(1, stored=4, first_pchannels=1)
+    await create(world, "a", 12)
+    await create(world, "a-single")
+    assert await logs_of(world, "a") == {"p0": 13}
+    await join(world, "n1")
+    await create(world, "b", 12)
+    assert len(await logs_of(world, "b")) == 2
+    assert await partitions_by_node(world, "b") == {"n0": 6, "n1": 6}
+    await world.stop()
+
+
+@on_virtual_time
+async def test_logs_that_an_operator_has_added_stay_in_use():
+    world = await running(1, first_pchannels=1)
+    await world.ask(AddPchannels(count=3))
+    await world.kill_coordinator("c1")
+    await world.coordinator()
+    await join(world)
+    await create(world, "a", 8)
+    assert list((await logs_of(world, "a")).values()) == [2] * 4
+    await world.stop()
+
+
+@on_virtual_time
+async def test_spare_logs_take_what_does_not_fit():
+    world = await running(1, stored=4, first_pchannels=1, vchannels_per_pchannel=4)
+    await create(world, "a", 3)
+    await create(world, "b", 6)
+    assert len(await logs_of(world, "")) == 3
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_mode_gets_a_log_for_each_channel_up_to_one_for_each_process():
+    world = await running(3)
+    quorum = (("kafka.woodpecker.mode", "quorum"),)
+    await create(world, "a", attributes=quorum)
+    assert len(await world.pchannels()) == 3 + 1
+    await create(world, "b", 9, attributes=quorum)
+    assert await logs_of(world, "b") == {"p20000": 3, "p20001": 3, "p20002": 3}
+    await join(world, "n3")
+    await create(world, "c", 4)
+    assert sorted(await logs_of(world, "c")) == ["p0", "p1", "p2", "p3"]
     await world.stop()
 
 

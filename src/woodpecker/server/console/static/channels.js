@@ -55,6 +55,7 @@ export const ChannelsPage = () => html`
       ["Channel", (channel) => html`<${ChannelLink} name=${channel.name} />`],
       ["Partitions", (channel) => count(channel.partitions), "number"],
       ["Retention", kept],
+      ["Mode", (channel) => channel.mode],
     ]}
   />
 `;
@@ -75,6 +76,7 @@ export function ChannelPage({ name, part = "" }) {
         ["Mirror", found.mirror && html`<${MirrorState} mirror=${found.mirror} />`],
         ["Last complete", found.mirror && moment(found.mirror.complete_at_ms)],
         ["Retention", kept(found.channel)],
+        ["Mode", found.channel.mode],
         ["Protection", found.channel.protected && "cannot be deleted"],
         ["Leader", isSingle && found.member],
         ["Size", isSingle && bytes(found.stored_bytes)],

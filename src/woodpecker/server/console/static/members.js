@@ -66,6 +66,7 @@ export function MembersPage() {
           ["Log", (each) => html`<a href=${`#/logs/${each.log}`}>${each.name}</a>`],
           ["State", (each) => html`<${State} kind=${each.state === "serving" ? "good" : "problem"}>${each.state}<//>`],
           ["Leader", (each) => each.member],
+          ["Pinned to", (each) => each.mode],
           ["Partitions", (each) => count(each.channels), "number"],
           ["Write rate", (each) => `${bytes(each.bytes_s)}/s`, "number"],
           ["Write delay", (each) => milliseconds(each.lag_ms), "number"],

@@ -22,7 +22,7 @@ export function OverviewPage() {
     ${found && html`<${Attention} found=${found} />`}
     ${found?.has_service && html`<${Flow} found=${found} />`}
     ${found && html`<div class="halves">
-      ${found.survives && html`<${Survives} answer=${found.survives} />`}
+      ${found.survives && html`<${Survives} found=${found} />`}
       <${About} found=${found} />
     </div>`}
   `;
@@ -101,17 +101,29 @@ function Flow({ found }) {
 
 const weight = (answer) => (answer === "no" ? "bad" : answer.startsWith("yes") ? "good" : "partly");
 
-const Survives = ({ answer }) => html`<section aria-labelledby="survives">
-  <h2 id="survives">Does an acknowledged message survive …</h2>
-  <dl class="survives">
-    ${SURVIVES.map(
-      ([name, event]) => html`<div>
-        <dt>${event}</dt>
-        <dd><${State} kind=${weight(answer[name])}>${answer[name]}<//></dd>
-      </div>`,
-    )}
-  </dl>
-</section>`;
+const Answers = ({ answer }) => html`<dl class="survives">
+  ${SURVIVES.map(
+    ([name, event]) => html`<div>
+      <dt>${event}</dt>
+      <dd><${State} kind=${weight(answer[name])}>${answer[name]}<//></dd>
+    </div>`,
+  )}
+</dl>`;
+
+function Survives({ found }) {
+  const parts = found.by_mode.filter((part) => part.survives && (part.partitions > 0 || !part.pin));
+  return html`<section aria-labelledby="survives">
+    <h2 id="survives">Does an acknowledged message survive …</h2>
+    ${parts.length > 1
+      ? parts.map(
+          (part) => html`<h3>${part.pin ? `In channels with mode ${part.pin}` : "In other channels"}</h3>
+            <${Answers} answer=${part.survives} />`,
+        )
+      : html`<${Answers} answer=${found.survives} />`}
+  </section>`;
+}
+
+const transfer = (dollars) => `$${count(Math.round(dollars))} a month if they are in three zones`;
 
 function cost({ cost_per_month: dollars, max_cost_per_month: limit }) {
   const text = `$${count(Math.round(dollars))} a month at the present rate and S3's prices`;
@@ -128,6 +140,7 @@ const About = ({ found }) => html`<section aria-labelledby="about">
       ["Partitions", found.has_service && count(found.partitions)],
       ["Memory for channels", found.has_service && bytes(found.memory_bytes)],
       ["Cost of requests", found.cost_per_month !== null && cost(found)],
+      ["Traffic to journals", found.transfer_per_month >= 1 && transfer(found.transfer_per_month)],
       ["Last backup", found.last_backup_at_ms !== null && moment(found.last_backup_at_ms)],
       ["Coordinator", found.coordinator],
       ["Mode", found.survives?.modes.join(", ")],

@@ -39,16 +39,24 @@ def _client_options(brokers: Sequence[str]) -> dict[str, str | int]:
 
 
 class Feeder:
-    """Creates the topics and writes numbers to the input, with an idempotent producer."""
+    """Creates the topics and writes numbers to the input, with an idempotent producer.
 
-    def __init__(self, brokers: Sequence[str]) -> None:
+    Args:
+        modes: the mode of each topic that has one.
+    """
+
+    def __init__(self, brokers: Sequence[str], modes: Mapping[str, str]) -> None:
         from confluent_kafka import Producer
         from confluent_kafka.admin import AdminClient
         from confluent_kafka.cimpl import NewTopic
 
         options = _client_options(brokers)
         admin = AdminClient(dict(options))
-        topics = [NewTopic(topic, PARTITIONS, 1) for topic in (INPUT, *OUTPUTS)]
+        configs = {topic: {"woodpecker.mode": mode} for topic, mode in modes.items()}
+        topics = [
+            NewTopic(topic, PARTITIONS, 1, config=configs.get(topic, {}))
+            for topic in (INPUT, *OUTPUTS)
+        ]
         for created in admin.create_topics(topics).values():
             created.result(PROGRESS_S)
         self.count = 0

@@ -43,13 +43,19 @@ QUICK_ARCHIVE = {
 }
 
 
-async def transactions(directory: Path, *, strikes: int, seed: int, command: str) -> Report:
-    """Strikes that often. After each strike, everything fed until then must reach the output."""
+async def transactions(
+    directory: Path, *, strikes: int, seed: int, command: str, modes: Sequence[str] = ()
+) -> Report:
+    """Strikes that often. After each strike, everything fed until then must reach the output.
+
+    Args:
+        modes: those of the output topics. By default they follow the cluster's.
+    """
     report = Report(title="Kafka transactions on three members", seed=seed, command=command)
     began_s = time.monotonic()
     async with AsyncExitStack() as stack:
         run = _Run(directory, report, stack)
-        await run.start()
+        await run.start(modes)
         await run.strike(strikes)
         await run.judge()
     report.seconds = time.monotonic() - began_s
@@ -91,13 +97,14 @@ class _Run:
         self._stack.push_async_callback(end)
         return task
 
-    async def start(self) -> None:
+    async def start(self, modes: Sequence[str]) -> None:
         for member in self._members:
             self._stack.callback(shutil.rmtree, member.disk, ignore_errors=True)
         for process in (*self._members, *self._workers):
             self._stack.push_async_callback(process.kill)
         await asyncio.gather(*(member.start() for member in self._members))
-        self._feeder = await asyncio.to_thread(Feeder, self._brokers)
+        by_topic = dict(zip(transaction_worker.OUTPUTS, modes, strict=False))
+        self._feeder = await asyncio.to_thread(Feeder, self._brokers, by_topic)
         self._feeding = self._spawn(self._feeder.run())
         for worker in self._workers:
             worker.spawn()

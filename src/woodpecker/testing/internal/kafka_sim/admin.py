@@ -44,6 +44,7 @@ class Admin(User):
         settings: dict[str, object] = {
             "retention.ms": topic.retention_ms,
             "retention.bytes": topic.retention_bytes,
+            "woodpecker.mode": topic.mode,
         }
         if topic.is_compacted:
             settings |= {

@@ -7,8 +7,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.archive import rules as archive
-from woodpecker.streaming.core.splits.layout import LayoutRecord
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.testing.internal.kafka_sim import checks
 from woodpecker.testing.internal.kafka_sim.ledger import Partition, Scan
@@ -30,11 +31,13 @@ class Judge(KafkaReader, NativeReader):
 
     async def run(self) -> None:
         until_s = self.town.loop.time() + SETTLE_S
-        while unfinished := list(self._unfinished(await layout_of(self.town))):
+        while unfinished := list(self._unfinished(await self._pchannels())):
             if self.town.loop.time() > until_s:
                 self.expect(f"after {SETTLE_S} s of rest: {'; '.join(unfinished)}")
                 break
             await asyncio.sleep(0.5)
+        if any(topic.mode for topic in self.plan.topics):
+            await self._check_modes()
         epochs, self.ledger.epochs = self.ledger.epochs, Counter()
         finals = {one: await self._read_twice(one) for one in self.ledger.alive}
         for partition in finals:
@@ -53,10 +56,26 @@ class Judge(KafkaReader, NativeReader):
 
     # --- coming to rest ---
 
-    def _unfinished(self, layout: LayoutRecord) -> Iterator[str]:
+    async def _pchannels(self) -> set[str]:
+        """Return the logs that must have a leader, including children that have no record yet."""
+        stored = await StreamRecords(self.town.records, self.town.runtime).all(PCHANNELS)
+        pinned = {name for name, one in stored.items() if one.record.mode}
+        return pinned | set(pchannels_of(self.town, await layout_of(self.town)))
+
+    async def _check_modes(self) -> None:
+        """Check that each partition's log writes in the mode of its topic [C291]."""
+        modes = {topic.name: topic.mode or "object" for topic in self.plan.topics}
+        async with self.machine.client(background=False) as store:
+            for leader in self._leaders().values():
+                mode = (await store.environment.catalog.read(leader.log.name)).options.mode
+                for channel in leader.sequencer.fold.vchannels.values():
+                    if modes[channel.name.partition(":")[0]] != mode:
+                        self.expect(f"{channel.name} is in {leader.name}, which has mode {mode}")
+
+    def _unfinished(self, pchannels: set[str]) -> Iterator[str]:
         """Yield the work that the service still has to do without being asked."""
         leaders = self._leaders()
-        if set(leaders) != set(pchannels_of(self.town, layout)):
+        if set(leaders) != pchannels:
             yield "a log has no leader"
         for leader in leaders.values():
             fold = leader.sequencer.fold

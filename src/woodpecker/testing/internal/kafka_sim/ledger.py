@@ -24,6 +24,7 @@ class Topic:
     retention_bytes: int | None = None
     is_doomed: bool = False  # it is deleted during the run
     is_cut: bool = False  # its oldest records are deleted on request during the run
+    mode: str | None = None
 
     @property
     def loses_its_start(self) -> bool:

@@ -15,6 +15,7 @@ STRIKES = tuple(one for one in stream_plan.STRIKES if one is not Fault.CLOCK_JUM
 KEPT = "kept"
 TRANSACTION_TIMEOUT_MS = 3_000
 COMPACTION_LAG_MS = 2_000
+MIXED_SEEDS = (9, 15)  # of every twenty; the second also splits logs
 
 
 @dataclass(slots=True, kw_only=True)
@@ -65,6 +66,11 @@ def draw(seed: int) -> KafkaPlan:
     stream_plan.draw_splits(seed, plan)
     if plan.splits:
         plan.topics = (Topic(name=KEPT, partitions=3), *plan.topics[1:])
+    if seed % 20 in MIXED_SEEDS:
+        # The cluster stays in mode object, so a transaction that writes to these spans both modes.
+        others = (replace(one, mode="quorum") for one in plan.topics[1:])
+        quick = Topic(name="quick", partitions=3, mode="quorum")
+        plan.topics, plan.upgrade_s = (plan.topics[0], quick, *others), None
     return plan
 
 

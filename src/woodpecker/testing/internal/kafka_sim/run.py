@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Callable, Coroutine
 from typing import Any
 
@@ -24,8 +25,10 @@ from woodpecker.testing.internal.kafka_sim.writers import (
 from woodpecker.testing.internal.stream_sim.course import REST_S, Course, run_course
 from woodpecker.testing.internal.stream_sim.operators import OperatorUser
 from woodpecker.testing.internal.stream_sim.town import Town
+from woodpecker.testing.sim.fleet import Fleet
+from woodpecker.testing.sim.node_nemesis import NodeNemesis
 from woodpecker.testing.sim.result import Result
-from woodpecker.testing.sim.weather import Weather
+from woodpecker.testing.sim.weather import Fault, Weather
 from woodpecker.testing.sim.world import Machine
 
 # By the first letter of a slot. The letter "o" is an operator who moves logs and drains nodes.
@@ -37,6 +40,8 @@ AMBUSHED = (
     "create block", "create block", "create object", "create object", "get object",
     "delete object", "put manifest",
 )  # fmt: skip
+JOURNALS = 3
+JOURNAL_STRIKES = (Fault.NODE_KILLED, Fault.NODE_POWER, Fault.NODE_AT_MESSAGE)
 
 
 def run_kafka_seed(seed: int, *, write: Callable[[str], object] | None = None) -> Result:
@@ -54,12 +59,16 @@ class KafkaCourse(Course):
         super().__init__(town)
         self._kafka_plan = plan
         self._ledger = Ledger(plan.topics)
+        self._fleet = Fleet(town, random.Random(f"{town.seed} fleet"), plan.weathers)
 
     async def run(self) -> None:
         town, plan = self.town, self._kafka_plan
         if plan.upgrade_s is not None:
             records = StreamRecords(town.records, town.runtime)
             await records.put(FEATURES, Features(level=COUNTING), expect=None)
+        if any(topic.mode for topic in plan.topics):
+            self._fleet.start(JOURNALS, "j")
+            await self._fleet.wait_up()
         for slot in town.addresses:
             self.start(slot)
         self.start("a0").is_client = False
@@ -67,7 +76,7 @@ class KafkaCourse(Course):
             self.start(f"{letter}{number}")
         async with asyncio.timeout(REST_S):
             await self._ledger.has_topics.wait()
-        await self.suffer()
+        await self._suffer_with_journals()
         await self.heal()
         if not await self.rest("o", *USERS):
             return
@@ -75,6 +84,26 @@ class KafkaCourse(Course):
         async with asyncio.timeout(REST_S):
             await self.judge(machine)
         await self.rest("n")
+
+    async def _suffer_with_journals(self) -> None:
+        """Also kill journals and cut their power, if the run has any."""
+        if not (self._fleet.nodes and self._kafka_plan.strikes):
+            await self.suffer()
+            return
+        rng = random.Random(f"{self.town.seed} journals")
+        nemesis = NodeNemesis(
+            self.town, self._fleet, rng, strikes=JOURNAL_STRIKES, run=asyncio.ensure_future
+        )
+
+        async def strike() -> None:
+            while True:
+                await asyncio.sleep(rng.expovariate(1 / (2 * self._kafka_plan.strike_s)))
+                nemesis.strike(rng.choice(JOURNAL_STRIKES))
+
+        striking = asyncio.ensure_future(strike())
+        await self.suffer()
+        striking.cancel()
+        nemesis.stop()
 
     async def judge(self, machine: Machine) -> None:
         """Check the run once its clients have ended."""

@@ -1,0 +1,45 @@
+"""Which of the shared logs get new partitions.
+
+Every log that is written to costs requests, and logs are never removed. A service that has shrunk
+therefore leaves its spare logs out, so that they go idle once their channels are deleted.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+
+def logs_in_use(
+    owners: Mapping[str, str], room: Mapping[str, int], wanted: int, count: int
+) -> list[str]:
+    """Choose ``wanted`` logs that have room, or more if ``count`` partitions need them [C293].
+
+    Each process gets one before any gets a second. Its oldest comes first, so the choice is stable.
+
+    Args:
+        owners: the process that leads each log, or "" while there is none.
+        room: how many more partitions each log may have.
+    """
+    held, turns = Counter[str](), dict[str, int]()
+    for name in sorted(owners, key=lambda name: int(name[1:])):
+        if room[name] > 0:
+            turns[name] = held[owners[name] or name]
+            held[owners[name] or name] += 1
+    chosen: list[str] = []
+    for name in sorted(turns, key=turns.__getitem__):
+        if len(chosen) >= wanted and count <= 0:
+            break
+        chosen.append(name)
+        count -= room[name]
+    return chosen
+
+
+def deal(names: Sequence[str], room: Mapping[str, int], count: int) -> list[str]:
+    """Give ``count`` partitions to the logs in turn. The result is shorter if they do not fit."""
+    dealt: list[str] = []
+    turn = 0
+    while len(dealt) < count and (names := [name for name in names if room[name] > turn]):
+        dealt += names
+        turn += 1
+    return dealt[:count]

@@ -1,0 +1,21 @@
+"""The request that asks whether a channel can have a mode."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from woodpecker.streaming.requests import Request
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ModeChecked:
+    """``problem`` says why a new channel would be refused and what to do, or is empty."""
+
+    problem: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CheckMode(Request["ModeChecked"]):
+    """Asks whether a new channel can have a mode. With "", only the feature level is checked."""
+
+    mode: str = ""
