@@ -98,7 +98,7 @@ async def probe_under_load(
     stolen_s = stolen_seconds()
     with ProcessPoolExecutor(3, context, end_with_parent) as pool:
         produce, versions, sent = await asyncio.gather(
-            loop.run_in_executor(pool, _probe_topic, address, quiet, seconds),
+            loop.run_in_executor(pool, probe_topic, address, quiet, seconds),
             loop.run_in_executor(pool, _probe_versions, address, seconds),
             loop.run_in_executor(pool, _keep_busy, address, plain, compacted, seconds, megabytes_s),
         )
@@ -165,7 +165,8 @@ def _keep_busy(address: str, plain: str, compacted: str, seconds: float, megabyt
     return next(numbers)
 
 
-def _probe_topic(address: str, topic: str, seconds: float) -> list[float]:
+def probe_topic(address: str, topic: str, seconds: float) -> list[float]:
+    """Send ``PROBE_RATE`` messages a second, and return the latency of each."""
     producer, payload = _Producer(address, {"linger.ms": 0}), os.urandom(SIZE_BYTES)
     for _ in _ticks(PROBE_RATE, seconds, producer.wait):
         producer.client.produce(topic, payload)

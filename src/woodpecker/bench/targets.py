@@ -34,6 +34,7 @@ PARTS = (
     "distant",
     "full_link",
     "distant_kafka",
+    "modes",
     "restart",
     "rebalance",
     "backup_pause",
