@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
+from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
@@ -322,6 +323,7 @@ class PchannelStatus:
     archive_lag_ms: int = 0  # how long the oldest of them have been due
     splits: int = 0  # how many splits of any log its leader knows
     split_state: str = ""  # of a split in this term: preparing, paused or over
+    revision: int = 0  # changes within a term when a partition's start or end does; 0 if unknown
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -337,6 +339,7 @@ class NodeStatus:
     quotas: Sequence[Use] = ()
     bill: Bill | None = None  # None where requests are free
     pacing: Pacing | None = None  # None from older versions
+    traffic: Sequence[LogTraffic] = ()  # of each log that is not idle; none from older versions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

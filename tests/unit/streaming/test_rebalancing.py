@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
+from tests.stateful.kafka_client import KafkaClient
 from tests.unit.streaming.mirror_kit import Copier, batch
 from tests.unit.streaming.split_kit import run_cluster
 
+from woodpecker.cli.cluster.rebalance import plan_lines
 from woodpecker.client.holds import holding
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
 from woodpecker.server.console.attention import needs_of
+from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.codec.records import FEATURES, LAYOUT
+from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.node.statuses import Statuses
 from woodpecker.streaming.requests import ChangeChannel, CreateChannel, DescribeCluster, Freeze
 from woodpecker.streaming.requests.splits import Rebalance
 
@@ -110,6 +117,76 @@ def test_a_busy_member_beside_idle_ones_gets_advice_until_it_is_followed():
         await cluster.rebalance()
         assert await commands() == []
 
+    run_cluster(scenario)
+
+
+async def notices(cluster):
+    return needs_of(await cluster.ask(DescribeCluster()), ())
+
+
+def test_a_hot_partition_is_named_and_nothing_is_split_for_it():
+    async def scenario(cluster):
+        channel = await grown(cluster, 60)
+        await cluster.rebalance()
+        await send(channel.partition(7), 8, pause_s=0.5, padding=3_000_000)
+        plan = await cluster.rebalance()
+        assert (list(plan.steps), len(cluster.leaders)) == ([], 3)
+        (notice,) = await notices(cluster)
+        assert notice.text.startswith("Partition 7 of orders receives and serves")
+        assert notice.command == "woodpecker channel describe orders"
+        assert any("Partition 7 of orders" in line for line in plan_lines(plan))
+
+        # The permission to operate does not include knowing the names of channels.
+        member = next(iter(cluster.town.sides.values())).member
+        grants = [users.make_grant("operate")]
+        await member.access.change(lambda rules: users.with_user(rules, "ops", grants=grants))
+        dialer = cluster.town.streams.dialer("ops", Principal(who=Who(user="ops")))
+        endpoint = dialer.endpoint(cluster.machines["n0"].name)
+        for request in (DescribeCluster(), Rebalance(dry_run=True)):
+            reply = await endpoint.call(request)
+            assert str(reply.hot_partitions[0]).startswith("One partition receives")
+            assert "orders" not in repr(reply)
+
+    run_cluster(scenario)
+
+
+@pytest.mark.parametrize("reader", ["native", "kafka", "queue"])
+def test_partitions_that_are_only_read_are_separated(reader):
+    async def read(cluster, channel, index):
+        if reader == "native":
+            assert [one async for one in channel.partition(index).consume(end="tail")]
+        elif reader == "kafka":
+            assert await KafkaClient(cluster, "orders").read(index, 0)
+        else:
+            async with channel.partition(index).subscribe("work", shared=True) as jobs:
+                assert await jobs.take(1)
+
+    async def scenario(cluster):
+        channel = await grown(cluster, 9)
+        # Dealing the partitions out in turn would leave these three together.
+        hot = (0, 3, 6)
+        for index in hot:
+            await send(channel.partition(index), 1, padding=900_000)
+        await asyncio.sleep(40)
+        await asyncio.gather(*(read(cluster, channel, index) for index in hot))
+        await asyncio.sleep(2.5)
+        plan = await cluster.ask(Rebalance(dry_run=True))
+        rates = [one.after_bytes_s for one in plan.processes]
+        assert min(rates) > max(20_000, max(rates) / 2)
+
+    run_cluster(scenario)
+
+
+def test_a_member_that_reports_no_traffic_by_slot_is_split_only_on_request(monkeypatch):
+    async def scenario(cluster):
+        await send(await grown(cluster), 8, pause_s=0.5, padding=3_000_000)
+        assert await notices(cluster) == []
+        plan = await cluster.rebalance()
+        assert "upgrade all members" in plan_lines(plan)[-1]
+        assert await cluster.spread() == [2, 2, 2]
+
+    frame = Statuses._frame
+    monkeypatch.setattr(Statuses, "_frame", lambda *a, **k: replace(frame(*a, **k), traffic=()))
     run_cluster(scenario)
 
 

@@ -20,6 +20,10 @@ ABOUT_SPLITS = (
     "Running Python clients of earlier versions keep working through the old leader.",
     "See 'Add capacity' in `woodpecker docs cluster` for the limits.",
 )
+GUESSED = (
+    "The partitions of {} count as equally busy, because an older member leads them. "
+    "If they are not, upgrade all members before you rebalance."
+)
 
 
 def add_to(cluster: typer.Typer) -> None:
@@ -33,7 +37,7 @@ def rebalance(
         bool, typer.Option("--dry-run", help="Only show the plan and what it adds to the bill.")
     ] = False,
 ) -> None:
-    """Spread the existing partitions evenly over all processes.
+    """Spread the load of the existing partitions evenly over all processes.
 
     Run this after adding members or workers. It moves and splits logs under load, and copies no
     messages. A split is permanent. It is safe to interrupt or repeat this command.
@@ -67,13 +71,25 @@ def rebalance(
 
 def plan_lines(plan: RebalancePlan) -> list[str]:
     """Describe a plan and its consequences."""
-    rows = [(one.node, one.before, one.after) for one in plan.processes]
-    lines = list(table_lines(("process", "partitions", "afterwards"), rows, None))
+    head = ("process", "partitions", "afterwards", "MB/s", "afterwards")
+    rows = [
+        (one.node, one.before, one.after, *map(_mb_s, (one.before_bytes_s, one.after_bytes_s)))
+        for one in plan.processes
+    ]
+    lines = list(table_lines(head, rows, None))
+    if plan.hot_partitions:
+        lines += ["", *map(str, plan.hot_partitions)]
     if plan.steps:
         lines += ["", *map(_step_line, plan.steps)]
     if any(step.slots for step in plan.steps):
         lines += ["", _cost_line(plan.added_per_month), *ABOUT_SPLITS]
+    if plan.guessed:
+        lines += ["", GUESSED.format(", ".join(plan.guessed))]
     return lines
+
+
+def _mb_s(bytes_s: int) -> str:
+    return f"{bytes_s / 1e6:,.1f}"
 
 
 def _step_line(step: RebalanceStep) -> str:

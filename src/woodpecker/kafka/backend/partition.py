@@ -147,7 +147,8 @@ class LedPartition:
             found.end = self._stable(start)
         if not await self._fetcher.at_tail(found) and not found.batches:
             await self._fetcher.catch_up(found, leader.runtime.monotonic_ms() + wait_ms, pace)
-        self._leader.counts.delivered(self.vcid, sum(batch.count for batch in found.batches))
+        messages = sum(batch.count for batch in found.batches)
+        leader.counts.delivered(self.vcid, messages, found.size_bytes)
         found.finish()
         if not found.batches:
             self._leader.check_ownership_if_stale()

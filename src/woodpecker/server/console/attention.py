@@ -11,7 +11,7 @@ from woodpecker.server.console.cost_notices import cost_notices
 from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.cluster.mixture import Part
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
+from woodpecker.streaming.requests import ClusterState, HotPartition, NodeInfo, PchannelInfo
 
 PROBLEM, NOTICE = "problem", "notice"
 YES, NO = "yes", "no"
@@ -28,6 +28,9 @@ def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
     found += _of_archives(state.pchannels)
     if advice := state.rebalance_advice:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
+    found += [
+        Need(level=NOTICE, text=str(hot), command=_command_for(hot)) for hot in state.hot_partitions
+    ]
     found += cost_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]
     return by_level(found)
@@ -64,6 +67,12 @@ def open_to_all(address: str) -> Need:
 def is_served(info: PchannelInfo) -> bool:
     """Whether its channels can be written and read now."""
     return info.state == "assigned" and (info.status is None or info.status.state == "serving")
+
+
+def _command_for(hot: HotPartition) -> str:
+    if hot.channel:
+        return f"woodpecker channel describe {hot.channel}"
+    return f"woodpecker node show {hot.node}"
 
 
 def _of_node_or_worker(node: NodeInfo, nodes: Mapping[str, NodeInfo]) -> Iterator[Need]:

@@ -30,7 +30,7 @@ from woodpecker.streaming.requests.retention import (
     GetDefaultRetention,
     SetDefaultRetention,
 )
-from woodpecker.streaming.requests.splits import Rebalance
+from woodpecker.streaming.requests.splits import Rebalance, RebalancePlan
 
 _OF_OPERATORS = (
     requests.DescribeCluster,
@@ -130,6 +130,12 @@ def _visible_part(authorizer: Authorizer, principal: Principal, reply: object) -
         may_write = permissions.allow(Action.WRITE, channel.name, channel.topic)
         return without_settings(channel, may_write=may_write)
 
+    def named_if_seen(hot: requests.HotPartition) -> requests.HotPartition:
+        is_seen = authorizer.permissions(principal).allow(Action.SEE, hot.channel, "")
+        return hot if is_seen else replace(hot, channel="", partition=0)
+
+    if isinstance(reply, requests.ClusterState | RebalancePlan):
+        return replace(reply, hot_partitions=list(map(named_if_seen, reply.hot_partitions)))
     if isinstance(reply, requests.Channels):
         return replace(reply, channels=list(map(visible, reply.channels)))
     return visible(reply) if isinstance(reply, requests.Channel) else reply

@@ -12,7 +12,8 @@ from woodpecker.streaming.core.cluster import balance
 from woodpecker.streaming.core.cluster.assignment import NodeLife, is_admitting
 from woodpecker.streaming.core.cluster.balance import Move, PchannelLoad
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
-from woodpecker.streaming.core.cluster.rebalancing import weights
+from woodpecker.streaming.core.cluster.rebalancing import total_bytes_s, weights
+from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate, averaged, rates_in
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.slots import Cession
@@ -42,8 +43,7 @@ class Balancer:
         self._totals: dict[str, PchannelLoad] = {}
         self._loads: dict[str, PchannelLoad] = {}  # by pchannel, as last served
         self._moved_ms = self._measured_ms = self._began_ms
-        # The average is kept per partition, so that it stays right when a log is split.
-        self._partition_bytes_s: dict[str, float] = {}
+        self._rates: dict[str, Mapping[int, SlotRate]] = {}  # by pchannel and slot
         self._is_suspended = self._was_rebalanced = False
         self.policy = Policy()
         self.level = 1  # of features
@@ -60,14 +60,17 @@ class Balancer:
         part = min(1.0, (self._measured_ms - before_ms) / TRAFFIC_WINDOW_MS)
         for name, record in records.items():
             status = self._status(record)
-            if status is not None and is_admitting(status):
-                latest = status.bytes_s / max(1, status.vchannels)
-                average = self._partition_bytes_s.get(name, latest)
-                self._partition_bytes_s[name] = average + part * (latest - average)
+            if record.owner is not None and status is not None and is_admitting(status):
+                latest = rates_in(self._membership.traffic(record.owner.node, name), status.bytes_s)
+                self._rates[name] = averaged(self._rates.get(name, latest), latest, part)
+
+    def rates(self, record: PchannelRecord) -> Mapping[int, SlotRate]:
+        """Return what each slot of a log receives and serves, on average over the last seconds."""
+        return self._rates.get(record.name, {})
 
     def bytes_s(self, record: PchannelRecord) -> float:
-        """Return the rate at which a log has been written to, on average over the last seconds."""
-        return self._partition_bytes_s.get(record.name, 0.0) * self._partitions(record)
+        """Return the same for the whole log."""
+        return total_bytes_s(self.rates(record))
 
     def _partitions(self, record: PchannelRecord) -> int:
         status = self._status(record)
@@ -77,8 +80,12 @@ class Balancer:
         """Expect the partitions of new logs to be as busy as they were before."""
         self._was_rebalanced = True
         for cession in cessions:
-            if cession.parent in self._partition_bytes_s:
-                self._partition_bytes_s[cession.child] = self._partition_bytes_s[cession.parent]
+            if (rates := self._rates.pop(cession.parent, None)) is None or UNKNOWN in rates:
+                # Both logs are measured afresh, because it is not known which part has left.
+                continue
+            gone = {slot: rate for slot, rate in rates.items() if cession.covers(rate.vcid)}
+            self._rates[cession.child] = gone
+            self._rates[cession.parent] = {slot: rates[slot] for slot in rates.keys() - gone.keys()}
 
     @contextmanager
     def rebalancing(self) -> Iterator[None]:

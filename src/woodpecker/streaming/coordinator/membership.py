@@ -20,6 +20,7 @@ from woodpecker.streaming.core.cluster.assignment import HOLDING, NodeLife, Owne
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
 from woodpecker.streaming.core.cluster.fleet import HEARD_MS, Fleet, NodeHealth
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
+from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.cluster.workers import following_member
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
@@ -66,6 +67,7 @@ class Membership:
         self._use: dict[str, Sequence[Use]] = {}  # of quotas, by node
         self._bills: dict[str, Bill | None] = {}
         self._pacings: dict[str, Pacing | None] = {}
+        self._traffic: dict[str, dict[str, LogTraffic]] = {}  # by node and pchannel
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
         self.fleet = Fleet()
@@ -119,6 +121,7 @@ class Membership:
                 self._use.pop(name, None)
                 self._bills.pop(name, None)
                 self._pacings.pop(name, None)
+                self._traffic.pop(name, None)
             if node.record.is_up:
                 link = f"link to node {name} {node.record.incarnation}"
                 self._links.start(link, self._keep_link(node.record))
@@ -198,6 +201,10 @@ class Membership:
     def statuses(self, node: str) -> dict[str, PchannelStatus]:
         """What a node last said of its pchannels; not to be changed."""
         return self._statuses.get(node, {})
+
+    def traffic(self, node: str, pchannel: str) -> LogTraffic | None:
+        """Return a log's traffic in the last second, unless it is idle or the node is too old."""
+        return self._traffic.get(node, {}).get(pchannel)
 
     def is_writing(self) -> bool:
         """Return whether any node's newest status reports writes."""
@@ -359,6 +366,7 @@ class Membership:
         self._use[frame.node] = frame.quotas
         self._bills[frame.node] = frame.bill
         self._pacings[frame.node] = frame.pacing
+        self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}
         changed = {status.pchannel: status for status in frame.pchannels}
         if frame.is_full:
             self._statuses[frame.node] = changed

@@ -55,6 +55,7 @@ class Operations:
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
+        advice, hot_partitions = self._rebalancer.advice()
         return ClusterState(
             coordinator=self._address,
             epoch=self._epoch,
@@ -65,7 +66,8 @@ class Operations:
                 self._pchannel_info(record)
                 for _, record in sorted(self._assigner.records().items())
             ],
-            rebalance_advice=self._rebalancer.advice(),
+            rebalance_advice=advice,
+            hot_partitions=hot_partitions,
             is_rebalancing=self._rebalancer.is_running,
             rebalance_fault=self._rebalancer.fault,
         )

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import math
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import groupby
 
 from woodpecker.errors import InvalidRequest
@@ -25,6 +25,7 @@ from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.requests import HotPartition
 from woodpecker.streaming.requests.splits import (
     Portion,
     Rebalance,
@@ -73,7 +74,7 @@ class Rebalancer:
         self._running: RebalancePlan | None = None
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
-        self._would_help, self._planned_ms = False, -math.inf
+        self._latest, self._planned_ms = RebalancePlan(steps=(), processes=()), -math.inf
 
     @property
     def is_running(self) -> bool:
@@ -85,19 +86,22 @@ class Rebalancer:
         self._is_stopped = True
         await cancel_and_wait(self._task)
 
-    def advice(self) -> str:
-        """Return why an operator should rebalance now, or ""."""
+    def advice(self) -> tuple[str, Sequence[HotPartition]]:
+        """If the load is uneven, return why an operator should rebalance, or why that is no use."""
         traffic = dict.fromkeys(self._nodes(), 0.0)
         for record in self._assigner.records().values():
             if record.owner is not None and record.owner.node in traffic:
                 traffic[record.owner.node] += self._balancer.bytes_s(record)
         text = rebalancing.imbalance(traffic)
         if not text or self.is_running or self._obstacle():
-            return ""
+            return "", ()
         # Brokers describe the cluster often, and a plan visits every partition.
         if (now_ms := self._runtime.monotonic_ms()) >= self._planned_ms + PLAN_AGAIN_MS:
-            self._would_help, self._planned_ms = bool(self._plan().steps), now_ms
-        return text if self._would_help else ""
+            self._latest, self._planned_ms = self._plan(), now_ms
+        # A split is permanent, so none is recommended on a guess.
+        if rebalancing.evens_traffic(self._latest.processes) and not self._latest.guessed:
+            return text, ()
+        return "", self._latest.hot_partitions
 
     async def rebalance(self, request: Rebalance) -> RebalancePlan:
         """Make a plan and start it, or return the one that is running.
@@ -142,7 +146,7 @@ class Rebalancer:
             name: LogLoad(
                 node=record.owner.node,
                 vcids=vcids[name],
-                bytes_s=self._balancer.bytes_s(record),
+                rates=self._balancer.rates(record),
                 is_own=record.is_own,
             )
             for name, record in self._assigner.records().items()
@@ -150,11 +154,30 @@ class Rebalancer:
         }
         most_splits = MOST_SPLITS - len(holders.cessions)
         steps = rebalancing.plan(logs, nodes, self._balancer.zones(), most_splits)
+        split = {step.pchannel for step in steps if step.slots}
         return RebalancePlan(
             steps=steps,
             processes=rebalancing.shares(logs, nodes, steps),
             added_per_month=rebalancing.added_per_month(self._membership.bill(), steps),
+            hot_partitions=self._hot_partitions(logs, nodes),
+            guessed=[name for name in sorted(split) if logs[name].is_guessed],
         )
+
+    def _hot_partitions(
+        self, logs: Mapping[str, LogLoad], nodes: Sequence[str]
+    ) -> list[HotPartition]:
+        hot = rebalancing.hot_slots(logs, nodes)
+        records = {one.vcid: one for one in self._catalog.channels.values()} if hot else {}
+        return [
+            HotPartition(
+                channel=record.topic or record.name,
+                partition=int(record.name.rpartition(":")[2]) if record.topic else 0,
+                node=logs[name].node,
+                bytes_s=round(rate.bytes_s),
+            )
+            for name, rate in hot
+            if (record := records.get(rate.vcid)) is not None
+        ]
 
     # --- running ---
 

@@ -28,6 +28,7 @@ from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.cluster import owner as machine
 from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, Event, SplitState, State
+from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused
@@ -203,7 +204,17 @@ class PchannelOwner:
             archive_lag_ms=archive.lag_ms,
             splits=len(leader.layout.splits),
             split_state=self._split_state,
+            revision=leader.sequencer.acked + leader.earliest,
         )
+
+    @property
+    def traffic(self) -> LogTraffic | None:
+        """What the log has received and served in the last second, or None if it was idle."""
+        if self.leader is None or self._upkeep is None:
+            return None
+        traffic = self.leader.counts.last_second
+        # Without even an empty report, the records of groups would look like an older leader's messages.
+        return traffic if traffic.vcids or self._upkeep.bytes_s else None
 
     async def close(self) -> None:
         """Stop at once, in any state. Acknowledged data is safe.

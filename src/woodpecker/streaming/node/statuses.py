@@ -90,6 +90,7 @@ class Statuses:
             quotas=context.quotas.use,
             bill=self._billing.own,
             pacing=self._billing.pacing,
+            traffic=[traffic for owner in self._owners.values() if (traffic := owner.traffic)],
         )
 
     async def _hear(

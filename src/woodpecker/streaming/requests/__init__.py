@@ -421,6 +421,29 @@ class PchannelInfo:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class HotPartition:
+    """A partition that is busier than a whole process should be.
+
+    Attributes:
+        channel: the channel that it belongs to, or "" if the caller may not see that.
+        bytes_s: what it receives and serves, together with any others in its slot.
+    """
+
+    channel: str
+    partition: int
+    node: str
+    bytes_s: int
+
+    def __str__(self) -> str:
+        what = f"Partition {self.partition} of {self.channel}" if self.channel else "One partition"
+        return (
+            f"{what} receives and serves {self.bytes_s / 1e6:,.1f} MB/s on {self.node}. "
+            "Rebalancing cannot divide a partition, so spread its messages over more keys or "
+            "partitions if that process is too busy."
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterState:
     """The service at a glance."""
 
@@ -433,6 +456,7 @@ class ClusterState:
     rebalance_advice: str = ""  # why a rebalance would help, if it would
     is_rebalancing: bool = False
     rebalance_fault: str = ""  # why the last rebalance left something undone
+    hot_partitions: Sequence[HotPartition] = ()  # why a rebalance would not help an uneven load
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

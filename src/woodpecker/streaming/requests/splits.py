@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from woodpecker.streaming.requests import Done, Request
+from woodpecker.streaming.requests import Done, HotPartition, Request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,11 +45,13 @@ class RebalanceStep:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessShare:
-    """How many partitions a process leads before and after a plan."""
+    """How many partitions a process leads before and after a plan, and what they receive and serve."""
 
     node: str
     before: int
     after: int
+    before_bytes_s: int = 0
+    after_bytes_s: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,11 +60,16 @@ class RebalancePlan:
 
     Attributes:
         added_per_month: what the new logs can add to the bill in dollars, or None if requests are free.
+        hot_partitions: those that keep the load uneven, whatever is moved.
+        guessed: the logs that it splits as if all partitions were equally busy, because their
+            leaders are too old to report more.
     """
 
     steps: Sequence[RebalanceStep]
     processes: Sequence[ProcessShare]
     added_per_month: float | None = None
+    hot_partitions: Sequence[HotPartition] = ()
+    guessed: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -338,7 +338,7 @@ class PchannelInfo(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ..., mode: _Optional[str] = ...) -> None: ...
 
 class ClusterState(_message.Message):
-    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault")
+    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions")
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -348,6 +348,7 @@ class ClusterState(_message.Message):
     REBALANCE_ADVICE_FIELD_NUMBER: _ClassVar[int]
     IS_REBALANCING_FIELD_NUMBER: _ClassVar[int]
     REBALANCE_FAULT_FIELD_NUMBER: _ClassVar[int]
+    HOT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     coordinator: str
     epoch: int
     features: int
@@ -357,7 +358,20 @@ class ClusterState(_message.Message):
     rebalance_advice: str
     is_rebalancing: bool
     rebalance_fault: str
-    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ...) -> None: ...
+    hot_partitions: _containers.RepeatedCompositeFieldContainer[HotPartition]
+    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ...) -> None: ...
+
+class HotPartition(_message.Message):
+    __slots__ = ("channel", "partition", "node", "bytes_s")
+    CHANNEL_FIELD_NUMBER: _ClassVar[int]
+    PARTITION_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    BYTES_S_FIELD_NUMBER: _ClassVar[int]
+    channel: str
+    partition: int
+    node: str
+    bytes_s: int
+    def __init__(self, channel: _Optional[str] = ..., partition: _Optional[int] = ..., node: _Optional[str] = ..., bytes_s: _Optional[int] = ...) -> None: ...
 
 class MoveRequest(_message.Message):
     __slots__ = ("pchannel", "node")
@@ -404,14 +418,18 @@ class RebalanceRequest(_message.Message):
     def __init__(self, dry_run: bool = ...) -> None: ...
 
 class RebalancePlan(_message.Message):
-    __slots__ = ("steps", "processes", "added_per_month")
+    __slots__ = ("steps", "processes", "added_per_month", "hot_partitions", "guessed")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     PROCESSES_FIELD_NUMBER: _ClassVar[int]
     ADDED_PER_MONTH_FIELD_NUMBER: _ClassVar[int]
+    HOT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    GUESSED_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[RebalanceStep]
     processes: _containers.RepeatedCompositeFieldContainer[ProcessShare]
     added_per_month: float
-    def __init__(self, steps: _Optional[_Iterable[_Union[RebalanceStep, _Mapping]]] = ..., processes: _Optional[_Iterable[_Union[ProcessShare, _Mapping]]] = ..., added_per_month: _Optional[float] = ...) -> None: ...
+    hot_partitions: _containers.RepeatedCompositeFieldContainer[HotPartition]
+    guessed: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, steps: _Optional[_Iterable[_Union[RebalanceStep, _Mapping]]] = ..., processes: _Optional[_Iterable[_Union[ProcessShare, _Mapping]]] = ..., added_per_month: _Optional[float] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., guessed: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RebalanceStep(_message.Message):
     __slots__ = ("pchannel", "source", "target", "partitions", "slots")
@@ -428,14 +446,18 @@ class RebalanceStep(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., source: _Optional[str] = ..., target: _Optional[str] = ..., partitions: _Optional[int] = ..., slots: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ProcessShare(_message.Message):
-    __slots__ = ("node", "before", "after")
+    __slots__ = ("node", "before", "after", "before_bytes_s", "after_bytes_s")
     NODE_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    BEFORE_BYTES_S_FIELD_NUMBER: _ClassVar[int]
+    AFTER_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     node: str
     before: int
     after: int
-    def __init__(self, node: _Optional[str] = ..., before: _Optional[int] = ..., after: _Optional[int] = ...) -> None: ...
+    before_bytes_s: int
+    after_bytes_s: int
+    def __init__(self, node: _Optional[str] = ..., before: _Optional[int] = ..., after: _Optional[int] = ..., before_bytes_s: _Optional[int] = ..., after_bytes_s: _Optional[int] = ...) -> None: ...
 
 class GetDefaultRetentionRequest(_message.Message):
     __slots__ = ()

@@ -69,7 +69,7 @@ class Use(_message.Message):
     def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing")
+    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_FULL_FIELD_NUMBER: _ClassVar[int]
@@ -79,6 +79,7 @@ class NodeStatus(_message.Message):
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
     BILL_FIELD_NUMBER: _ClassVar[int]
     PACING_FIELD_NUMBER: _ClassVar[int]
+    TRAFFIC_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     is_full: bool
@@ -88,10 +89,21 @@ class NodeStatus(_message.Message):
     quotas: _containers.RepeatedCompositeFieldContainer[Use]
     bill: Bill
     pacing: Pacing
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ...) -> None: ...
+    traffic: _containers.RepeatedCompositeFieldContainer[LogTraffic]
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ...) -> None: ...
+
+class LogTraffic(_message.Message):
+    __slots__ = ("pchannel", "vcids", "bytes_s")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    BYTES_S_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    bytes_s: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., bytes_s: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
-    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state")
+    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -111,6 +123,7 @@ class PchannelStatus(_message.Message):
     ARCHIVE_LAG_MS_FIELD_NUMBER: _ClassVar[int]
     SPLITS_FIELD_NUMBER: _ClassVar[int]
     SPLIT_STATE_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     state: str
@@ -130,7 +143,8 @@ class PchannelStatus(_message.Message):
     archive_lag_ms: int
     splits: int
     split_state: str
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ...) -> None: ...
+    revision: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
 
 class AssignRequest(_message.Message):
     __slots__ = ("pchannel", "log", "log_id", "term", "incarnation", "epoch")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.streaming.requests import Done, Request
+from woodpecker.streaming.requests import Done, HotPartition, Request
 from woodpecker.streaming.requests.splits import (
     Portion,
     ProcessShare,
@@ -14,10 +14,13 @@ from woodpecker.streaming.requests.splits import (
     SplitLog,
 )
 
+HOT = HotPartition(channel="orders", partition=7, node="n1", bytes_s=9)
 _PLAN = RebalancePlan(
     steps=[RebalanceStep(pchannel="p0", source="n1", target="n2", partitions=2, slots=[0, 250])],
-    processes=[ProcessShare(node="n1", before=4, after=2)],
+    processes=[ProcessShare(node="n1", before=4, after=2, before_bytes_s=12, after_bytes_s=9)],
     added_per_month=0.0,
+    hot_partitions=[HOT],
+    guessed=["p0"],
 )
 SPLIT_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (SplitLog(pchannel="p0", term=3, portions=[Portion(node="n2", slots=[0, 250])]), Done()),

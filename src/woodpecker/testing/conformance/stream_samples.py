@@ -7,6 +7,7 @@ from typing import Any
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
+from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.values import (
@@ -35,7 +36,7 @@ from woodpecker.streaming.requests.retention import (
 from woodpecker.testing.conformance import work_samples
 from woodpecker.testing.conformance.mirror_samples import MIRROR_EXCHANGES
 from woodpecker.testing.conformance.queue_samples import QUEUE_EXCHANGES
-from woodpecker.testing.conformance.split_samples import SPLIT_EXCHANGES
+from woodpecker.testing.conformance.split_samples import HOT, SPLIT_EXCHANGES
 
 PLACE = Position(7, 2, tick=1_700_000_000_000_000, low=5, term=3)
 BARE = Position(9)
@@ -73,6 +74,7 @@ STATUS = frames.PchannelStatus(
     messages_s=300,
     splits=2,
     split_state="paused",
+    revision=41,
     delivered_s=900,
     ticks_ahead_min=-480,
     archive_bytes=1 << 40,
@@ -187,6 +189,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
         quotas=[USE],
         bill=BILL,
         pacing=PACING,
+        traffic=[LogTraffic(pchannel="p0", vcids=[7, 300], bytes_s=[1 << 33, 1])],
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),
     frames.NodeStatus(
@@ -263,6 +266,7 @@ _CLUSTER = requests.ClusterState(
     rebalance_advice="n2 is idle",
     is_rebalancing=True,
     rebalance_fault="why",
+    hot_partitions=[HOT],
     bill=BILL,
     pchannels=[
         _PCHANNEL,

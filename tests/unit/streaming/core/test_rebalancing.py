@@ -11,10 +11,13 @@ from woodpecker.streaming.core.cluster.bill import Bill
 from woodpecker.streaming.core.cluster.rebalancing import (
     LogLoad,
     added_per_month,
+    evens_traffic,
+    hot_slots,
     imbalance,
     plan,
     shares,
 )
+from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate, averaged, rates_in, report
 from woodpecker.streaming.core.splits.slots import SLOTS, slot_of
 
 
@@ -25,6 +28,15 @@ def logs_of(*sizes, **more):
         logs[f"p{number}"] = LogLoad(node=node, vcids=range(first, first + count), **more)
         first += count
     return logs
+
+
+def loaded(logs, bytes_by_vcid):
+    """Return the logs with this traffic, as their leaders report it."""
+    found = {}
+    for name, log in logs.items():
+        traffic = report(name, {vcid: n for vcid, n in bytes_by_vcid.items() if vcid in log.vcids})
+        found[name] = replace(log, rates=rates_in(traffic, 0))
+    return found
 
 
 def applied(logs, steps):
@@ -38,9 +50,10 @@ def applied(logs, steps):
         kept = [vcid for vcid in log.vcids if vcid not in moved]
         assert kept
         assert len(moved) == step.partitions
-        rate = log.bytes_s / len(log.vcids)
-        after[step.pchannel] = replace(log, vcids=kept, bytes_s=rate * len(kept))
-        after[f"p{len(after)}"] = LogLoad(node=step.target, vcids=moved, bytes_s=rate * len(moved))
+        gone = {slot: rate for slot, rate in log.rates.items() if slot in step.slots}
+        rates = {slot: rate for slot, rate in log.rates.items() if slot not in gone}
+        after[step.pchannel] = replace(log, vcids=kept, rates=rates)
+        after[f"p{len(after)}"] = LogLoad(node=step.target, vcids=moved, rates=gone)
     return after
 
 
@@ -73,11 +86,53 @@ def test_whole_logs_move_if_that_is_enough():
     assert [(step.target, step.slots) for step in steps] == [("b", ()), ("c", ())]
 
 
-def test_a_busy_log_is_split_although_the_partitions_are_even():
-    logs = logs_of(("a", 12), ("b", 12), ("c", 12))
-    logs["p0"] = replace(logs["p0"], bytes_s=9e6)
+@pytest.mark.parametrize("is_older", [False, True])
+def test_a_busy_log_is_split_although_the_partitions_are_even(is_older):
+    logs = loaded(logs_of(("a", 12), ("b", 12), ("c", 12)), dict.fromkeys(range(1, 13), 750_000))
+    if is_older:
+        logs["p0"] = replace(logs["p0"], rates=rates_in(None, 9e6))
     steps = plan(logs, list("abc"))
     assert [(step.pchannel, step.partitions) for step in steps] == [("p0", 4), ("p0", 4)]
+    assert (logs["p0"].is_guessed, hot_slots(logs, "abc")) == (is_older, [])
+
+
+@pytest.mark.parametrize("nodes", ["ab", "abc", "abcdefghijklmnop"])
+@pytest.mark.parametrize("trickle", [0, 1_000])
+def test_one_hot_partition_causes_no_split(nodes, trickle):
+    traffic = dict.fromkeys(range(1, 61), trickle) | {7: 2_000_000}
+    logs = loaded(logs_of(("a", 60)), traffic)
+    assert plan(logs, nodes) == []
+    assert hot_slots(logs, nodes) == [("p0", SlotRate(7, 2e6))]
+
+
+def test_one_plan_separates_a_few_hot_partitions():
+    logs = loaded(logs_of(("a", 60)), {1: 2_000_000, 4: 2_000_000, 7: 2_000_000})
+    processes = shares(logs, "abc", plan(logs, "abc"))
+    assert [one.after_bytes_s for one in processes] == [2e6] * 3
+    assert evens_traffic(processes)
+
+
+def test_the_other_busy_partitions_leave_a_hot_one_alone():
+    logs = loaded(logs_of(("a", 21)), dict.fromkeys(range(1, 21), 100_000) | {21: 4_000_000})
+    processes = shares(logs, "abc", plan(logs, "abc"))
+    assert max(one.after_bytes_s for one in processes) == 4e6
+
+
+def test_moving_an_idle_log_away_from_a_hot_one_evens_no_traffic():
+    logs = loaded(logs_of(("a", 1), ("a", 30)), {1: 2_000_000})
+    steps = plan(logs, "ab")
+    assert [(step.pchannel, step.slots) for step in steps] == [("p1", ())]
+    assert not evens_traffic(shares(logs, "ab", steps))
+
+
+def test_a_slot_is_named_after_its_busiest_partition_also_while_that_pauses():
+    busy = rates_in(report("p0", {1: 10, 1 + SLOTS: 990, 2: 4}), 1_004)
+    assert busy == {1: SlotRate(1 + SLOTS, 1_000), 2: SlotRate(2, 4)}
+    paused = rates_in(report("p0", {1: 10}), 10)
+    assert averaged(busy, paused, 0.9) == {1: SlotRate(1 + SLOTS, 109)}
+    assert averaged(busy, paused, 1.0) == {1: SlotRate(1, 10)}
+    assert rates_in(report("p0", {}), 500) == rates_in(None, 0) == {}
+    assert rates_in(None, 500).keys() == {UNKNOWN}
 
 
 @pytest.mark.parametrize(
@@ -113,7 +168,8 @@ def test_a_second_plan_is_empty():
         nodes = list("abcdefg"[: chance.randint(1, 7)])
         sizes = [(chance.choice(nodes), chance.randint(1, 40)) for _ in range(chance.randint(1, 6))]
         zones = {node: chance.choice("xy") for node in nodes}
-        logs = logs_of(*sizes, bytes_s=chance.choice((0, 1e6)))
+        rates = chance.choice(((0,), (50_000,), (0, 0, 0, 20_000, 50_000), (0,) * 30 + (10**6,)))
+        logs = loaded(logs_of(*sizes), {vcid: chance.choice(rates) for vcid in range(1, 241)})
         steps = plan(logs, nodes, zones)
         after = applied(logs, steps)
         assert counts(after, nodes) == [one.after for one in shares(logs, nodes, steps)]
@@ -128,5 +184,5 @@ def test_each_new_log_adds_the_cost_of_a_busy_one_within_the_limit():
 
 
 def test_only_a_busy_process_beside_an_idle_one_is_an_imbalance():
-    assert imbalance({"a": 8e6, "b": 0}).startswith("a receives 8.0 MB/s, while b")
+    assert imbalance({"a": 8e6, "b": 0}).startswith("a receives and serves 8.0 MB/s, while b")
     assert not any(map(imbalance, ({}, {"a": 8e6}, {"a": 8e6, "b": 3e6}, {"a": 1e5, "b": 0})))

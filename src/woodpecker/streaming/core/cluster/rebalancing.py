@@ -1,39 +1,62 @@
-"""Plans how to even out the partitions over the processes, by moving and splitting logs.
+"""Plans how to even out the load of the processes, by moving and splitting logs.
 
 A split is permanent and a busy log costs requests, so whole logs are moved first, and small
 differences are left alone. Each kind of step is tried within a zone first, because consumers are
-assigned the partitions of their own zone. The partitions of one log count as equally busy.
+assigned the partitions of their own zone. The load is what each slot receives and serves [C315].
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
 from woodpecker.streaming.core.cluster.bill import Bill
+from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.core.splits.slots import slot_of
 from woodpecker.streaming.requests.splits import ProcessShare, RebalanceStep
 
-# Under load, this part of a log's weight follows its traffic, and the rest its partitions.
+# Under load, this part of a weight follows the traffic, and the rest the number of partitions.
 TRAFFIC_PART = 0.9
-# A new log must take at least this part of what one process should carry.
+# A change must be worth at least this part of what one process should carry.
 LEAST_PART = 0.1
 BUSY_BYTES_S = 1_000_000
 IDLE_PART = 0.25
+MOST_HOT = 3  # partitions that are named
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogLoad:
-    """A log's leader, partitions and traffic. ``is_own`` marks a dedicated log."""
+    """A log's leader, partitions and traffic by slot. ``is_own`` marks a dedicated log."""
 
     node: str
     vcids: Sequence[int]
-    bytes_s: float = 0.0
+    rates: Mapping[int, SlotRate] = field(default_factory=dict)
     is_own: bool = False
+
+    def slots(self) -> dict[int, tuple[int, float]]:
+        """Return the number of partitions and the traffic of each slot, by its lowest vcid.
+
+        Traffic that an older leader did not report by slot is divided among all partitions.
+        """
+        known = {slot: rate.bytes_s for slot, rate in self.rates.items()}
+        each = known.get(UNKNOWN, 0.0) / max(1, len(self.vcids))
+        counts = Counter(map(slot_of, sorted(self.vcids)))
+        return {slot: (n, known.get(slot, 0.0) + n * each) for slot, n in counts.items()}
+
+    @property
+    def is_guessed(self) -> bool:
+        """Whether most of its traffic was not reported by slot."""
+        unknown = self.rates.get(UNKNOWN)
+        return unknown is not None and 2 * unknown.bytes_s > total_bytes_s(self.rates)
+
+
+def total_bytes_s(rates: Mapping[int, SlotRate]) -> float:
+    """Add up the traffic of a log's slots."""
+    return sum(rate.bytes_s for rate in rates.values())
 
 
 def weights(partitions: Mapping[str, int], bytes_s: Mapping[str, float]) -> dict[str, float]:
@@ -64,11 +87,59 @@ def plan(
     return [step for name, log in logs.items() for step in _steps(name, log, draft.parts[name])]
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class _Slot:
+    """A slot of one log. Its loads are scaled so that each node should carry 1.
+
+    Attributes:
+        rank: its place in the order of the log's vcids.
+        weight: what the plan evens out.
+        work: what alone justifies a new log: its traffic, or its partitions if all is idle.
+    """
+
+    rank: int
+    number: int
+    partitions: int
+    weight: float
+    work: float
+
+
+class _Part:
+    """The slots of one log that one node gets. They become one log."""
+
+    def __init__(self, slots: Iterable[_Slot]) -> None:
+        self.slots = sorted(slots)
+        self.partitions = sum(slot.partitions for slot in self.slots)
+        self.weight = sum(slot.weight for slot in self.slots)
+        self.work = sum(slot.work for slot in self.slots)
+
+    def portion(self, weight: float, least_work: float) -> _Part:
+        """Pick slots with about this weight and at least this work, but never all of them.
+
+        The heavy ones are picked first, so that the light ones can make up the difference. Similar
+        ones are picked in turn, which spreads every topic, because a topic's vcids are adjacent.
+        """
+        mean, share = self.weight / len(self.slots), weight / self.weight
+        picked, rest = list[_Slot](), list[_Slot]()
+        owed = 0.0
+        for slot in sorted(self.slots, key=lambda slot: -round(math.log2(slot.weight / mean))):
+            owed += share * slot.weight
+            is_picked = _rounded(owed - slot.weight / 2) > 0
+            (picked if is_picked else rest).append(slot)
+            owed -= is_picked * slot.weight
+        work = sum(slot.work for slot in picked)
+        for slot in sorted(rest, key=lambda slot: slot.work):
+            if slot.work and (not picked or _rounded(work - least_work) < 0):
+                picked.append(slot)
+                work += slot.work
+        return _Part(picked[: len(self.slots) - 1])
+
+
 class _Draft:
     """A plan that is being improved.
 
     Attributes:
-        parts: for each log, how many of its partitions each node gets. Each part becomes one log.
+        parts: for each log, the part that each node gets.
     """
 
     def __init__(
@@ -78,20 +149,15 @@ class _Draft:
         zones: Mapping[str, str],
         most_splits: int,
     ) -> None:
-        counts = {name: len(log.vcids) for name, log in logs.items()}
-        found = weights(counts, {name: log.bytes_s for name, log in logs.items()})
-        self.parts = {name: Counter({log.node: counts[name]}) for name, log in logs.items()}
-        # The loads are scaled so that each node should carry 1.
-        self._unit = {name: len(nodes) * found[name] / counts[name] for name in logs}
+        self.parts = {name: {logs[name].node: part} for name, part in _weighed(logs, len(nodes))}
         self._loads = dict.fromkeys(sorted(nodes), 0.0)
+        self._work = dict(self._loads)
         for name, log in logs.items():
-            self._loads[log.node] += self._unit[name] * counts[name]
+            self._loads[log.node] += self.parts[name][log.node].weight
+            self._work[log.node] += self.parts[name][log.node].work
         self._zones = zones
         self._splits_left = most_splits
-        self._most_parts = {
-            name: 1 if log.is_own else len(set(map(slot_of, log.vcids)))
-            for name, log in logs.items()
-        }
+        self._dedicated = {name for name, log in logs.items() if log.is_own}
 
     def improve(self) -> bool:
         """Make the cheapest kind of change that helps. Return False if none does."""
@@ -104,36 +170,48 @@ class _Draft:
         return has_split
 
     def _move_parts(self, *, in_zone: bool) -> bool:
+        def is_most_of_its_node(place: tuple[str, str]) -> bool:
+            name, node = place
+            return _rounded(2 * self.parts[name][node].weight - self._loads[node]) > 0
+
         has_moved = False
-        for name, source in self._heaviest_parts():
-            target, count = self._target(source, in_zone=in_zone), self.parts[name][source]
-            if target is not None and self._helps(name, source, target, count):
-                self._shift(name, source, target, count)
+        # A move pauses producers, so quiet logs leave a busy one and not the other way round.
+        for name, source in sorted(self._heaviest_parts(), key=is_most_of_its_node):
+            target, part = self._target(source, in_zone=in_zone), self.parts[name][source]
+            if target is not None and _helps(self._loads, source, target, part.weight, LEAST_PART):
+                self._shift(name, source, target, part)
                 has_moved = True
         return has_moved
 
     def _split_a_part(self, *, in_zone: bool) -> bool:
         for name, source in self._heaviest_parts():
-            parts, unit = self.parts[name], self._unit[name]
-            target = self._target(source, in_zone=in_zone) if parts[source] > 1 else None
-            if target is None:
-                continue
-            is_new = target not in parts
-            if is_new and (self._splits_left <= 0 or len(parts) >= self._most_parts[name]):
-                continue
-            wanted = min(self._loads[source] - 1, 1 - self._loads[target])
-            least = math.ceil(_rounded(LEAST_PART / unit)) if is_new else 1
-            count = max(least, min(round(_rounded(wanted / unit)), parts[source] - 1))
-            if count < parts[source] and self._helps(name, source, target, count):
-                self._shift(name, source, target, count)
+            may_split = len(self.parts[name][source].slots) > 1 and name not in self._dedicated
+            target = self._target(source, in_zone=in_zone) if may_split else None
+            if target is not None and (portion := self._portion(name, source, target)):
+                self._shift(name, source, target, portion)
                 return True
         return False
 
+    def _portion(self, name: str, source: str, target: str) -> _Part | None:
+        """Return the slots of a log that ``target`` should take from ``source``, if that helps."""
+        part, is_new = self.parts[name][source], target not in self.parts[name]
+        if is_new and self._splits_left <= 0:
+            return None
+        # Beside a slot that is too busy for any process, a small relief is not worth a log.
+        least = LEAST_PART * max(1, *(slot.work for slot in part.slots)) if is_new else 0.0
+        portion = part.portion(min(self._loads[source] - 1, 1 - self._loads[target]), least)
+        is_worth_a_log = _rounded(portion.work - least) >= 0 and _helps(
+            self._work, source, target, portion.work, least
+        )
+        if not portion.slots or (is_new and not is_worth_a_log):
+            return None
+        return portion if _helps(self._loads, source, target, portion.weight, LEAST_PART) else None
+
     def _heaviest_parts(self) -> list[tuple[str, str]]:
         found = [
-            (-_rounded(self._loads[node]), -_rounded(count * self._unit[name]), name, node)
+            (-_rounded(self._loads[node]), -_rounded(part.weight), name, node)
             for name, parts in self.parts.items()
-            for node, count in parts.items()
+            for node, part in parts.items()
         ]
         return [(name, node) for _, _, name, node in sorted(found)]
 
@@ -152,17 +230,39 @@ class _Draft:
             default=None,
         )
 
-    def _helps(self, name: str, source: str, target: str, count: int) -> bool:
-        """Return whether the target would still carry clearly less than the source does now."""
-        after = self._loads[target] + count * self._unit[name]
-        return _rounded(self._loads[source] - after) >= LEAST_PART
+    def _shift(self, name: str, source: str, target: str, moved: _Part) -> None:
+        parts = self.parts[name]
+        before = len(parts)
+        if kept := set(parts.pop(source).slots).difference(moved.slots):
+            parts[source] = _Part(kept)
+        parts[target] = _Part(parts[target].slots + moved.slots) if target in parts else moved
+        self._splits_left -= len(parts) - before
+        for loads, amount in ((self._loads, moved.weight), (self._work, moved.work)):
+            loads[source] -= amount
+            loads[target] += amount
 
-    def _shift(self, name: str, source: str, target: str, count: int) -> None:
-        before = self.parts[name]
-        self.parts[name] = before - Counter({source: count}) + Counter({target: count})
-        self._splits_left -= len(self.parts[name]) - len(before)
-        self._loads[source] -= count * self._unit[name]
-        self._loads[target] += count * self._unit[name]
+
+def _weighed(logs: Mapping[str, LogLoad], nodes: int) -> Iterable[tuple[str, _Part]]:
+    """Yield each log as one part. The weights of its slots add up as in ``weights``."""
+    slots = {name: log.slots() for name, log in logs.items()}
+    count = sum(len(log.vcids) for log in logs.values())
+    traffic = sum(bytes_s for found in slots.values() for _, bytes_s in found.values())
+
+    def weigh(rank: int, number: int, partitions: int, bytes_s: float) -> _Slot:
+        by_count = nodes * partitions / count
+        work = nodes * bytes_s / traffic if traffic >= SMALL.bytes_s else by_count
+        weight = (1 - TRAFFIC_PART) * by_count + TRAFFIC_PART * work
+        return _Slot(rank, number, partitions, weight, work)
+
+    for name, found in slots.items():
+        yield name, _Part(weigh(rank, slot, *found[slot]) for rank, slot in enumerate(found))
+
+
+def _helps(
+    loads: Mapping[str, float], source: str, target: str, moved: float, least: float
+) -> bool:
+    """Return whether the target would still carry clearly less than the source does now."""
+    return _rounded(loads[source] - loads[target] - moved - least) >= 0
 
 
 def _rounded(load: float) -> float:
@@ -170,24 +270,17 @@ def _rounded(load: float) -> float:
     return round(load, 9)
 
 
-def _steps(name: str, log: LogLoad, wanted: Mapping[str, int]) -> list[RebalanceStep]:
-    """Deal a log's slots out in turn. A topic's vcids are adjacent, so this spreads every topic."""
-    slots: dict[str, list[int]] = defaultdict(list)
-    dealt: Counter[str] = Counter()
-    for slot, size in Counter(map(slot_of, sorted(log.vcids))).items():
-        _, node = min(((dealt[node] + size / 2) / count, node) for node, count in wanted.items())
-        slots[node].append(slot)
-        dealt[node] += size
-    keeper = log.node if log.node in dealt else dealt.most_common(1)[0][0]
+def _steps(name: str, log: LogLoad, parts: Mapping[str, _Part]) -> list[RebalanceStep]:
+    keeper = log.node if log.node in parts else max(parts, key=lambda node: parts[node].partitions)
     return [
         RebalanceStep(
             pchannel=name,
             source=log.node,
             target=node,
-            partitions=dealt[node],
-            slots=() if node == keeper else tuple(sorted(slots[node])),
+            partitions=parts[node].partitions,
+            slots=() if node == keeper else tuple(sorted(one.number for one in parts[node].slots)),
         )
-        for node in sorted(dealt)
+        for node in sorted(parts)
         if node != log.node
     ]
 
@@ -195,15 +288,47 @@ def _steps(name: str, log: LogLoad, wanted: Mapping[str, int]) -> list[Rebalance
 def shares(
     logs: Mapping[str, LogLoad], nodes: Sequence[str], steps: Sequence[RebalanceStep]
 ) -> list[ProcessShare]:
-    """Count the partitions of each process before and after the steps."""
-    before = Counter(dict.fromkeys(nodes, 0))
-    for log in logs.values():
-        before[log.node] += len(log.vcids)
-    after = before.copy()
-    for step in steps:
-        after[step.source] -= step.partitions
-        after[step.target] += step.partitions
-    return [ProcessShare(node=one, before=before[one], after=after[one]) for one in sorted(before)]
+    """Return the partitions and the traffic of each process before and after the steps."""
+    keepers = {step.pchannel: step.target for step in steps if not step.slots}
+    takers = {(step.pchannel, slot): step.target for step in steps for slot in step.slots}
+    before, after = Counter[str](), Counter[str]()
+    before_bytes_s, after_bytes_s = defaultdict[str, float](float), defaultdict[str, float](float)
+    for name, log in logs.items():
+        for slot, (count, bytes_s) in log.slots().items():
+            node = takers.get((name, slot)) or keepers.get(name, log.node)
+            before[log.node] += count
+            before_bytes_s[log.node] += bytes_s
+            after[node] += count
+            after_bytes_s[node] += bytes_s
+    return [
+        ProcessShare(
+            node=node,
+            before=before[node],
+            after=after[node],
+            before_bytes_s=round(before_bytes_s[node]),
+            after_bytes_s=round(after_bytes_s[node]),
+        )
+        for node in sorted({*nodes, *(log.node for log in logs.values())})
+    ]
+
+
+def evens_traffic(processes: Sequence[ProcessShare]) -> bool:
+    """Return whether a plan spreads the traffic clearly better, and not only idle partitions."""
+    before = sum(one.before_bytes_s**2 for one in processes)
+    return sum(one.after_bytes_s**2 for one in processes) < (1 - LEAST_PART) * before
+
+
+def hot_slots(logs: Mapping[str, LogLoad], nodes: Sequence[str]) -> list[tuple[str, SlotRate]]:
+    """Return the busiest slots that each exceed what one process should carry, with their logs."""
+    traffic = sum(total_bytes_s(log.rates) for log in logs.values())
+    least = max(SMALL.bytes_s, (1 + LEAST_PART) * traffic / max(1, len(nodes)))
+    found = [
+        (name, rate)
+        for name, log in sorted(logs.items())
+        for slot, rate in log.rates.items()
+        if slot != UNKNOWN and rate.bytes_s > least
+    ]
+    return sorted(found, key=lambda one: -one[1].bytes_s)[:MOST_HOT]
 
 
 def added_per_month(bill: Bill | None, steps: Sequence[RebalanceStep]) -> float | None:
@@ -223,6 +348,6 @@ def imbalance(bytes_s: Mapping[str, float]) -> str:
     if most < BUSY_BYTES_S or least >= IDLE_PART * most:
         return ""
     return (
-        f"{busy} receives {most / 1e6:,.1f} MB/s, while {idle} receives {least / 1e6:,.1f} MB/s. "
-        "Rebalancing would spread the partitions."
+        f"{busy} receives and serves {most / 1e6:,.1f} MB/s, while {idle} has "
+        f"{least / 1e6:,.1f} MB/s. Rebalancing would spread the partitions."
     )

@@ -395,9 +395,8 @@ class Queue:
         for worker, given in handouts.items():
             # The callback of another worker on the same connection may have detached this one.
             if worker.ended is None:
-                self._leader.counts.delivered(
-                    self.vcid, sum([one.end - one.first for one in given])
-                )
+                for one in given:
+                    self._leader.counts.delivered(self.vcid, one.end - one.first, one.cost_bytes)
                 worker.on_messages(given)
 
     def _was_read(self, refusal: Refusal | None) -> None:

@@ -338,7 +338,7 @@ class ServedConsumer:
         self._reader.follows_start = False
         self._credit -= outgoing.cost_bytes
         self.sent += outgoing.count
-        self._serving.counts.delivered(self.vcid, outgoing.count)
+        self._serving.counts.delivered(self.vcid, outgoing.count, outgoing.cost_bytes)
         self._outbox.put(outgoing.frame(self.number), outgoing.cost_bytes)
 
     # --- reading the log ---

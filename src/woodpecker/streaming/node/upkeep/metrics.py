@@ -14,6 +14,7 @@ from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.observability.refusals import Seldom
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data
+from woodpecker.streaming.core.cluster.traffic import LogTraffic, report
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
 from woodpecker.streaming.core.write.rates import Mode, RateState
@@ -42,6 +43,7 @@ class Counts:
 
     Attributes:
         end_seqs: by vcid, the seq after the newest messages that this leader has written.
+        last_second: what the partitions received and served between the last two calls of ``tell``.
     """
 
     def __init__(self, observer: Observer, pchannel: str, runtime: Runtime) -> None:
@@ -52,6 +54,8 @@ class Counts:
         self._batches = self._bytes = self._repeats = self._delivered = 0
         self._messages = 0
         self._traffic = defaultdict[int, Traffic](Traffic)
+        self._moved_bytes = defaultdict[int, int](int)  # received and served, by vcid
+        self.last_second = LogTraffic(pchannel=pchannel)
         self.end_seqs: dict[int, int] = {}
         self._archived = 0  # the bytes written to the archive that the observer has been told of
         self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
@@ -71,19 +75,21 @@ class Counts:
         if messages or type(column.body) is Data:
             self._messages += messages
             self.end_seqs[column.vcid] = meta.end
-            traffic = self._traffic[column.vcid]
+            traffic, size_bytes = self._traffic[column.vcid], meta.size_bytes
             traffic.messages += messages
-            traffic.size_bytes += meta.size_bytes
+            traffic.size_bytes += size_bytes
+            self._moved_bytes[column.vcid] += size_bytes
 
     def repeat(self) -> None:
         """Count a duplicate batch."""
         self._repeats += 1
 
-    def delivered(self, vcid: int, messages: int) -> None:
+    def delivered(self, vcid: int, messages: int, size_bytes: int) -> None:
         """Count messages that were sent to a consumer."""
         if messages:
             self._delivered += messages
             self._traffic[vcid].delivered += messages
+            self._moved_bytes[vcid] += size_bytes
 
     def forget(self, vcid: int) -> None:
         """Drop what was counted for a channel that is deleted."""
@@ -125,6 +131,9 @@ class Counts:
         self.messages_s, self.delivered_s = self._messages, self._delivered
         self._batches = self._bytes = self._repeats = self._delivered = self._messages = 0
         self._others.clear()
+        if self._moved_bytes or self.last_second.vcids:
+            self.last_second = report(self._pchannel, self._moved_bytes)
+            self._moved_bytes.clear()
 
     def show(
         self, fold: Fold, ticks: Ticks, rate: RateState, *, now_us: int, unsaved_bytes: int,
