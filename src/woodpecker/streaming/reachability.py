@@ -110,11 +110,10 @@ class ReachabilityProbe:
             return Reached(is_there=True, leads=self._leads(), older=older)
         if request.address:
             try:
-                leader = (await self._records.load(COORDINATOR)).record
-                known = {*await self._on_record(), "" if leader is None else leader.address}
+                is_known = await self._is_on_record(request.address)
             except WoodpeckerError as error:
                 raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=str(error))) from error
-            if request.address not in known:
+            if not is_known:
                 text = f"{request.address} is not on record as the address of a member"
                 raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         is_there = not request.address or (await self.reach(request.address)).is_there
@@ -143,6 +142,13 @@ class ReachabilityProbe:
                 return (await endpoint.call(replace(self._probe, address=address))).is_there
         except (Refused, TimeoutError):
             return None
+
+    async def _is_on_record(self, address: str) -> bool:
+        # Every standby asks every member about a silent coordinator, so that must list no nodes.
+        leader = (await self._records.load(COORDINATOR)).record
+        return (
+            leader is not None and leader.address == address
+        ) or address in await self._on_record()
 
     async def _on_record(self) -> Sequence[str]:
         stored = (await self._records.all(NODES)).values()

@@ -29,6 +29,7 @@ from woodpecker.streaming.meters.board import OTHERS, choose
 from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.node import partition_ends
 from woodpecker.streaming.requests import Move
+from woodpecker.streaming.requests.groups import ListEnds
 from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
@@ -40,7 +41,7 @@ MESSAGES, SIZE = "topic_messages_total", "topic_size_bytes"
 
 class Cluster:
     def __init__(self, settings):
-        self.settings = replace(SETTINGS, pchannels=2, expected_nodes=2, **settings)
+        self.settings = replace(SETTINGS, **{"pchannels": 2, "expected_nodes": 2} | settings)
         self.runtime = VirtualRuntime()
         self.network = MemoryNetwork(self.runtime)
         self.tally = Tally("test", 0)
@@ -154,6 +155,25 @@ async def test_a_group_without_consumers_lags_in_the_partitions_of_all_members(m
         await cluster.client.delete_channel("t")
         assert await cluster.soon(GROUP_LAG, "group", "topic") == {}
         assert cluster.now(SIZE, "topic") == {"unread": 50}
+
+
+@on_virtual_time
+async def test_among_many_logs_only_those_that_have_changed_are_asked_for_their_ends():
+    def note(_, frame):
+        if isinstance(frame, ListEnds):
+            asked.append(frame.pchannel)
+
+    async with a_cluster(pchannels=6) as cluster:
+        channel = await cluster.fill("t", 1, 1, 1, 1, 1, 1)
+        await cluster.commit("g", "t", {0: 1})
+        assert await cluster.soon(GROUP_LAG, "group") == {"g": 5}
+        asked, cluster.network.on_frame = [], note
+        assert (await cluster.soon(GROUP_LAG, "group"), asked) == ({"g": 5}, [])
+        await cluster.fill("t", 2)
+        assert await cluster.soon(GROUP_LAG, "group") == {"g": 7}
+        assert len(set(asked)) == 1
+        await cluster.client.delete_channel(channel.name)
+        assert await cluster.soon(GROUP_LAG, "group") == {}
 
 
 @on_virtual_time

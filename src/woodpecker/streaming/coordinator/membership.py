@@ -14,11 +14,12 @@ from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.jobs import Jobs
-from woodpecker.streaming.core.access.quotas import Use, together
+from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster import fleet
 from woodpecker.streaming.core.cluster.assignment import HOLDING, NodeLife, OwnerObservation
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
 from woodpecker.streaming.core.cluster.fleet import HEARD_MS, Fleet, NodeHealth
+from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS, QuotaTotals
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.cluster.workers import following_member
@@ -64,7 +65,7 @@ class Membership:
         self._lost: set[str] = set()  # nodes whose loss has been logged
         self._links = Jobs(context.runtime, at_once=MOST_NODES)
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
-        self._use: dict[str, Sequence[Use]] = {}  # of quotas, by node
+        self._quotas = QuotaTotals()
         self._bills: dict[str, Bill | None] = {}
         self._pacings: dict[str, Pacing | None] = {}
         self._traffic: dict[str, dict[str, LogTraffic]] = {}  # by node and pchannel
@@ -118,7 +119,7 @@ class Membership:
             old = before.nodes.get(name)
             if old is None or old.record.incarnation != node.record.incarnation:
                 self._statuses.pop(name, None)
-                self._use.pop(name, None)
+                self._quotas.report(name, ())
                 self._bills.pop(name, None)
                 self._pacings.pop(name, None)
                 self._traffic.pop(name, None)
@@ -228,11 +229,9 @@ class Membership:
 
     def fit(self, level: int) -> Sequence[NodeLife]:
         """Nodes that may be given something new, by name."""
-        now_ms = self._runtime.monotonic_ms()
         return [
-            NodeLife(node=name, incarnation=node.record.incarnation, address=node.record.address)
-            for name, node in self.fleet.nodes.items()
-            if self.fleet.is_fit(name, now_ms, level)
+            NodeLife(node=name, incarnation=record.incarnation, address=record.address)
+            for name, record in self.fleet.fit(self._runtime.monotonic_ms(), level).items()
         ]
 
     def has_heard_all(self) -> bool:
@@ -314,7 +313,8 @@ class Membership:
         """One Status stream, to its end; whether anything was heard."""
         was_heard = False
         stream = self._dialer.endpoint(record.address).status()
-        news = nothing = WatchStatus(epoch=self._epoch, others=[])
+        sent = nothing = WatchStatus(epoch=self._epoch, others=[])
+        sent_ms = -math.inf
         try:
             async with asyncio.timeout(FIRST_WORD_S):
                 await stream.send(WatchStatus(epoch=self._epoch))
@@ -323,10 +323,11 @@ class Membership:
                 if (frame.node, frame.incarnation) != (record.node, record.incarnation):
                     return was_heard  # another process has its address
                 self._heard(frame)
-                was_heard, before, news = True, news, self._news_for(frame)
+                was_heard, news, now_ms = True, self._news_for(frame), self._runtime.monotonic_ms()
                 async with asyncio.timeout(HEARD_MS / 1000):
-                    if news != nothing or before.others or before.bill:
+                    if news != sent or (news != nothing and now_ms - sent_ms >= RESEND_MS):
                         await stream.send(news)
+                        sent, sent_ms = news, now_ms
                     frame = await stream.receive()
         except (Refused, TimeoutError) as error:
             _log.debug("node %s does not answer: %s", record.node, error)
@@ -350,11 +351,13 @@ class Membership:
             return 0
         return self._runtime.now_us() + self.fleet.usual_clock_off_us(self._runtime.monotonic_ms())
 
-    def _others(self, node: str) -> list[Use]:
+    def _others(self, node: str) -> Sequence[Use]:
         """What the nodes beside this one make of each quota."""
         now_ms, nodes = self._runtime.monotonic_ms(), self.fleet.nodes
-        heard = [name for name in self._use if name in nodes and nodes[name].is_heard(now_ms)]
-        return together(self._use[name] for name in heard if name != node)
+        for name in self._quotas.nodes:
+            if name not in nodes or not nodes[name].is_heard(now_ms):
+                self._quotas.report(name, ())
+        return self._quotas.others(node)
 
     def _heard(self, frame: NodeStatus) -> None:
         now_ms, off_us = self._runtime.monotonic_ms(), frame.clock_us - self._runtime.now_us()
@@ -363,7 +366,7 @@ class Membership:
         self.fleet = fleet.heard(
             self.fleet, frame.node, frame.incarnation, now_ms, clock_off_us=off_us
         )
-        self._use[frame.node] = frame.quotas
+        self._quotas.report(frame.node, frame.quotas)
         self._bills[frame.node] = frame.bill
         self._pacings[frame.node] = frame.pacing
         self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}

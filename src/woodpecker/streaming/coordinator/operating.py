@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 
 from woodpecker.streaming.codec.records import NODES, POLICY
@@ -14,7 +15,7 @@ from woodpecker.streaming.coordinator.rebalancing import Rebalancer
 from woodpecker.streaming.core.cluster.assignment import HOLDING
 from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.core.records import NodeRecord, Owner, PchannelRecord, Policy
+from woodpecker.streaming.core.records import NodeRecord, PchannelRecord, Policy
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.requests import (
@@ -129,7 +130,14 @@ class Operations:
     def _node_infos(self) -> dict[str, NodeInfo]:
         """Describe all nodes. Stopping a member stops its workers, so it waits for them too."""
         nodes = sorted(self._membership.fleet.nodes.items())
-        found = {name: self._node_info(name, node) for name, node in nodes}
+        owned: dict[tuple[str, str], list[str]] = defaultdict(list)
+        for record in self._assigner.records().values():
+            if record.owner is not None:
+                owned[record.owner.node, record.owner.incarnation].append(record.name)
+        found = {
+            name: self._node_info(name, node, owned[name, node.record.incarnation])
+            for name, node in nodes
+        }
         for name, worker in found.items():
             member = found.get(member_of(name), worker)
             if member is not worker and member.is_alive and not worker.safe_to_terminate:
@@ -139,15 +147,10 @@ class Operations:
                 )
         return found
 
-    def _node_info(self, name: str, node: Node) -> NodeInfo:
+    def _node_info(self, name: str, node: Node, owned: Sequence[str]) -> NodeInfo:
         """``safe_to_terminate``: no record names it, and it says itself that it holds nothing."""
         record, now_ms = node.record, self._runtime.monotonic_ms()
         standing = self._membership.standing(name, record.incarnation)
-        owned = [
-            pchannel.name
-            for pchannel in self._assigner.records().values()
-            if pchannel.owner is not None and self._is_of(pchannel.owner, record)
-        ]
         held = self._held(name)
         is_free = not owned and not held
         waits_for = ""
@@ -181,10 +184,6 @@ class Operations:
     def _why_held(self, pchannel: str) -> str:
         whom = self._assigner.waits_for(pchannel)
         return f"{pchannel} (waits for {whom})" if whom else pchannel
-
-    @staticmethod
-    def _is_of(owner: Owner, record: NodeRecord) -> bool:
-        return (owner.node, owner.incarnation) == (record.node, record.incarnation)
 
     def _pchannel_info(self, record: PchannelRecord) -> PchannelInfo:
         status: PchannelStatus | None = None

@@ -17,7 +17,7 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Rules
 from woodpecker.streaming.core.features import ACLS_AND_PASSWORDS
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
 FOLLOW_MS = 2_000.0  # a change counts everywhere within this, and the time of a read
 KNOWN_MS = 3_000.0  # by then a change counts everywhere, unless a member cannot read the store
@@ -38,6 +38,8 @@ class AccessRecords:
         self._runtime = runtime
         self._following: asyncio.Task[None] | None = None
         self._on_rules: Callable[[Rules], None] | None = None
+        # With a thousand users, decoding and comparing the rules at each poll would pause the member.
+        self._seen: Seen[Rules] | None = None
         # Without it, a slow poll could bring back the rules from before this member's own change.
         self._applying = asyncio.Lock()
 
@@ -65,6 +67,7 @@ class AccessRecords:
 
         async with self._applying:
             stored = await self._records.change(ACCESS, decided, before_write=check_level)
+            self._seen = Seen(record=stored.record, version=stored.version)
             if self._on_rules is not None:
                 self._on_rules(stored.record)
         return stored.record
@@ -132,7 +135,8 @@ class AccessRecords:
 
         Makes the cluster's first secret, so that its processes know one another. Raises: as ``change``.
         """
-        rules = await self.load()
+        self._seen = await self._records.load(ACCESS)
+        rules = self._seen.record or Rules()
         if not rules.secrets:
             secret = self._new_secret()
             rules = await self.change(
@@ -153,7 +157,8 @@ class AccessRecords:
             await self._runtime.sleep_ms(FOLLOW_MS)
             try:
                 async with self._applying:
-                    on_rules(await self.load())
+                    self._seen = await self._records.load(ACCESS, self._seen)
+                    on_rules(self._seen.record or Rules())
                 trouble = ""
             except WoodpeckerError as error:
                 if str(error) != trouble:

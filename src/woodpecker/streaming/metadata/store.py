@@ -58,14 +58,16 @@ class StreamRecords:
         self.unreadable: set[str] = set()  # the paths of the records that were left out
         self.earlier: dict[str, bytes | None] | None = None
 
-    async def load(self, key: Key[R]) -> Seen[R]:
-        """Linearizable read.
+    async def load(self, key: Key[R], known: Seen[R] | None = None) -> Seen[R]:
+        """Linearizable read. ``known`` is returned if it is still current, which saves decoding.
 
         Raises: Unavailable; Corrupt or InvalidRequest (newer format): the record cannot be read.
         """
         found = await self.store.get(key.path)
         if found is None:
             return Seen(record=None, version=None)
+        if known is not None and known.version == found.version:
+            return known
         record = records.decode(found.value, key.type, where=self._where(key.path))
         return Seen(record=record, version=found.version)
 

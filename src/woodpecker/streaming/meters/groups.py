@@ -2,6 +2,7 @@
 
 A group's offsets lie in one log and its partitions in any. The node that has the offsets asks all
 leaders where their partitions end, so exactly one node reports a group, with or without consumers.
+In a large cluster it first asks the coordinator which logs have changed [C317].
 """
 
 from __future__ import annotations
@@ -12,16 +13,21 @@ from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.waves import in_waves
-from woodpecker.streaming.client.connection.calls import ask_owner
+from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.board import NAME_MAX_CHARS, Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.requests import DescribeCluster
 from woodpecker.streaming.requests.groups import ListEnds, PartitionEnds
 
 LOGS_AT_ONCE = 16
 ANSWER_MS = 2_000
+FEW_LOGS = 3  # asking so few is no dearer than asking the coordinator
+# A leader can learn a start more exactly without writing anything.
+ASK_AGAIN_MS = 300_000.0
 
 _Partition = tuple[str, int, int]  # its topic, start and end
+_Revision = tuple[int, int]  # of a log: its term, and the revision within it
 
 
 class GroupMeter:
@@ -41,6 +47,8 @@ class GroupMeter:
         self._turns = Turns(env.runtime)
         self._is_following = False
         self._pages: dict[str, Sequence[PartitionEnds]] = {}  # by pchannel
+        # The revision that the pages of a log include, and when they were asked for.
+        self._asked: dict[str, tuple[_Revision, float]] = {}
 
     async def measure(self, leaders: Sequence[PchannelLeader]) -> None:
         """Take new readings."""
@@ -53,16 +61,38 @@ class GroupMeter:
             self._is_following = True
             self._env.routing.start()
         pchannels = list(self._env.routing.map.entries) if homes else []
-        answered = await in_waves(self._ask, pchannels, LOGS_AT_ONCE)
+        revisions = await self._revisions() if len(pchannels) > FEW_LOGS else {}
+        answered = await in_waves(
+            lambda name: self._ask(name, revisions.get(name)), pchannels, LOGS_AT_ONCE
+        )
         self.missing_logs = sum(not one for one in answered)
         self._pages = {name: self._pages.get(name, ()) for name in pchannels}
+        self._asked = {name: one for name, one in self._asked.items() if name in self._pages}
         partitions, kept = await self._partitions()
         await self.lags.publish({one: await self._lags_in(one, partitions, kept) for one in homes})
 
-    async def _ask(self, pchannel: str) -> bool:
+    async def _revisions(self) -> Mapping[str, _Revision]:
+        """Return the revision of each log, as far as the coordinator and its leader tell it."""
+        try:
+            state = await ask_coordinator(self._env, DescribeCluster(), "measure lag")
+        except WoodpeckerError:
+            return {}
+        return {
+            one.pchannel: (status.term, status.revision)
+            for one in state.pchannels
+            if (status := one.status) is not None and status.revision and status.state == "serving"
+        }
+
+    async def _ask(self, pchannel: str, revision: _Revision | None) -> bool:
         """Refresh what is known of a log, and return whether its leader answered."""
         if self._env.routing.owner(pchannel) is None:
             return False
+        now_ms, (known, asked_ms) = (
+            self._env.runtime.monotonic_ms(),
+            self._asked.get(pchannel, (None, 0.0)),
+        )
+        if revision is not None and revision == known and now_ms - asked_ms < ASK_AGAIN_MS:
+            return True
         pages: list[PartitionEnds] = []
         try:
             while not pages or pages[-1].more:
@@ -72,6 +102,8 @@ class GroupMeter:
             # The leader is unreachable, or too old to know the request.
             return False
         self._pages[pchannel] = pages
+        if revision is not None:
+            self._asked[pchannel] = revision, now_ms
         return True
 
     async def _partitions(self) -> tuple[Mapping[int, _Partition], Mapping[str, int]]:

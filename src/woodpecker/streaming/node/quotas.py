@@ -19,12 +19,12 @@ from woodpecker.streaming.core.access.quotas import (
     Named,
     Use,
     consumers_problem,
-    fitting,
     kept_problem,
     rate_problem,
     share,
 )
 from woodpecker.streaming.core.archive.expiry import stored_bytes
+from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import Pressure
@@ -32,8 +32,10 @@ from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import find_topic
 
 TELL_MS = 1_000.0
-STALE_MS = 15_000.0  # after this long without a coordinator, a node counts only its own usage
+# After 15 s without a coordinator, a node counts only its own usage.
+STALE_MS = 15_000.0 + RESEND_MS
 CHANNELS_A_TURN = 1_000
+RECOUNT_MS = 30_000.0  # for the stored bytes of an idle log
 LOOKUPS_AT_ONCE = 64
 FETCHER_MS = 30_000.0  # a Kafka client counts as a consumer for this long after its last fetch
 _NOT_LOOKED_UP = Refusal(
@@ -61,6 +63,8 @@ class Quotas:
         self._wrote: Counter[str] = Counter()  # bytes written since the last report
         self._waiting: set[str] = set()  # quotas that delayed a writer since the last report
         self._kept: dict[str, Counter[str]] = {}  # stored bytes by pchannel, then by quota
+        # By pchannel, the rules and the bounds of the log at the last count, and its time.
+        self._counted: dict[str, tuple[tuple[Rules | None, int, int], float]] = {}
         self._full_ms: dict[str, float] = {}  # when each storage quota became full
         self._consumers: Counter[tuple[int, str]] = Counter()  # by vcid and name
         self._fetchers: dict[Hashable, dict[str, float]] = {}  # last fetch by client and topic
@@ -150,8 +154,6 @@ class Quotas:
             if quota.bytes_kept and pchannel in self._kept:
                 self._kept[pchannel][names] += size_bytes
             self._charge_rate(names, quota, size_bytes, now_ms)
-        for names in [names for names in self._buckets if names not in rules.quotas]:
-            del self._buckets[names]
 
     def admit_ephemeral(self, fold: Fold, vcid: int, size_bytes: int) -> Refusal | None:
         """Charge an ephemeral batch to the rates of its channel, or return why it must wait."""
@@ -183,7 +185,14 @@ class Quotas:
         self, pchannel: str, fold: Fold, earliest: int, clock_us: int
     ) -> None:
         """Recount the bytes that the channels of a pchannel retain. Call this every second."""
-        rules = self._authorizer.rules
+        rules, now_ms = self._authorizer.rules, self._runtime.monotonic_ms()
+        basis = rules, fold.next_seq, earliest
+        before, counted_ms = self._counted.pop(pchannel, (None, 0.0))
+        # In an idle log, bytes can only expire, which matters only under a quota that is full.
+        is_idle = basis == before and now_ms - counted_ms < RECOUNT_MS
+        if is_idle and not any(self._kept[pchannel][names] for names in self._full_ms):
+            self._counted[pchannel] = basis, counted_ms
+            return
         found: Counter[str] = Counter()
         if rules is not None and any(quota.bytes_kept for quota in rules.quotas.values()):
             for number, vcid in enumerate(fold.kept.keys() | fold.archives.keys(), 1):
@@ -196,10 +205,13 @@ class Quotas:
                 if number % CHANNELS_A_TURN == 0:
                     await self._runtime.sleep_ms(0)
         self._kept[pchannel] = found
+        if not self._looking:
+            self._counted[pchannel] = basis, now_ms
 
     def forget(self, pchannel: str) -> None:
         """Stop counting the stored bytes of a pchannel that this node no longer serves."""
         self._kept.pop(pchannel, None)
+        self._counted.pop(pchannel, None)
 
     # --- consumers ---
 
@@ -275,18 +287,30 @@ class Quotas:
         if now_ms - self._told_ms < TELL_MS:
             return self._use
         rules, seconds = self._authorizer.rules or Rules(), (now_ms - self._told_ms) / 1000
-        for names, quota in rules.quotas.items():
-            # Called for its side effect: it records when the quota became full.
-            self._kept_problem(names, quota, now_ms)
-        consumers = self._open_consumers(rules) if rules.quotas else Counter()
-        found = [
-            self._use_of(names, seconds, fitting(rules, names, consumers)) for names in rules.quotas
-        ]
+        self._tend(rules, now_ms)
+        consumers: Counter[str] = Counter()
+        for channel, count in self._open_consumers(rules).items() if rules.quotas else ():
+            consumers.update({names: count for names, _ in quotas_of(rules, *channel)})
+        used = set(self._waiting).union(self._wrote, consumers, *self._kept.values())
+        used &= rules.quotas.keys()
+        found = [self._use_of(names, seconds, consumers[names]) for names in sorted(used)]
         self._use = [use for use in found if use != Use(names=use.names)]
         self._told_ms = now_ms
         self._wrote.clear()
         self._waiting.clear()
         return self._use
+
+    def _tend(self, rules: Rules, now_ms: float) -> None:
+        """Drop the buckets of removed quotas, and note which storage quotas are full by now."""
+        quotas = rules.quotas
+        self._buckets = {names: one for names, one in self._buckets.items() if names in quotas}
+        full_elsewhere = [
+            names
+            for names, use in self._others.items()
+            if names in quotas and 0 < quotas[names].bytes_kept <= use.kept_bytes
+        ]
+        for names in set(full_elsewhere).union(self._full_ms, *self._kept.values()) & quotas.keys():
+            self._kept_problem(names, quotas[names], now_ms)
 
     def _use_of(self, names: str, seconds: float, consumers: int) -> Use:
         waits, wrote = names in self._waiting, self._wrote[names]

@@ -41,12 +41,14 @@ class MemoryNetwork:
             stream keep their order.
         dead_after_ms: a stream that is blocked in one direction for this long is aborted on both
             sides.
+        on_frame: unless it is None, it is told of every frame, request and reply that is sent.
     """
 
     def __init__(self, runtime: Runtime) -> None:
         self.runtime = runtime
         self.delay_ms = (0.0, 0.0)
         self.dead_after_ms = DEAD_AFTER_MS
+        self.on_frame: Callable[[Way, object], None] | None = None
         self._held: set[Way] = set()
         self._servers: dict[str, MemoryServer] = {}
         self._lines: list[_Line] = []
@@ -356,6 +358,8 @@ class _Way(Pipe[Frame]):
         super().refuse()
 
     def _append(self, frame: Frame) -> None:
+        if self._network.on_frame is not None:
+            self._network.on_frame(self._way, frame)
         self._draw()
         self._dues.append(self._last_due)
         super()._append(frame)

@@ -164,10 +164,10 @@ def test_who_may_be_given_something() -> None:
     records["n2"] = replace(records["n2"], features_max=0, features_min=0)
     watch.answering.discard("n3")
     watch.pass_s(5)
-    fit = [name for name in records if watch.fleet.is_fit(name, watch.now_ms, 1)]
+    fit = [name for name in records if name in watch.fleet.fit(watch.now_ms, 1)]
     assert fit == ["n4"]
     watch.fleet = fleet.heard(watch.fleet, "n4", "a", watch.now_ms, clock_off_us=-400_000_000)
-    assert not watch.fleet.is_fit("n4", watch.now_ms, 1)
+    assert "n4" not in watch.fleet.fit(watch.now_ms, 1)
 
 
 def believes_all_silence(fleet_: Fleet) -> Fleet:
@@ -190,16 +190,16 @@ def test_a_coordinator_whose_own_clock_is_wrong_still_gives_nodes_work() -> None
         watch = Watch(count)
         for name in watch.records:
             watch.fleet = fleet.heard(watch.fleet, name, "a", watch.now_ms, clock_off_us=hours_us)
-        assert all(watch.fleet.is_fit(name, watch.now_ms, 1) for name in watch.records)
+        assert all(name in watch.fleet.fit(watch.now_ms, 1) for name in watch.records)
         watch.fleet = fleet.heard(watch.fleet, "n0", "a", watch.now_ms, clock_off_us=0)
-        assert watch.fleet.is_fit("n1", watch.now_ms, 1) == (count > 2)  # most say so
+        assert ("n1" in watch.fleet.fit(watch.now_ms, 1)) == (count > 2)  # most say so
 
 
 def test_a_coordinator_on_the_node_whose_clock_is_wrong_has_no_second_vote() -> None:
     watch = Watch(3)
     for name, off_us in (("n0", 0), ("n1", 3 * 3_600_000_000), ("n2", 3 * 3_600_000_000)):
         watch.fleet = fleet.heard(watch.fleet, name, "a", watch.now_ms, clock_off_us=off_us)
-    fit = [name for name in watch.records if watch.fleet.is_fit(name, watch.now_ms, 1)]
+    fit = [name for name in watch.records if name in watch.fleet.fit(watch.now_ms, 1)]
     assert fit == ["n1", "n2"], "n0 opens nothing that the others have served"
 
 

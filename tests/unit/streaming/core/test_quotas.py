@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from woodpecker.streaming.core.access.grants import Quota, Rules
+from woodpecker.streaming.core.access.grants import FEW_QUOTAS, Quota, Rules, quotas_of
 from woodpecker.streaming.core.access.quotas import (
     NOTHING,
     QUOTA,
@@ -20,6 +20,14 @@ from woodpecker.streaming.core.access.quotas import (
 from woodpecker.streaming.core.refusals import ErrorCode
 
 RULES = Rules(quotas={"a.*": Quota(consumers=2), "b.*": Quota(channels=1)})
+
+
+@pytest.mark.parametrize("others", [0, FEW_QUOTAS])
+def test_a_channel_has_the_same_quotas_among_few_and_among_many(others: int) -> None:
+    patterns = ["*", "d*", "db", "db:1", "db:1*", "db:10", "dbx*", *map(str, range(others))]
+    rules = Rules(quotas=dict.fromkeys(patterns, Quota(channels=1)))
+    assert list(dict(quotas_of(rules, "db:1", "db"))) == ["*", "d*", "db", "db:1", "db:1*"]
+    assert list(dict(quotas_of(rules, "db:1"))) == ["*", "d*", "db:1", "db:1*"]
 
 
 def test_a_second_is_lent_and_then_worked_off() -> None:

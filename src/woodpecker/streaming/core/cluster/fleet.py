@@ -108,18 +108,18 @@ class Fleet:
         is_asked = seen.unreached_ms is not None and seen.unreached_ms >= ask_from_ms
         return NodeHealth.GONE if is_asked else NodeHealth.UNSURE
 
-    def is_fit(self, node: str, now_ms: float, level: int) -> bool:
-        """Return whether the node may be given new pchannels at the feature level ``level``."""
-        seen = self.nodes.get(node)
-        if seen is None or not seen.is_heard(now_ms):
-            return False
-        record = seen.record
-        return (
-            record.is_up
+    def fit(self, now_ms: float, level: int) -> dict[str, NodeRecord]:
+        """Return the nodes that may be given new pchannels at the feature level ``level``."""
+        usual_us = self.usual_clock_off_us(now_ms)
+        return {
+            name: record
+            for name, seen in self.nodes.items()
+            if seen.is_heard(now_ms)
+            and (record := seen.record).is_up
             and not (record.draining or record.frozen)
             and record.features_min <= level <= record.features_max
-            and abs(seen.clock_off_us - self.usual_clock_off_us(now_ms)) <= CLOCK_LIMIT_US
-        )
+            and abs(seen.clock_off_us - usual_us) <= CLOCK_LIMIT_US
+        }
 
     def usual_clock_off_us(self, now_ms: float) -> int:
         """Return the median clock offset of the nodes, because our own clock may be the wrong one.
