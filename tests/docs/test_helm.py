@@ -12,6 +12,8 @@ from tests.docs.manifests import MANIFESTS, generated, helm
 from tests.docs.test_deploy import address_of, check_serves_kafka
 from tests.processes import clean_env
 
+from woodpecker.config import SETTINGS
+from woodpecker.streaming.auth import issuer
 from woodpecker.testing.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.integration
@@ -76,6 +78,8 @@ def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
 @pytest.mark.parametrize(
     ("values", "said"),
     [
+        ("oauth.userClaim=azp", "oauth.userClaim needs both"),
+        ("oauth.issuer=https://127.0.0.1:1,oauth.audiences={a}", "only over TLS"),
         ("tls.http=true", "tls.http needs a certificate"),
         ("console.enabled=true", "unencrypted"),
         ("console.enabled=true,tls.existingSecret=certificate", "unencrypted"),
@@ -90,6 +94,29 @@ def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
 def test_an_unsafe_or_ineffective_combination_is_refused(values, said):
     with pytest.raises(ValueError, match=f"(?i){said}"):
         rendered(values)
+
+
+def test_the_values_for_oauth_become_the_members_settings(tmp_path):
+    _, _, pod = rendered(
+        "tls.existingSecret=certificate,oauth.issuer=login,oauth.audiences={a,b},"
+        "oauth.userClaim=azp,oauth.jwksUrl=https://127.0.0.1:1/keys,oauth.caConfigMap=authority"
+    )
+    (container,) = pod["containers"]
+    (volume,) = (one for one in pod["volumes"] if one.get("configMap") == {"name": "authority"})
+    (mount,) = (one for one in container["volumeMounts"] if one["name"] == volume["name"])
+    ca = shutil.copy(make_certificates(tmp_path / "made").ca_file, tmp_path / "ca.crt")
+    env = {
+        one["name"]: one.get("value", "").replace(mount["mountPath"], str(tmp_path))
+        for one in container["env"]
+    }
+    found = issuer.configured(lambda name: env.get(SETTINGS[f"streaming.{name}"].variable))
+    assert found == issuer.IssuerSettings(
+        name="login",
+        audiences=("a", "b"),
+        user_claim="azp",
+        jwks_url="https://127.0.0.1:1/keys",
+        ca=str(ca),
+    )
 
 
 def test_a_certificate_alone_leaves_the_http_port_as_it_was():

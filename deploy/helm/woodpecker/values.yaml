@@ -39,6 +39,18 @@ console:
   # States that a proxy terminates TLS, and that the network between it and the pods is trusted.
   behindTlsProxy: false
 
+oauth:
+  # Naming an issuer lets clients log in with its tokens. It needs tls.existingSecret.
+  issuer: ""
+  # A token must name one of these.
+  audiences: []
+  # The claim that names the user, if that is not sub.
+  userClaim: ""
+  # Where the issuer's keys are, if its discovery document should not be used.
+  jwksUrl: ""
+  # A ConfigMap whose ca.crt is the issuer's CA, if that is a private one.
+  caConfigMap: ""
+
 serviceMonitor:
   # Adds a ServiceMonitor for the Prometheus Operator.
   enabled: false

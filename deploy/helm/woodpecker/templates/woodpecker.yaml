@@ -2,6 +2,15 @@
 {{- if and .Values.tls.http (not .Values.tls.existingSecret) }}
 {{- fail "tls.http needs a certificate: set tls.existingSecret" }}
 {{- end }}
+{{- $oauth := .Values.oauth | default dict }}
+{{- range $name, $value := $oauth }}
+{{- if and $value (not (and $oauth.issuer $oauth.audiences)) }}
+{{- fail (printf "oauth.%s needs both oauth.issuer and oauth.audiences" $name) }}
+{{- end }}
+{{- end }}
+{{- if and $oauth.issuer (not .Values.tls.existingSecret) }}
+{{- fail "oauth.issuer needs tls.existingSecret, because members accept tokens only over TLS" }}
+{{- end }}
 {{- range .Values.extraArgs }}
 {{- if hasPrefix "--http-tls" . }}
 {{- fail "extraArgs cannot have --http-tls, because the probes must follow it: use tls.http" }}
@@ -155,6 +164,14 @@ spec:
             - {name: WOODPECKER_TLS_CERT, value: /etc/woodpecker/tls/tls.crt}
             - {name: WOODPECKER_TLS_KEY, value: /etc/woodpecker/tls/tls.key}
             {{- end }}
+            {{- range $name, $value := dict "ISSUER" $oauth.issuer "AUDIENCE" (join "," $oauth.audiences) "USER_CLAIM" $oauth.userClaim "JWKS_URL" $oauth.jwksUrl }}
+            {{- if $value }}
+            - {name: WOODPECKER_STREAMING_OAUTH_{{ $name }}, value: {{ quote $value }}}
+            {{- end }}
+            {{- end }}
+            {{- if $oauth.caConfigMap }}
+            - {name: WOODPECKER_STREAMING_OAUTH_CA, value: /etc/woodpecker/oauth/ca.crt}
+            {{- end }}
           envFrom:
             - secretRef: {name: {{ .Values.existingSecret | quote }}}
           ports:
@@ -188,7 +205,14 @@ spec:
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/woodpecker/tls, readOnly: true}
             {{- end }}
+            {{- if $oauth.caConfigMap }}
+            - {name: oauth, mountPath: /etc/woodpecker/oauth, readOnly: true}
+            {{- end }}
       volumes:
+        {{- with $oauth.caConfigMap }}
+        - name: oauth
+          configMap: {name: {{ quote . }}}
+        {{- end }}
         {{- with .Values.tls.existingSecret }}
         - name: tls
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
