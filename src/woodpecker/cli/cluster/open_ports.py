@@ -44,8 +44,8 @@ async def open_ports(
 async def _open_at(access: Access, addresses: Sequence[str]) -> str:
     """Where other machines reach a member that lets in whoever comes; "": nowhere."""
     from woodpecker.cli.common.stream_session import work_with_admin
+    from woodpecker.host.sockets import is_loopback
     from woodpecker.rpc.credentials import parse_address
-    from woodpecker.server.console.origin_check import is_loopback
     from woodpecker.streaming.requests import ListChannels
 
     remote = [one for one in addresses if not is_loopback(parse_address(one, "address")[0])]

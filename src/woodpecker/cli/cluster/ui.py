@@ -45,8 +45,8 @@ def ui(
     The pages for channels and members need a service that runs on this store.
     """
     from woodpecker.errors import InvalidRequest
+    from woodpecker.host.sockets import is_loopback
     from woodpecker.rpc.credentials import parse_address
-    from woodpecker.server.console.origin_check import is_loopback
 
     session: Session = ctx.obj
     address = parse_address(http, "--http")

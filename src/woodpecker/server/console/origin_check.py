@@ -79,8 +79,3 @@ def is_address(name: str) -> bool:
     except ValueError:
         return False
     return True
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a listener on ``host`` is reachable from this machine only."""
-    return host == "localhost" or (is_address(host) and ip_address(host).is_loopback)

@@ -13,12 +13,12 @@ from prometheus_client.registry import Collector
 
 from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.rpc.credentials import ANY_HOST, Access, parse_address
 from woodpecker.rpc.tls import lasting_context, server_context
-from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.process import Process
 from woodpecker.server.roles.handover import hand_over
 from woodpecker.server.roles.streaming import StreamingRole

@@ -23,6 +23,7 @@ from woodpecker.core.membership import Load, NodeState
 from woodpecker.core.node_disk import Progress
 from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.host.home import expanded
+from woodpecker.host.sockets import is_loopback
 from woodpecker.logstore.disk_files import DirectoryDisk
 from woodpecker.logstore.maintenance import NodeMaintenance
 from woodpecker.logstore.metrics import StatusCollector
@@ -37,7 +38,6 @@ from woodpecker.rpc.tcp import bind
 from woodpecker.rpc.tcp_server import TcpServer
 from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.process import Process, ProcessBase, has_http_tls
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import ANNOUNCED

@@ -16,6 +16,7 @@ from woodpecker.core.costs import is_billed
 from woodpecker.core.joining import Manner
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.host.memory import WINDOWS, available_bytes
+from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.brokers import withdraw
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.rpc.credentials import Access, parse_address
@@ -27,7 +28,6 @@ from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server import process
 from woodpecker.server.console.backend import View
 from woodpecker.server.console.login import UsersOnly
-from woodpecker.server.console.origin_check import is_loopback
 from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
 from woodpecker.server.memory import pchannels_to_fit, streaming_within
