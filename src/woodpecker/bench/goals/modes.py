@@ -20,8 +20,8 @@ from woodpecker.host.children import WOODPECKER
 from woodpecker.streaming.core.channels.modes import MODE
 
 MODES = ("object", "quorum")
-# In multiples of the plan's slice. The measured part is repeated for each pair.
-MEASURED, WARM_UP = 6, 5
+# In multiples of the plan's slice. Starting three clusters takes most of this part's time.
+MEASURED, WARM_UP = 12, 2
 MOST_RATIO = 1.3
 
 Latencies = Mapping[str, Sequence[float]]
@@ -54,13 +54,14 @@ async def _run(
     base: str, plan: Plan, cluster_mode: str, topics: Mapping[str, dict[str, str]]
 ) -> Latencies:
     """Probe topics with these settings at the same time, each from a process of its own."""
-    seconds = (WARM_UP + MEASURED * plan.pairs) * plan.seconds
+    seconds = (WARM_UP + MEASURED) * plan.seconds
     loop, context = asyncio.get_running_loop(), multiprocessing.get_context("spawn")
     async with distant_cluster(base) as (store, members):
-        argv = [*WOODPECKER, "--store", store, "cluster", "mode", cluster_mode, "--yes"]
-        async with running(argv) as command:
-            if await command.wait():
-                raise Unavailable("the cluster did not change its mode, for the reason above")
+        if cluster_mode == "quorum":
+            argv = [*WOODPECKER, "--store", store, "cluster", "mode", cluster_mode, "--yes"]
+            async with running(argv) as command:
+                if await command.wait():
+                    raise Unavailable("the cluster did not change its mode, for the reason above")
         address = members[0].kafka
         names = [await asyncio.to_thread(make_topic, address, one) for one in topics.values()]
         with ProcessPoolExecutor(len(names), context, end_with_parent) as pool:
