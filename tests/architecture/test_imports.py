@@ -156,6 +156,7 @@ def test_only_the_simulators_command_imports_the_test_kit() -> None:
         "woodpecker.testing",
         "woodpecker.cli.dev.sim",
         "woodpecker.bench.servers",
+        "woodpecker.bench.company",
         "woodpecker.bench.distant.model",
         "woodpecker.bench.freeing",
         "woodpecker.bench.goals.fixture",

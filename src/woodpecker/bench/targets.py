@@ -54,6 +54,8 @@ PARTS = (
     "topics",
     "many_topics",
     "partitions",
+    "company",
+    "groups",
     "mirror",
 )
 # Names for ``--only`` that stand for several parts.
