@@ -89,14 +89,17 @@ class UsersWithTls(Feature):
 
 
 class Quota(Feature):
-    """Each wave of the day has more bytes than a second allows, so its producer is slowed down."""
+    """Each wave of the day has more bytes than a second allows, so its producer is slowed down.
 
-    RATE = 10_000
+    Its readers take turns too, because a wave is more than they may read at once.
+    """
+
+    RATE, READ_RATE = 10_000, 100_000
 
     def provision(self, day):
         # Each partition counts as a channel, so the topic and its neighbour just fit.
         limits = f"--rate={self.RATE}B/s", f"--channels={day.topic.partitions + 1}"
-        day.shell.run("quota", "set", "shop.*", *limits)
+        day.shell.run("quota", "set", "shop.*", f"--read-rate={self.READ_RATE}B/s", *limits)
 
     def before_adding_a_partition(self, day):
         with refused(Reason.QUOTA):
@@ -108,6 +111,12 @@ class Quota(Feature):
             day.client.create("shop.third", Topic())
         # A member that has just taken the log over knows nothing of what was written before.
         assert any(self._is_slowed_down(day) for _ in range(3))
+        began = time.monotonic()
+        for _ in range(2):
+            day.assert_topic_is_whole(day.client, NEIGHBOUR)
+        # Whatever the batches are, the first reading must be paid for before the second begins.
+        size = sum(len(payload) for _, payload in day.sent[NEIGHBOUR])
+        assert time.monotonic() - began > size / self.READ_RATE - 0.15
 
     def _is_slowed_down(self, day):
         """A second's worth is free and one batch may be of any size, but the next one has to wait."""

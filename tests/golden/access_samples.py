@@ -1,10 +1,10 @@
-"""Access rules with ACLs and a password, which feature level 5 adds."""
+"""Access rules with ACLs and a password, which feature level 5 adds, and with level 6's quota."""
 
 from __future__ import annotations
 
 from woodpecker.core.scram import StoredKey
 from woodpecker.streaming.core.access.acls import Acl, Operation, Resource
-from woodpecker.streaming.core.access.grants import Password, Rules, User
+from woodpecker.streaming.core.access.grants import Password, Quota, Rules, User
 
 _KEY = StoredKey(stored=b"s" * 32, server=b"v" * 32)
 _PASSWORD = Password(mechanism="SCRAM-SHA-256", salt=b"salt", iterations=8192, key=_KEY)
@@ -16,3 +16,4 @@ ACCESS_RULES = Rules(
         Acl(Resource.TRANSACTIONAL_ID, "*", False, "*", Operation.ALL, True, "192.0.2.1"),
     ),
 )
+READ_QUOTA_RULES = Rules(quotas={"pay.*": Quota(bytes_s=1_000, read_bytes_s=5_000)})

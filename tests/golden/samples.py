@@ -22,7 +22,7 @@ from tests.golden import (
     subscription_samples,
     txn_samples,
 )
-from tests.golden.access_samples import ACCESS_RULES
+from tests.golden.access_samples import ACCESS_RULES, READ_QUOTA_RULES
 from tests.golden.catalog_samples import (
     CATALOG_HEAD,
     CATALOG_PAGE,
@@ -538,6 +538,11 @@ JSON = [
         file="stream-access.v2.json",
         make=lambda: stream_records.encode(ACCESS_RULES, nonce="5" * 32),
         value=ACCESS_RULES,
+    ),
+    Golden(
+        file="stream-access-read-quota.v3.json",
+        make=lambda: stream_records.encode(READ_QUOTA_RULES, nonce="5" * 32),
+        value=READ_QUOTA_RULES,
     ),
     Golden(
         file="stream-catalog-head.v1.json",

@@ -53,6 +53,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "snapshots.v1.json": records.decode_snapshots,
     "proof.v1.json": records.decode_tokens,
     "stream-access.v2.json": partial(stream_records.decode, type_=Rules, where="golden"),
+    "stream-access-read-quota.v3.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-catalog-head.v1.json": partial(
         stream_records.decode, type_=CatalogHead, where="golden"
     ),

@@ -123,7 +123,7 @@ def _ticks(rate: int, seconds: float, wait: Callable[[float], object]) -> Iterat
         yield due if due < free else now()
 
 
-class _Producer:
+class Producer:
     """A librdkafka producer that keeps the latencies of its delivery reports."""
 
     def __init__(self, address: str, options: Mapping[str, object]) -> None:
@@ -151,7 +151,7 @@ class _Producer:
 
 
 def _keep_busy(address: str, plain: str, compacted: str, seconds: float, megabytes_s: int) -> int:
-    producer = _Producer(address, {"delivery.report.only.error": True})
+    producer = Producer(address, {"delivery.report.only.error": True})
     payload, numbers = os.urandom(SIZE_BYTES), count()
     for _ in _ticks(BURST_RATE, seconds, producer.wait):
         for number in islice(numbers, megabytes_s * 1_000_000 // SIZE_BYTES // BURST_RATE):
@@ -167,7 +167,7 @@ def _keep_busy(address: str, plain: str, compacted: str, seconds: float, megabyt
 
 def probe_topic(address: str, topic: str, seconds: float) -> list[float]:
     """Send ``PROBE_RATE`` messages a second, and return the latency of each."""
-    producer, payload = _Producer(address, {"linger.ms": 0}), os.urandom(SIZE_BYTES)
+    producer, payload = Producer(address, {"linger.ms": 0}), os.urandom(SIZE_BYTES)
     for _ in _ticks(PROBE_RATE, seconds, producer.wait):
         producer.client.produce(topic, payload)
     return producer.finish()

@@ -31,6 +31,7 @@ PARTS = (
     "keyed",
     "neighbour",
     "neighbour_quorum",
+    "read_quota",
     "distant",
     "full_link",
     "distant_kafka",

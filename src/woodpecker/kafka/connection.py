@@ -151,6 +151,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_lost = True
         self.session.idle_partitions.close()
+        self.session.read_turns.reader.leave()
         self.session.share_session.close(is_clean=False)
         self.session.on_close()
         self._requests = deque(one for one in self._requests if _is_unacknowledged(one[0]))

@@ -21,6 +21,7 @@ from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
+from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.groups.members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups.records import Committed, Generation, Group
 from woodpecker.streaming.core.groups.share import ShareGroup, ShareRecord
@@ -368,6 +369,12 @@ class Partition(Protocol):
         ``produce`` never refuses a batch because of a rate quota. Producers that are not idempotent
         would send it again out of order, or not at all, so the caller waits instead.
         """
+
+    def read_rates(self) -> Rates:
+        """Return the quotas on reading that apply now. ``fetch`` leaves them to its caller."""
+
+    def peek(self) -> Fetched:
+        """Return the partition's offsets without batches. The start is -1 if it needs a read."""
 
     async def fetch(
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,

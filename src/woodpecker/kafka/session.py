@@ -12,6 +12,7 @@ from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import IdlePartitions
 from woodpecker.kafka.ports import Connection
+from woodpecker.kafka.read_turns import ReadTurns
 from woodpecker.kafka.share_session import ShareSession
 from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 
@@ -44,6 +45,7 @@ class KafkaConnectionState:
         pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
         idle_partitions: The Fetch responses for partitions that have not changed.
+        read_turns: The connection's turns under the quotas on reading.
         share_session: The partitions and locks of a client that belongs to a share group.
         early: The first batch that was refused because its partition was not served here yet. It
             maps (topic, partition, producer id) to the batch's epoch and sequence, and the time
@@ -72,5 +74,9 @@ class KafkaConnectionState:
     pace: CatchUpPace = field(default_factory=CatchUpPace)
     fetch_session: FetchSession = field(default_factory=FetchSession)
     idle_partitions: IdlePartitions = field(default_factory=IdlePartitions)
+    read_turns: ReadTurns = field(init=False)
     share_session: ShareSession = field(default_factory=ShareSession)
     early: dict[tuple[str, int, int], tuple[int, int, float]] = field(default_factory=dict)
+
+    def __post_init__(self) -> None:
+        self.read_turns = ReadTurns(self.idle_partitions.changed.set)

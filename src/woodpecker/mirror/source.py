@@ -16,6 +16,7 @@ from woodpecker.kafka.wire import groups_api, records_api, topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
 from woodpecker.mirror.core.settings import CopiedSettings, copied_settings
+from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.core.groups.records import Committed
 
@@ -24,6 +25,8 @@ T = TypeVar("T")
 FETCH_WAIT_MS = 200
 # Waiting for this much keeps a trickle of messages from causing a write for each of them.
 FETCH_MIN_BYTES = 64 << 10
+# A Fetch that a quota leaves empty is repeated for this long, with pauses of at most the second time.
+THROTTLED_MS, THROTTLE_PAUSE_MS = 120_000, 10_000
 DENIED = (
     Error.TOPIC_AUTHORIZATION_FAILED,
     Error.GROUP_AUTHORIZATION_FAILED,
@@ -81,10 +84,13 @@ class Source:
         user: The name under which the mirror logs in, if it is known.
     """
 
-    def __init__(self, servers: str, router: Router, user: str = "") -> None:
+    def __init__(
+        self, servers: str, router: Router, user: str = "", runtime: Runtime | None = None
+    ) -> None:
         self.servers = servers
         self.router = router
         self.user = user
+        self._runtime = runtime or SystemRuntime()
 
     # --- topics ---
 
@@ -176,6 +182,9 @@ class Source:
     ) -> dict[SourcePartition, records_api.FetchPartitionResponse]:
         """Fetch with ``read_committed``. The first partitions may fill the whole response.
 
+        A response that is empty because of a quota says nothing about the partitions, so this
+        waits for the broker's throttle time and asks again.
+
         Args:
             wait_ms: How long the broker may wait for messages, on top of the request's timeout.
                 Kafka 3.6 and 3.7 also give up a read from tiered storage after this time.
@@ -202,7 +211,12 @@ class Source:
             isolation_level=READ_COMMITTED,
             topics=topics,
         )
-        answer = await self.router.ask(_leader_of(offsets), request, may_wait=True)
+        until_ms = self._runtime.monotonic_ms() + THROTTLED_MS
+        while True:
+            answer = await self.router.ask(_leader_of(offsets), request, may_wait=True)
+            if not _is_throttled(answer) or self._runtime.monotonic_ms() >= until_ms:
+                break
+            await self._runtime.sleep_ms(min(answer.throttle_time_ms, THROTTLE_PAUSE_MS))
         require(answer.error_code, "fetch")
         asked = {(one.topic, one.number): one for one in offsets}
         return {
@@ -296,6 +310,15 @@ def grouped(
 
 def _by_topic(partitions: Iterable[SourcePartition]) -> Iterable[tuple[str, list[SourcePartition]]]:
     return grouped(partitions, lambda one: one.topic).items()
+
+
+def _is_throttled(answer: records_api.FetchResponse) -> bool:
+    partitions = (one for topic in answer.responses for one in topic.partitions)
+    return (
+        answer.throttle_time_ms > 0
+        and not answer.error_code
+        and not any(one.error_code or any(one.records) for one in partitions)
+    )
 
 
 def _leader_of(partitions: Iterable[SourcePartition]) -> int:

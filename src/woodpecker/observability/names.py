@@ -126,6 +126,18 @@ class Counter(Name):
         "Kafka transactions: committed, aborted, timed_out, or fenced by a producer or an operator",
     )
     STREAM_DELIVERED = "stream_delivered", "messages", (), "messages sent to consumers"
+    STREAM_QUOTA_READ = (
+        "stream_quota_read_bytes",
+        "bytes",
+        ("quota",),
+        "messages that were read under a quota on reading",
+    )
+    STREAM_QUOTA_READ_WAIT = (
+        "stream_quota_read_wait_ms",
+        "ms",
+        ("quota",),
+        "time during which readers waited for a quota on reading",
+    )
     STREAM_EVICTED_BYTES = (
         "stream_evicted_bytes",
         "bytes",

@@ -22,6 +22,14 @@ def test_the_limits_that_are_removed_are_named(cli):
     assert cli.json("quota", "list") == []
 
 
+def test_a_rate_for_reading_is_set_listed_and_removed(cli):
+    done = cli("quota", "set", "q", "--read-rate", "2KiB/s")
+    assert (done.stdout, done.stderr) == ("the quota of q is 2.0 KiB/s read\n", "")
+    assert cli.json("quota", "list")[0]["read_bytes_s"] == 2048
+    assert "removed: 2.0 KiB/s read\n" in cli("quota", "set", "q", "--rate", "1KiB/s").stderr
+    assert cli.json("quota", "list")[0]["read_bytes_s"] is None
+
+
 def test_removing_a_quota_needs_no_warning(cli):
     cli.ok("quota", "set", "q", "--consumers", "2")
     cli.ok("quota", "remove", "q")

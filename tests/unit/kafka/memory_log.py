@@ -67,6 +67,9 @@ class MemoryPartition:
             bell()
         return done
 
+    def read_rates(self):
+        return ()
+
     def throttle_ms(self):
         return 0
 

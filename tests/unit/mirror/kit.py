@@ -64,7 +64,8 @@ class Pair:
             return Connection(self.brokers[address[0]].connect(), self)
 
         router = Router([(name, 9092) for name in self.brokers], connect)
-        return Link(Source("source:9092", router), self.mirrors, self.target.runtime)
+        runtime = self.target.runtime
+        return Link(Source("source:9092", router, runtime=runtime), self.mirrors, runtime)
 
     async def copy(self, selection=ALL, **options):
         async with asyncio.timeout(120):

@@ -66,7 +66,7 @@ async def open_link(
     addresses = [parse_address(one, "the source") for one in servers.split(",")]
     async with Router(addresses, lambda stack, one: config.connect(stack, one, runtime)) as router:
         user = "" if config.login is None else config.login.user
-        yield Link(Source(servers, router, user), mirrors, runtime, keeps_modes)
+        yield Link(Source(servers, router, user, runtime), mirrors, runtime, keeps_modes)
 
 
 @asynccontextmanager

@@ -44,6 +44,12 @@ def set_quota(
             metavar="SIZE/s", help="The bytes that may be written per second, such as 5MB/s."
         ),
     ] = None,
+    read_rate: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SIZE/s", help="The bytes that may be read per second, such as 20MB/s."
+        ),
+    ] = None,
     kept: Annotated[
         str | None, typer.Option(metavar="SIZE", help="The bytes that may be stored, such as 10GB.")
     ] = None,
@@ -65,8 +71,9 @@ def set_quota(
         bytes_kept=_limit(kept, "--kept"),
         channels=channels or 0,
         consumers=consumers or 0,
+        read_bytes_s=_limit(read_rate, "--read-rate"),
     )
-    hint = "to set one, give --rate, --kept, --channels or --consumers"
+    hint = "to set one, give --read-rate, --rate, --kept, --channels or --consumers"
     before = _change(ctx, names, quota, f"the quota of {names} is {_text(quota)}", hint)
     removed = replace(before, **{name: 0 for name, limit in asdict(quota).items() if limit})
     if removed != Quota():
@@ -105,10 +112,11 @@ def list_quotas(ctx: typer.Context) -> None:
             bytes_text(quota.bytes_kept) if quota.bytes_kept else "",
             quota.channels or "",
             quota.consumers or "",
+            f"{bytes_text(quota.read_bytes_s)}/s" if quota.read_bytes_s else "",
         )
         for names, quota in quotas.items()
     ]
-    print_table(("names", "rate", "kept", "channels", "consumers"), rows)
+    print_table(("names", "rate", "kept", "channels", "consumers", "read rate"), rows)
 
 
 def _facts(names: str, quota: Quota) -> dict[str, object]:
@@ -118,12 +126,14 @@ def _facts(names: str, quota: Quota) -> dict[str, object]:
         "bytes_kept": quota.bytes_kept or None,
         "channels": quota.channels or None,
         "consumers": quota.consumers or None,
+        "read_bytes_s": quota.read_bytes_s or None,
     }
 
 
 def _text(quota: Quota) -> str:
     found = [
         f"{bytes_text(quota.bytes_s)}/s" if quota.bytes_s else "",
+        f"{bytes_text(quota.read_bytes_s)}/s read" if quota.read_bytes_s else "",
         f"{bytes_text(quota.bytes_kept)} kept" if quota.bytes_kept else "",
         f"{quota.channels} channels" if quota.channels else "",
         f"{quota.consumers} consumers" if quota.consumers else "",

@@ -1,6 +1,9 @@
 """Handles Fetch, which responds once there is enough data or the client's wait is over.
 
 Only partitions that have changed are read. ``idle_partitions.py`` has the responses for the others.
+
+[C313] A partition that waits for a quota on reading is treated as if it had nothing new. The Fetch
+ends on time, with the records of its other partitions, so a client need not obey the throttle time.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import Watched
-from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal
+from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -31,11 +34,16 @@ from woodpecker.kafka.wire.records_api import (
     FetchTopicResponse,
 )
 from woodpecker.kafka.wire.tables import encode
+from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.access.permissions import Action
 
 ANSWER_MAX_BYTES = 50 << 20
 WAIT_MAX_MS = 60_000
 FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
+# Each lagging partition costs a Fetch about as much time as so many bytes of records. A client with
+# very many therefore gets larger and rarer responses, of up to this part of a second's quota.
+LAGGING_PARTITION_BYTES, LARGEST_TURN_S = 16 << 10, 0.25
+THROTTLE_MAX_MS = 1_000
 _PATCHED = 16
 _UNKNOWN = Fetched(batches=(), start=-1, end=-1)  # for partitions after the response is full
 
@@ -44,11 +52,15 @@ class _Read(Struct):
     """Holds the encoded response for a partition that is not idle.
 
     While the Fetch waits, it stays valid for as long as ``watched`` is current.
+
+    Attributes:
+        rates: The quotas that were charged for ``size_bytes``.
     """
 
     parts: Sequence[Part]
     size_bytes: int = 0
     watched: Watched | None = None
+    rates: Rates = ()
 
 
 class _Topic:
@@ -89,6 +101,15 @@ class _Topic:
         return Encoded(len(positions), parts)
 
 
+class _Limited(Struct):
+    """A partition that has records for the client, and is read when its quotas allow it."""
+
+    topic: _Topic
+    position: int
+    asked: FetchPartition
+    partition: Partition
+
+
 async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse:
     """Return whole batches from the requested partitions, in the order of the request or session."""
     session = context.session.fetch_session
@@ -97,14 +118,17 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     except KafkaRefusal as refusal:
         return FetchResponse(error_code=refusal.reason, responses=())
     topics = [_Topic(name, rows) for name, rows in asked]
-    await _FetchPoll(context, request).run(topics)
+    poll = _FetchPoll(context, request)
+    await poll.run(topics)
     responses = []
     for topic in topics:
         encoded = topic.incremental_response(session) if session.id else topic.full_response()
         if encoded.count:
             partitions = cast("Sequence[FetchPartitionResponse]", encoded)
             responses.append(FetchTopicResponse(topic=topic.name, partitions=partitions))
-    return FetchResponse(session_id=session.id, responses=responses)
+    return FetchResponse(
+        throttle_time_ms=poll.throttle_ms(topics), session_id=session.id, responses=responses
+    )
 
 
 def count_consumer(context: RequestContext, topic: str) -> None:
@@ -133,6 +157,9 @@ class _FetchPoll:
         self._deadline = now + within_session(context, min(request.max_wait_ms, WAIT_MAX_MS))
         self._size = 0  # bytes found in all partitions
         self._is_due = False  # set by an error, a backlog, or the end of the wait
+        self._turns = context.session.read_turns
+        self._limited: dict[tuple[_Topic, int], _Limited] = {}  # those that are not read yet
+        self._delaying: dict[_Topic, Rates] = {}  # the quotas that have made each topic wait
 
     async def run(self, topics: Sequence[_Topic]) -> None:
         """Read what has changed, and do so again after each change during the wait."""
@@ -143,6 +170,8 @@ class _FetchPoll:
             cache.revalidate(self._version, self._isolation_level)
             for topic in topics:
                 await self._update(topic)
+            if self._limited:
+                await self._read_limited()
             left_ms = self._deadline - self._context.runtime.monotonic_ms()
             if self._is_due or self._size >= self._min_bytes or left_ms <= 0:
                 return
@@ -151,6 +180,17 @@ class _FetchPoll:
                 await cache.changed.wait()
             finally:
                 timer.cancel()
+
+    def throttle_ms(self, topics: Sequence[_Topic]) -> int:
+        """Return the throttle time for the response, which is above 0 if a quota has delayed it.
+
+        Java's client sends this broker no request for that long. So it ends before the next turn, and
+        is only nominal if the client also reads other topics.
+        """
+        if len(self._delaying) < len(topics) or not topics:
+            return int(bool(self._delaying))
+        wait_ms = min(max(rate.wait_ms for rate in rates) for rates in self._delaying.values())
+        return max(1, min(wait_ms // 2, THROTTLE_MAX_MS))
 
     def _time_out(self) -> None:
         self._is_due = True
@@ -162,7 +202,8 @@ class _FetchPoll:
             check(self._context, Action.READ, topic.name)
             count_consumer(self._context, topic.name)
         except KafkaRefusal as refusal:
-            self._size -= sum(read.size_bytes for read in earlier.values())
+            for position in earlier:
+                self._discard(topic, position, earlier[position])
             topic.idle = [None] * len(topic.rows)
             for position, asked in enumerate(topic.rows):
                 topic.reads[position] = self._refused(topic.name, asked, refusal)
@@ -174,7 +215,7 @@ class _FetchPoll:
                 topic.reads[position] = read
                 continue
             if read is not None:
-                self._size -= read.size_bytes
+                self._discard(topic, position, read)
             asked = topic.rows[position]
             watched = self._cache.watched(topic.name, asked.partition)
             # The client has moved past the batches that it got, and nothing has come since.
@@ -186,18 +227,86 @@ class _FetchPoll:
             except KafkaRefusal as refusal:
                 topic.reads[position] = self._refused(topic.name, asked, refusal)
 
+    def _discard(self, topic: _Topic, position: int, read: _Read) -> None:
+        self._size -= read.size_bytes
+        self._turns.reader.charge(read.rates, -read.size_bytes)
+        self._limited.pop((topic, position), None)
+
+    @property
+    def _is_full(self) -> bool:
+        return self._size >= max(self._max_bytes, 1)
+
     async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
-        """Read one partition as far as the response has room. Raises: KafkaRefusal."""
+        """Read one partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
         context, index = self._context, asked.partition
-        room = self._max_bytes - self._size
-        if room <= 0 and self._size:
+        if self._is_full:
             topic.reads[position] = _Read(self._encoded(index, _UNKNOWN))
             return
         partition = await context.partitions.open(topic.name, index)
         _check_epoch(asked, partition.leader_epoch)
         watched = self._cache.watch(topic.name, index, partition)
+        if partition.read_rates() and asked.fetch_offset < partition.end:
+            known = partition.peek()
+            if asked.fetch_offset < self._visible_end(known):
+                topic.reads[position] = _Read(self._encoded(index, known), 0, watched)
+                self._limited[topic, position] = _Limited(topic, position, asked, partition)
+                return
+        await self._fetch(topic, position, asked, partition, watched, asked.partition_max_bytes)
+
+    async def _read_limited(self) -> None:
+        """Read the partitions whose quotas have room, beginning with the one that waited longest."""
+        turns, waiting, served = self._turns, dict[Rates, None](), list[int]()
+        lagging_bytes = LAGGING_PARTITION_BYTES * (len(self._limited) - 1)
+        extra_bytes: dict[Rates, int] = {}  # what may still be read, even if the turn has ended
+        for one in sorted(self._limited.values(), key=lambda one: turns.rank(one.partition.vcid)):
+            if self._is_full:
+                break
+            rates = one.partition.read_rates()
+            room = 0 if rates in waiting else turns.reader.room(rates)
+            if room and rates:
+                largest_bytes = int(LARGEST_TURN_S * min(rate.bytes_s for rate in rates))
+                extra_bytes.setdefault(rates, min(lagging_bytes, largest_bytes))
+            if (room := max(room, extra_bytes.get(rates, 0))) > 0:
+                served.append(one.partition.vcid)
+                size_bytes = await self._read_in_turn(one, rates, room)
+                extra_bytes[rates] = extra_bytes.get(rates, 0) - size_bytes
+            else:
+                waiting[rates] = None
+                self._delaying[one.topic] = rates
+        turns.served(served)
+        if self._size and waiting:
+            self._is_due = True
+            # The client could not use a turn before its next request.
+            for rates in waiting.keys() & extra_bytes.keys():
+                turns.reader.leave(rates)
+
+    async def _read_in_turn(self, one: _Limited, rates: Rates, room: int) -> int:
+        """Read a limited partition, charge its quotas, and return the size of its records."""
+        topic, position, reader = one.topic, one.position, self._turns.reader
+        del self._limited[topic, position]
+        watched = self._cache.watch(topic.name, one.asked.partition, one.partition)
+        most, before = max(1, min(one.asked.partition_max_bytes, room)), self._size
+        # Other readers must not get the same room while this one waits for the store.
+        reader.charge(rates, most)
+        try:
+            await self._fetch(topic, position, one.asked, one.partition, watched, most)
+        except KafkaRefusal as refusal:
+            topic.reads[position] = self._refused(topic.name, one.asked, refusal)
+        finally:
+            reader.charge(rates, self._size - before - most)
+        if position in topic.reads:
+            topic.reads[position].rates = rates
+        return self._size - before
+
+    async def _fetch(
+        self, topic: _Topic, position: int, asked: FetchPartition, partition: Partition,
+        watched: Watched, most_bytes: int,
+    ) -> None:  # fmt: skip
+        """Read one partition as far as the response has room. Raises: KafkaRefusal."""
+        context, index = self._context, asked.partition
+        room = self._max_bytes - self._size
         left_ms = max(self._deadline - context.runtime.monotonic_ms(), FETCH_WAIT_MS)
-        most = min(asked.partition_max_bytes, room)
+        most = min(most_bytes, room)
         offset, pace = asked.fetch_offset, context.session.pace
         found = await partition.fetch(
             offset, most, int(left_ms), pace, committed=self._is_committed
@@ -205,6 +314,7 @@ class _FetchPoll:
         watched.at_end = structs.replace(found, batches=())
         end = self._visible_end(found)
         if offset >= end:
+            topic.reads.pop(position, None)
             self._remember(topic, position, watched)
             return
         size = sum([len(batch.data) for batch in found.batches])

@@ -26,6 +26,7 @@ from woodpecker.kafka.ports import (
 )
 from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, active_settings
@@ -110,6 +111,19 @@ class LedPartition:
         # A batch is charged to its quotas only when it is written.
         self._appender.write_gathered()
         return self._leader.context.quotas.throttle_ms(self._leader.sequencer.fold, self.vcid)
+
+    def read_rates(self) -> Rates:
+        """Return the quotas on reading that apply now."""
+        rates = self._leader.read_rates(self.vcid)
+        # A deleted partition must get its error at once.
+        return rates if rates and self.vcid in self._leader.sequencer.fold.vchannels else ()
+
+    def peek(self) -> Fetched:
+        """Return the partition's offsets without batches. The start is -1 if it needs a read."""
+        known = self._leader.starts.settled(self.vcid)
+        start = -1 if known is None else known.offset
+        first_open = self._first_open(max(start, 0))
+        return Fetched(batches=(), start=start, end=self._view.end, first_open=first_open)
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
         """Call ``on_more`` when the partition has changed or the leader's term has ended."""

@@ -89,9 +89,7 @@ class QueueWorker:
             return None
         last = self._handouts[-1]
         if whole_batches and last.chunk.record_batch is not None and last.deliveries == 1:
-            # The whole batch is sent in any case.
-            self._worker.set_credit(last.chunk.end - last.end)
-            self._worker.set_credit(0)
+            self._queue.lock_rest(self._worker, last)
         # A lock may have expired while the fetch was waiting, and the message may have come again.
         handouts = [one for one in self._handouts if self._worker.holds([(one.first, one.end)])]
         handouts.sort(key=lambda one: (one.first, -one.deliveries))

@@ -36,6 +36,8 @@ SMALL_BYTES = 256 << 10
 # A request stops waiting for a slow or unreachable partition after this long.
 WAIT_S = 8.0
 NEWEST_S = 4.0
+# Under a quota even a small partition can take long. It is then searched batch by batch.
+LOOK_AHEAD_S = 1.0
 # The first read for the newest messages covers this many times what evenly written partitions need.
 WINDOW_FACTOR = 4
 
@@ -128,7 +130,10 @@ async def _search(
                 await search.read([channel.partition(number) for number in group], backend)
     except TimeoutError:
         if search.resume_at == began:
-            text = f"partition {search.number} did not respond within {WAIT_S:.0f} s: try again"
+            text = (
+                f"partition {search.number} did not respond within {WAIT_S:.0f} s: try again, "
+                "and check whether a quota limits reading it"
+            )
             raise Unavailable(text) from None
     is_end = search.number == numbers.stop
     return answers.Messages(
@@ -278,12 +283,15 @@ async def _look_ahead(
     if point.stored_bytes > SMALL_BYTES:
         return point, None
     found, size_bytes = [], 0
+    until_ms = backend.runtime.monotonic_ms() + 1000 * LOOK_AHEAD_S
     async with aclosing(_batches(backend.runtime, part, start, point)) as batches:
         async for batch in batches:
+            # A first batch that is late only shows that the store is slow.
+            is_late = bool(found) and backend.runtime.monotonic_ms() > until_ms
             found.append(batch)
             # The stored size may be that of compressed batches.
             size_bytes += sum(message.size_bytes for message in batch)
-            if size_bytes > SMALL_BYTES:
+            if size_bytes > SMALL_BYTES or is_late:
                 return point, None
     return point, found
 

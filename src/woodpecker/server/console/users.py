@@ -1,6 +1,8 @@
-"""Users and ACLs, as ``woodpecker user list`` and ``woodpecker acl list`` show them."""
+"""Users, ACLs and quotas, as the commands ``user list``, ``acl list`` and ``quota list`` show them."""
 
 from __future__ import annotations
+
+from dataclasses import asdict
 
 from msgspec import structs
 
@@ -34,15 +36,27 @@ class Acl(Answer):
     host: str
 
 
+class Quota(Answer):
+    """The limits that all matching channels share. 0 means no limit."""
+
+    names: str
+    bytes_s: int
+    read_bytes_s: int
+    bytes_kept: int
+    channels: int
+    consumers: int
+
+
 class Users(Answer):
-    """All users and ACLs."""
+    """All users, ACLs and quotas."""
 
     users: list[User]
     acls: list[Acl]
+    quotas: list[Quota]
 
 
 async def list_users(backend: Backend, _: Asked) -> Users:
-    """List the users with their grants, and the ACLs"""
+    """List the users with their grants, the ACLs and the quotas"""
     rules = await backend.shared("users", SHARED_MS, access_of(await backend.store()).load)
     users = [
         User(
@@ -54,4 +68,8 @@ async def list_users(backend: Backend, _: Asked) -> Users:
         )
         for user in rules.users.values()
     ]
-    return Users(users=users, acls=[Acl(**structs.asdict(acl)) for acl in rules.acls])
+    return Users(
+        users=users,
+        acls=[Acl(**structs.asdict(acl)) for acl in rules.acls],
+        quotas=[Quota(names=names, **asdict(quota)) for names, quota in rules.quotas.items()],
+    )

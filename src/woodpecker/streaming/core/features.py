@@ -11,7 +11,7 @@
        splitting a log; ACLs and passwords; the default retention; indexed segments; a bound on
        the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
 6      protected channels; reverting the promotion of a mirror;
-       copied offsets of groups that have moved; a mode for each channel
+       copied offsets of groups that have moved; a mode for each channel; quotas on reading
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -46,6 +46,7 @@ SPLITS = 5
 PROTECTION = 6
 REVERTS = 6
 MODES_BY_CHANNEL = 6
+READ_QUOTAS = 6
 # Older members would take a copier's commit for a sign that its group has not moved [C270].
 COPIES_BY_PARTITION = 6
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.

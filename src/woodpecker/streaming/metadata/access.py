@@ -15,7 +15,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS, NODES
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Rules
-from woodpecker.streaming.core.features import ACLS_AND_PASSWORDS
+from woodpecker.streaming.core.features import ACLS_AND_PASSWORDS, READ_QUOTAS, needs_level
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
@@ -51,19 +51,20 @@ class AccessRecords:
         """Store the rules that ``decide`` returns. On a member they take effect at once.
 
         Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
-            higher feature level [C187].
+            higher feature level [C187] [C314].
         """
-        needs_level = False
+        after = Rules()
 
         def decided(before: Rules | None) -> Rules:
-            nonlocal needs_level
+            nonlocal after
             after = decide(before or Rules())
-            needs_level = after.has_acls_or_passwords
             return after
 
         async def check_level(_version: str | None) -> None:
-            if needs_level and await find_level(self._records) < ACLS_AND_PASSWORDS:
+            if after.has_acls_or_passwords and await find_level(self._records) < ACLS_AND_PASSWORDS:
                 raise InvalidRequest(NEEDS_UPGRADE)
+            if after.has_read_quotas and await find_level(self._records) < READ_QUOTAS:
+                raise InvalidRequest(needs_level("a quota on reading (--read-rate)", READ_QUOTAS))
 
         async with self._applying:
             stored = await self._records.change(ACCESS, decided, before_write=check_level)

@@ -18,6 +18,7 @@ from woodpecker.observability.names import Counter
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.backup.restoring import cut_off_producers
 from woodpecker.streaming.core.batch_meta import (
@@ -422,6 +423,10 @@ class PchannelLeader:
     def pressure_on(self, vcid: int) -> Pressure:
         """The backpressure on one channel, including its quotas."""
         return self.context.quotas.pressure(self.sequencer.fold, vcid, self.pressure)
+
+    def read_rates(self, vcid: int) -> Rates:
+        """Return the quotas on reading that apply to a channel now."""
+        return self.context.quotas.reads.of(self.sequencer.fold, vcid)
 
     def has_room(self, size_bytes: int, now: ClockReading) -> bool:
         """Whether ``wait_for_room`` would return at once."""

@@ -7,6 +7,7 @@ from collections.abc import Hashable, Iterable, Sequence
 
 from msgspec import structs
 
+from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.authorizer import Authorizer
@@ -22,6 +23,7 @@ from woodpecker.streaming.core.access.quotas import (
     kept_problem,
     rate_problem,
     share,
+    together,
 )
 from woodpecker.streaming.core.archive.expiry import stored_bytes
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS
@@ -30,6 +32,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.write.admission import Pressure
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import find_topic
+from woodpecker.streaming.node.read_quotas import ReadQuotas
 
 TELL_MS = 1_000.0
 # After 15 s without a coordinator, a node counts only its own usage.
@@ -50,9 +53,20 @@ class Quotas:
 
     Nodes exchange their usage through the coordinator. The checks are cheap when no quota is set.
     Use it from one event loop.
+
+    Attributes:
+        reads: the quotas on reading. ``observer`` and ``named_series`` are for their metrics.
     """
 
-    def __init__(self, authorizer: Authorizer, runtime: Runtime, catalog: NodeCatalog) -> None:
+    def __init__(
+        self,
+        authorizer: Authorizer,
+        runtime: Runtime,
+        catalog: NodeCatalog,
+        observer: Observer = SILENT,
+        named_series: int = 0,
+    ) -> None:
+        self.reads = ReadQuotas(authorizer, runtime, self._topic_of, observer, named_series)
         self._authorizer = authorizer
         self._runtime = runtime
         self._catalog = catalog
@@ -294,6 +308,8 @@ class Quotas:
         used = set(self._waiting).union(self._wrote, consumers, *self._kept.values())
         used &= rules.quotas.keys()
         found = [self._use_of(names, seconds, consumers[names]) for names in sorted(used)]
+        if reads := self.reads.report(seconds):
+            found = together([found, reads])
         self._use = [use for use in found if use != Use(names=use.names)]
         self._told_ms = now_ms
         self._wrote.clear()
@@ -326,4 +342,5 @@ class Quotas:
     def hear(self, others: Sequence[Use]) -> None:
         """Record the combined usage of all other nodes."""
         self._others = {use.names: use for use in others}
+        self.reads.hear(self._others)
         self._heard_ms = self._runtime.monotonic_ms()

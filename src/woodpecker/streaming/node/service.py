@@ -164,7 +164,7 @@ class StreamingNode:
             node=node,
             incarnation=self._session.incarnation,
             authorizer=authorizer,
-            quotas=Quotas(authorizer, runtime, self.catalog),
+            quotas=Quotas(authorizer, runtime, self.catalog, observer, settings.metrics_limit),
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[int, Callable[[], None]] = {}

@@ -8,6 +8,7 @@ from typing import Protocol
 from woodpecker import Log
 from woodpecker.errors import OutOfRange
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body
 from woodpecker.streaming.core.refusals import Refusal
@@ -75,6 +76,9 @@ class Serving(Protocol):
 
     def trimmed(self, seq: int, error: OutOfRange) -> Refusal:
         """Record the log's new start and return the refusal for a reader whose seq was trimmed."""
+
+    def read_rates(self, vcid: int) -> Rates:
+        """Return the quotas on reading that apply to a channel now."""
 
     def count_reading(self, by: int) -> None:
         """Add ``by`` to the number of consumers that are reading from the log."""

@@ -53,20 +53,26 @@ class Pacing(_message.Message):
     def __init__(self, linger_ms: _Optional[int] = ..., max_cost_per_month: _Optional[int] = ...) -> None: ...
 
 class Use(_message.Message):
-    __slots__ = ("names", "writers", "waiting", "bytes_s", "consumers", "kept_bytes")
+    __slots__ = ("names", "writers", "waiting", "bytes_s", "consumers", "kept_bytes", "readers", "readers_waiting", "read_bytes_s")
     NAMES_FIELD_NUMBER: _ClassVar[int]
     WRITERS_FIELD_NUMBER: _ClassVar[int]
     WAITING_FIELD_NUMBER: _ClassVar[int]
     BYTES_S_FIELD_NUMBER: _ClassVar[int]
     CONSUMERS_FIELD_NUMBER: _ClassVar[int]
     KEPT_BYTES_FIELD_NUMBER: _ClassVar[int]
+    READERS_FIELD_NUMBER: _ClassVar[int]
+    READERS_WAITING_FIELD_NUMBER: _ClassVar[int]
+    READ_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     names: str
     writers: int
     waiting: int
     bytes_s: int
     consumers: int
     kept_bytes: int
-    def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ...) -> None: ...
+    readers: int
+    readers_waiting: int
+    read_bytes_s: int
+    def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ..., readers: _Optional[int] = ..., readers_waiting: _Optional[int] = ..., read_bytes_s: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
     __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic")

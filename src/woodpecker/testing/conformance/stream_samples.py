@@ -171,7 +171,17 @@ CONSUME_DOWN: tuple[frames.ConsumeDown, ...] = (
     frames.Close(),
     frames.Closed(),
 )
-USE = Use(names="a.*", writers=2, waiting=1, bytes_s=300, consumers=4, kept_bytes=5)
+USE = Use(
+    names="a.*",
+    writers=2,
+    waiting=1,
+    bytes_s=300,
+    consumers=4,
+    kept_bytes=5,
+    readers=6,
+    readers_waiting=7,
+    read_bytes_s=8,
+)
 BILL = Bill(blocks=[12.5, 3.0], other=4.25, limit=200)
 PACING = Pacing(linger_ms=250, max_cost_per_month=200)
 STATUS_UP: tuple[frames.WatchStatus, ...] = (

@@ -1,7 +1,8 @@
-// The users with their grants, and the ACLs.
+// The users with their grants, the ACLs and the quotas.
 
 import { html } from "./vendor/htm-preact.js";
 import { usePoll } from "./api.js";
+import { bytes, count } from "./text.js";
 import { Table, Text, Trouble } from "./parts.js";
 
 const credentialsOf = (user) => [
@@ -38,15 +39,33 @@ const AclTable = ({ rows }) => html`<${Table}
   ]}
 />`;
 
+const rate = (limit) => (limit ? `${bytes(limit)}/s` : "");
+
+const QuotaTable = ({ rows }) => html`<${Table}
+  label="Quotas"
+  keyOf=${(quota) => quota.names}
+  rows=${rows}
+  empty="There are no quotas."
+  columns=${[
+    ["Channels", (quota) => quota.names],
+    ["Write rate", (quota) => rate(quota.bytes_s)],
+    ["Read rate", (quota) => rate(quota.read_bytes_s)],
+    ["Kept", (quota) => (quota.bytes_kept ? bytes(quota.bytes_kept) : "")],
+    ["Partitions", (quota) => (quota.channels ? count(quota.channels) : "")],
+    ["Consumers", (quota) => (quota.consumers ? count(quota.consumers) : "")],
+  ]}
+/>`;
+
 export function UsersPage() {
   const state = usePoll("/users", 5000);
   return html`
     <h1>Users</h1>
     <p class="lead">
       A user may do what a grant or an ACL allows, unless an ACL denies it.
-      Change them with <code>woodpecker user</code> and <code>woodpecker acl</code>.
+      Change them with <code>woodpecker user</code>, <code>woodpecker acl</code> and <code>woodpecker quota</code>.
     </p>
     <${Trouble} state=${state} />
     ${state.found && html`<${UserTable} rows=${state.found.users} /><h2>ACLs</h2><${AclTable} rows=${state.found.acls} />`}
+    ${state.found && html`<h2>Quotas</h2><${QuotaTable} rows=${state.found.quotas} />`}
   `;
 }

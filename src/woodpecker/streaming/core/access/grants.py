@@ -66,9 +66,11 @@ class Grant:
 
     def covers(self, name: str, topic: str = "") -> bool:
         """Return whether the grant covers the channel ``name``, or its ``topic`` if it has one."""
-        if self.names.endswith("*"):
-            return name.startswith(self.names[:-1])
-        return self.names in (name, topic)
+        return _covers(self.names, name, topic)
+
+
+def _covers(names: str, name: str, topic: str) -> bool:
+    return name.startswith(names[:-1]) if names.endswith("*") else names in (name, topic)
 
 
 def possible_topic(name: str) -> str:
@@ -135,12 +137,14 @@ class Quota:
         channels: the number of channels, in which every partition counts.
         consumers: the number of consumers that are open at once.
         bytes_kept: the size of the retained messages.
+        read_bytes_s: the bytes that all clients together read per second.
     """
 
     bytes_s: int = 0
     channels: int = 0
     consumers: int = 0
     bytes_kept: int = 0
+    read_bytes_s: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,6 +168,11 @@ class Rules:
     def has_acls_or_passwords(self) -> bool:
         """Whether the rules hold anything that older versions would ignore [C187]."""
         return bool(self.acls) or any(user.passwords for user in self.users.values())
+
+    @property
+    def has_read_quotas(self) -> bool:
+        """Whether a quota limits reading, which older versions would ignore and drop [C314]."""
+        return any(quota.read_bytes_s for quota in self.quotas.values())
 
     @property
     def is_open(self) -> bool:
@@ -267,7 +276,7 @@ def quotas_of(rules: Rules, name: str, topic: str = "") -> Iterator[tuple[str, Q
         possible = {name, topic, *[name[:end] + "*" for end in range(len(name) + 1)]}
         patterns = sorted(possible & quotas.keys())
     for names in patterns:
-        if Grant(right=Right.WRITE, names=names).covers(name, topic):
+        if _covers(names, name, topic):
             yield names, quotas[names]
 
 

@@ -20,6 +20,12 @@ SETTLED_MS = 4_000.0  # what moves from one member to another may count twice fo
 # Kafka producers wait this much longer than needed. Native producers, which are refused and ask
 # again over the network, would otherwise always find the quota used up.
 YIELD_MS = 250
+# Reading is divided into turns of this length, because what delays the other channels of a member
+# is the size of a single response.
+TURN_MS = 10
+# Readers may save up this much of their rate, so that a distant client reaches it too.
+READ_BURST_MS = 100
+BUSY_SHARE = 0.75  # a member that reads this much of its share would probably read more
 
 Named = tuple[str, str]
 """The name of a channel, and the topic of which it is a partition or ""."""
@@ -33,6 +39,7 @@ class Use:
         writers: how many of them write. waiting: how many of these would write more.
         bytes_s: written by those that do not wait.
         consumers: that are open. kept_bytes: that their channels keep.
+        readers, readers_waiting, read_bytes_s: the same as the first three, for reading.
     """
 
     names: str
@@ -41,6 +48,9 @@ class Use:
     bytes_s: int = 0
     consumers: int = 0
     kept_bytes: int = 0
+    readers: int = 0
+    readers_waiting: int = 0
+    read_bytes_s: int = 0
 
 
 NOTHING = Use(names="")
@@ -59,8 +69,24 @@ def together(told: Iterable[Sequence[Use]]) -> list[Use]:
 
 def share(bytes_s: int, others: Use) -> int:
     """How fast a member may write under a quota of so much, beside ``others``."""
-    left = (bytes_s - others.bytes_s) // (1 + others.waiting)
-    return max(left, bytes_s // (1 + others.writers), 1)
+    return _share(bytes_s, others.writers, others.waiting, others.bytes_s)
+
+
+def read_share(bytes_s: int, others: Use) -> int:
+    """Return how fast a member may serve readers under a quota of so much [C312]."""
+    return _share(bytes_s, others.readers, others.readers_waiting, others.read_bytes_s)
+
+
+def _share(bytes_s: int, active: int, waiting: int, used_bytes_s: int) -> int:
+    left = (bytes_s - used_bytes_s) // (1 + waiting)
+    return max(left, bytes_s // (1 + active), 1)
+
+
+def read_use(names: str, bytes_s: float, share_bytes_s: int, *, is_in_debt: bool) -> Use:
+    """Return what a member tells the others after it has served readers at this rate."""
+    if is_in_debt or bytes_s >= BUSY_SHARE * share_bytes_s:
+        return Use(names=names, readers=1, readers_waiting=1)
+    return Use(names=names, readers=int(bytes_s > 0), read_bytes_s=max(0, int(bytes_s)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,6 +108,18 @@ class Bucket:
     def with_written(self, size_bytes: int, rate: int, now_ms: float) -> Bucket:
         """After that."""
         return Bucket(owed_bytes=self.left(rate, now_ms) + size_bytes, at_ms=now_ms)
+
+
+def read_room(bucket: Bucket, rate: int, now_ms: float) -> int:
+    """Return the size of the next turn of reading, or 0 while earlier ones are not paid [C310]."""
+    saved_bytes = rate * READ_BURST_MS / 1000 - bucket.left(rate, now_ms)
+    return 0 if saved_bytes < 0 else int(saved_bytes + rate * TURN_MS / 1000) + 1
+
+
+def read_wait_ms(bucket: Bucket, rate: int, now_ms: float) -> int:
+    """Return the time until ``read_room`` is above 0."""
+    over_bytes = bucket.left(rate, now_ms) - rate * READ_BURST_MS / 1000
+    return 0 if over_bytes <= 0 else int(over_bytes * 1000 / rate) + 1
 
 
 def rate_problem(

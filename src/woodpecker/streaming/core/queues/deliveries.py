@@ -160,6 +160,11 @@ class Deliveries:
         else:
             self.credit.pop(worker, None)
 
+    def put_first(self, worker: int) -> None:
+        """Give a worker that has credit the next turn."""
+        if worker in self.credit:
+            self.credit = {worker: self.credit[worker], **self.credit}
+
     def hear(self, worker: int) -> None:
         """Take note that a worker is not hung."""
         self.silent.pop(worker, None)

@@ -76,6 +76,15 @@ class Chunk:
                 self._keep(self._offsets)
         return self._whole
 
+    def bytes_of(self, count: int) -> int:
+        """Return the share of so many messages in its stored size, which is what quotas count."""
+        source = self._source
+        if isinstance(source, Entry):
+            size_bytes = source.size_bytes
+        else:
+            size_bytes = sum([piece.meta.size_bytes for piece in source.pieces])
+        return -(-size_bytes * count // (self.end - self.offset))
+
     def hide_below(self, offset: int) -> None:
         """Leave out the messages below ``offset``, which were trimmed."""
         if offset > self.offset:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet
+from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.rules import NO_PLACE
 from woodpecker.streaming.core.queues.spans import Range, Spans, missing
@@ -45,11 +46,12 @@ class Payloads:
 
     Args:
         on_read: called when a read has ended, with the refusal if it can never succeed.
+        quota: is charged for the messages that are read but never delivered, because of a filter.
     """
 
     def __init__(
         self, leader: Leading, vcid: int, state: Deliveries, budget: TailBudget, tasks: TaskSet,
-        on_read: Callable[[Refusal | None], None],
+        on_read: Callable[[Refusal | None], None], quota: Reader,
     ) -> None:  # fmt: skip
         self.size_bytes = 0
         self._leader = leader
@@ -58,6 +60,7 @@ class Payloads:
         self._budget = budget
         self._tasks = tasks
         self._on_read = on_read
+        self._quota = quota
         self._number = budget.join(self)
         self._charged_bytes = 0
         self._chunks: Spans[Chunk] = Spans()
@@ -146,6 +149,8 @@ class Payloads:
     # --- memory ---
 
     def _add(self, stretch: Stretch) -> None:
+        if stretch.filtered_bytes:
+            self._quota.charge(self._leader.read_rates(self._vcid), stretch.filtered_bytes)
         for gap in stretch.gaps():
             self._state.skip(*gap)
         # The first chunk is the one that is waited for, so it must be evicted last.

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.runtime.tasks import TaskSet
+from woodpecker.streaming.auth.read_rates import Rates, Reader
 from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
 from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.queues import rules
@@ -100,6 +101,7 @@ class Queue:
         self._paused_until_ms = 0
         self._is_scheduled = self._is_running = False
         self._durable_generation = -1
+        self._quota = Reader(self.wake)
         self._listening = leader.listeners.join(self)
         self._begin()
 
@@ -156,7 +158,21 @@ class Queue:
         self.state.detach(worker.number, 0 if worker.is_kafka else self.now_ms() + rules.RETURN_MS)
         if not self._workers:
             self._drop_payloads()
+            self._quota.leave()
         self.wake()
+
+    def lock_rest(self, worker: AttachedWorker, handout: Handout) -> None:
+        """Give a Kafka worker the rest of a record batch, which it is sent in any case."""
+        worker.change_credit(handout.chunk.end - handout.end, UNLIMITED)
+        if worker.credit > 0:
+            if self._leader.read_rates(self.vcid):
+                # Workers that wait for the quota would be sent the whole batch once more.
+                self.state.put_first(worker.number)
+            worker.paid = handout.chunk
+            self.state.hear(worker.number)
+            self.run()
+            worker.paid = None
+        worker.change_credit(0, UNLIMITED)
 
     def when_durable(self, answer: Answer) -> None:
         """Call ``answer`` once all that workers have said so far is durable, which may be now."""
@@ -338,6 +354,7 @@ class Queue:
             return
         self.ended = why
         self._leader.listeners.leave(self, self._listening)
+        self._quota.leave()
         self._drop_payloads()
         self._count(0)
         if self._timer is not None:
@@ -384,20 +401,45 @@ class Queue:
         around, state = self._around, self.state
         if self._payloads is None:
             self._payloads = Payloads(
-                self._leader, self.vcid, state, around.budget, around.tasks, self._was_read
+                self._leader,
+                self.vcid,
+                state,
+                around.budget,
+                around.tasks,
+                self._was_read,
+                self._quota,
             )
         end = self._stable_end()
         if not (state.ready or state.alone or state.next_unread < end):
             return
+        # [C313] Messages wait for a quota before they are locked, so that no lock runs out.
+        rates = self._leader.read_rates(self.vcid)
+        most_bytes = self._quota.room(rates)
+        if not most_bytes and self._workers[next(iter(state.credit))].paid is None:
+            return
         handouts = dispatch(
-            state, self._payloads, self._workers, end=end, room=self.room, now_ms=self.now_ms()
-        )
+            state, self._payloads, self._workers, end=end, room=self.room, now_ms=self.now_ms(),
+            most_bytes=most_bytes,
+        )  # fmt: skip
+        if rates and handouts:
+            self._charge(rates, handouts)
         for worker, given in handouts.items():
             # The callback of another worker on the same connection may have detached this one.
             if worker.ended is None:
                 for one in given:
                     self._leader.counts.delivered(self.vcid, one.end - one.first, one.cost_bytes)
                 worker.on_messages(given)
+
+    def _charge(self, rates: Rates, handouts: Mapping[AttachedWorker, Sequence[Handout]]) -> None:
+        for worker, given in handouts.items():
+            whole = {one.chunk for one in given if worker.gets_whole(one.chunk)}
+            sizes = [one.bytes_of(one.end - one.offset) for one in whole if one is not worker.paid]
+            sizes += [
+                one.chunk.bytes_of(one.end - one.first) for one in given if one.chunk not in whole
+            ]
+            self._quota.charge(rates, sum(sizes))
+        # The turn may have ended before the credit did.
+        self.wake()
 
     def _was_read(self, refusal: Refusal | None) -> None:
         if refusal is not None:
@@ -454,6 +496,7 @@ class AttachedWorker:
 
     Attributes:
         credit_bytes: one handout may overdraw it, so that a large message is not stuck.
+        paid: a record batch for which the quotas were charged already, while it takes the rest.
         ended: why the worker is no longer attached, or None.
     """
 
@@ -468,6 +511,7 @@ class AttachedWorker:
         self.is_kafka = is_kafka
         self.credit = 0
         self.credit_bytes = 0
+        self.paid: Chunk | None = None
         self.ended: Refusal | None = None
 
     @property
@@ -479,6 +523,10 @@ class AttachedWorker:
     def is_reserved(self) -> bool:
         """Whether it holds a suspect, and must get nothing else for now [C141]."""
         return bool(self.queue.state.reserved.get(self.number))
+
+    def gets_whole(self, chunk: Chunk) -> bool:
+        """Return whether it is sent the whole record batch for any part of a chunk."""
+        return self.is_kafka and chunk.record_batch is not None
 
     def held_ranges(self) -> Ranges:
         """Return the offsets of the messages that it has locked."""
@@ -581,13 +629,14 @@ class AttachedWorker:
 
 def dispatch(
     state: Deliveries, payloads: Payloads, workers: Mapping[int, AttachedWorker], *, end: int, room: int,
-    now_ms: int,
+    now_ms: int, most_bytes: int,
 ) -> dict[AttachedWorker, list[Handout]]:  # fmt: skip
     """Lock messages for the workers with credit, and start to read what is missing.
 
     Args:
         end: nothing from this offset on may be delivered yet.
         room: how many more messages may be taken in [C86].
+        most_bytes: what the quotas allow. The last handout may exceed it.
     """
     handouts: dict[AttachedWorker, list[Handout]] = {}
     backlog = state.ready.count + max(0, end - state.next_unread)
@@ -605,6 +654,8 @@ def dispatch(
             continue
         number, first, last, waiting = offer
         worker, chunk = workers[number], payloads.first_from(first)
+        if most_bytes <= 0 and (chunk is None or chunk is not worker.paid):
+            break
         if chunk is None or chunk.offset > first:
             payloads.read_again(first, waiting.place, end)
             # Later messages go ahead while this one is being read.
@@ -617,8 +668,8 @@ def dispatch(
         last = min(last, chunk.end)
         if payloads.skip_absent(chunk, first, last):
             continue
-        count, cost_bytes = _portion(worker, chunk, last - first, share)
-        last = first + count
+        count, cost_bytes = _portion(worker, chunk, last - first, share, most_bytes)
+        last, most_bytes = first + count, most_bytes - cost_bytes
         deliveries = state.lock(number, first, last, now_ms)
         worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
         handout = Handout(
@@ -646,13 +697,15 @@ def _admit(state: Deliveries, payloads: Payloads, end: int, room: int) -> bool:
     return True
 
 
-def _portion(worker: AttachedWorker, chunk: Chunk, offered: int, share: int) -> tuple[int, int]:
+def _portion(
+    worker: AttachedWorker, chunk: Chunk, offered: int, share: int, most_bytes: int
+) -> tuple[int, int]:
     """Return how many of the offered messages a worker gets, and their cost in bytes."""
     if worker.is_kafka and chunk.record_batch is not None:
         # Kafka's clients are sent the whole batch for any part of it.
         return offered, len(chunk.record_batch)
     each_bytes = -(-chunk.size_bytes // (chunk.end - chunk.offset))
-    count = min(offered, max(1, worker.credit_bytes // each_bytes))
+    count = min(offered, max(1, min(worker.credit_bytes, most_bytes) // each_bytes))
     if not worker.is_kafka:
         count = min(count, share)
     return count, count * each_bytes

@@ -12,7 +12,7 @@ from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.batch_meta import Broadcast, Data, Records
 from woodpecker.streaming.core.queues.records import QueueSettings
 from woodpecker.streaming.core.queues.rules import NO_PLACE
-from woodpecker.streaming.core.queues.spans import Range, missing
+from woodpecker.streaming.core.queues.spans import Range, count_of, missing
 from woodpecker.streaming.core.read.assembly import Delivery, Piece, plain_delivery
 from woodpecker.streaming.core.values import ANYTHING, Start
 from woodpecker.streaming.node.queues.chunks import Chunk
@@ -34,18 +34,23 @@ class Stretch:
 
     Attributes:
         place: a seq from which the log can be read for ``end``, or ``NO_PLACE``.
+        filtered_bytes: about the size of the messages that the queue's filter has excluded.
     """
 
     first: int
     end: int
     place: int = NO_PLACE
     size_bytes: int = 0
+    filtered_bytes: int = 0
     chunks: list[Chunk] = field(default_factory=list)
 
     def add(self, chunk: Chunk, settings: QueueSettings) -> None:
         """Append the next chunk, without the messages that the queue's filter excludes."""
         if settings.where != ANYTHING:
             chunk.select(settings.where)
+            self.filtered_bytes += chunk.bytes_of(
+                chunk.end - chunk.offset - count_of(chunk.present)
+            )
         self.first, self.end = min(self.first, chunk.offset), chunk.end
         self.size_bytes += chunk.size_bytes + CHUNK_OVERHEAD_BYTES
         if chunk.present:

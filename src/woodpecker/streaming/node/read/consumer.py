@@ -10,6 +10,9 @@ other channels [C31]. Otherwise a client that resumes from there would miss mess
 
 [C78] A consumer pauses before a batch of an open Kafka transaction, as if it had run out of credit,
 and skips aborted batches. The node does this, so that clients of every version are correct.
+
+A quota on reading pauses a consumer in the same way. It counts the messages that a filter leaves
+out too, because reading them costs as much [C310].
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
+from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
 from woodpecker.streaming.core.read.assembly import Delivery
 from woodpecker.streaming.core.read.isolation import Visibility
@@ -32,7 +36,7 @@ from woodpecker.streaming.core.values import EndForm, Position, Stop
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
-from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, size_of
 from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,
     cost_of,
@@ -98,6 +102,7 @@ class ServedConsumer:
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._is_turn_scheduled = False
+        self._quota = Reader(self._on_quota_turn)
         self.sent = 0
 
     def start(self) -> None:
@@ -113,7 +118,7 @@ class ServedConsumer:
             if self._paused_at is not None and not self._is_open(self._paused_at):
                 self._paused_at = None
                 self._resume()
-        elif self._held is None and self._has_credit and self._take_slot(slot):
+        elif self._held is None and self._may_take(slot) and self._take_slot(slot):
             if not self.is_ended and self._held is not None:
                 self._reader.resume_at(slot.number + 1, self._serving.sequencer.acked)
         else:
@@ -130,6 +135,12 @@ class ServedConsumer:
             self._wake.set()
         elif not self._reader.is_at_tail:
             self._turn()
+
+    def _on_quota_turn(self) -> None:
+        if self._task is not None:
+            self._wake.set()
+        else:
+            self._schedule_turn()
 
     def progress(self) -> Position | None:
         """Return a position from which the client can resume, or None while messages wait [C31]."""
@@ -165,6 +176,7 @@ class ServedConsumer:
             return
         self.is_ended = True
         self._held = None
+        self._quota.leave()
         if last is not None:
             self._outbox.put(last)
         self._wake.set()
@@ -183,7 +195,20 @@ class ServedConsumer:
 
     @property
     def _has_credit(self) -> bool:
-        return self._credit > 0
+        return self._credit > 0 and self._has_quota
+
+    @property
+    def _has_quota(self) -> bool:
+        """Whether the quotas allow reading now. If not, the consumer is resumed at its turn."""
+        rates = self._serving.read_rates(self.vcid)
+        return not rates or (not self.is_ended and self._quota.room(rates) > 0)
+
+    def _may_take(self, slot: Slot[LogBatch | Ephemeral]) -> bool:
+        # Every consumer of the log sees each Grant, which costs no quota.
+        return self._has_credit if slot.vcid == self.vcid else self._credit > 0
+
+    def _charge(self, size_bytes: int) -> None:
+        self._quota.charge(self._serving.read_rates(self.vcid), size_bytes)
 
     def _turn(self) -> None:
         """Send from the tail buffer until the credit, the buffer or the turn runs out."""
@@ -192,7 +217,7 @@ class ServedConsumer:
         if self.is_ended or self._task is not None or reader.is_at_tail or not self._send_held():
             return
         for slot in reader.from_tail():
-            if not self._has_credit or not self._take_slot(slot):
+            if not self._may_take(slot) or not self._take_slot(slot):
                 return
             if self.is_ended or self._task is not None:
                 return
@@ -203,7 +228,11 @@ class ServedConsumer:
             self._read_log(None)
         elif reader.is_at_tail:
             self.check_stop(self._serving.sequencer.signal)
-        elif not self._is_turn_scheduled:
+        else:
+            self._schedule_turn()
+
+    def _schedule_turn(self) -> None:
+        if not self._is_turn_scheduled:
             self._is_turn_scheduled = True
             asyncio.get_running_loop().call_soon(self._turn)
 
@@ -285,6 +314,8 @@ class ServedConsumer:
         return False
 
     def _deliver(self, delivery: Delivery[LogBatch]) -> None:
+        if rates := self._serving.read_rates(self.vcid):
+            self._quota.charge(rates, sum([piece.meta.size_bytes for piece in delivery.pieces]))
         self._held = outgoing_of(delivery, self._where, self._stop, unpacks=self._unpacks)
         self._send_held()
 
@@ -305,6 +336,7 @@ class ServedConsumer:
         )
         # Ephemeral messages never wait for credit. Without it they are dropped.
         if outgoing.cost_bytes <= self._credit:
+            self._charge(size_of(messages))
             self._put(outgoing)
 
     def _send_held(self) -> bool:
@@ -373,6 +405,8 @@ class ServedConsumer:
             while await self._sent_all() and not await self._attach():
                 self._serving.counts.add(Counter.STREAM_ATTACH_RETRIES)
                 await self._outbox.wait_below(OUTBOX_BYTES)
+                while not self._has_quota and not self.is_ended:
+                    await self._wait()
                 if reader.is_in_archive:
                     await self._send_block()
                 elif not await reader.skip_unneeded():
@@ -405,6 +439,7 @@ class ServedConsumer:
             if self.is_ended:
                 return
             start = self._reader.take(entry)
+            self._charge(entry.size_bytes)
             self._held = outgoing_of_entry(
                 entry, start, self._where, self._stop, unpacks=self._unpacks
             )
