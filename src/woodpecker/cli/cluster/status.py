@@ -405,6 +405,8 @@ def mode(
     Channels that were created with a mode keep it. After --all or a restore without journals,
     `pinned` returns them to it, and changes no other channel.
     """
+    from woodpecker.streaming.core.channels.modes import MODES
+
     session: Session = ctx.obj
     if wanted is Mode.PINNED and also_pinned:
         raise InvalidRequest("`pinned` changes only channels that have a mode: leave out --all")
@@ -414,32 +416,34 @@ def mode(
         if not cluster.pchannels:
             raise NotFound("no service has run on this store: start one with `woodpecker up`")
         if wanted is Mode.PINNED:
-            kinds = _pins(client, cluster)
+            by_pin = _pins(client, cluster)
         else:
-            chosen = [one for one in cluster.pchannels if also_pinned or not one.mode]
-            kinds = dict.fromkeys(chosen, _kind(client, wanted))
-            if kept := len(cluster.pchannels) - len(chosen):
+            by_pin = dict.fromkeys(("", *MODES) if also_pinned else ("",), _kind(client, wanted))
+            if kept := sum(one.mode not in by_pin for one in cluster.pchannels):
                 warn(f"channels that were created with a mode keep it, in {counted(kept, 'log')}")
-        if Kind.QUORUM in kinds.values():
+        if Kind.QUORUM in by_pin.values():
             check_journals(cluster, is_sure=yes)
-        await _alter(client, kinds)
-        await _roll(session, client, kinds)
-        return _promise(client, cluster, set(kinds.values()))
+        await _switch(session, client, cluster.pchannels, by_pin)
+        # A log that was created meanwhile, by a split or for a new channel, may have the old mode.
+        pchannels = await stream_nodes.pchannels(client)
+        if len(pchannels) > len(cluster.pchannels):
+            await _switch(session, client, pchannels, by_pin)
+        return _promise(client, cluster, set(by_pin.values()))
 
     said = session.with_client(work)
     session.report({"mode": wanted, "promise": said}, f"mode {wanted}: {said}")
 
 
-def _pins(client: Client, cluster: Cluster) -> dict[PchannelRecord, Kind]:
-    """The pinned logs whose modes this store can have. Raises: InvalidRequest: there are none."""
-    kinds = {one: Kind(one.mode) for one in cluster.pchannels if one.mode}
+def _pins(client: Client, cluster: Cluster) -> dict[str, Kind]:
+    """The pins whose modes this store can have. Raises: InvalidRequest: there are none."""
+    kinds = {one.mode: Kind(one.mode) for one in cluster.pchannels if one.mode}
     if not kinds:
         raise InvalidRequest("no channel was created with a mode: give object or quorum")
     try:
         if Kind.FILE in kinds.values():
             client.environment.places.check_kind(Kind.FILE, "")
     except InvalidRequest as error:
-        kinds = {one: kind for one, kind in kinds.items() if kind is not Kind.FILE}
+        kinds = {pin: kind for pin, kind in kinds.items() if kind is not Kind.FILE}
         if not kinds:
             raise
         warn(f"the channels that were created in mode file stay as they are: {error}")
@@ -475,11 +479,16 @@ def _kind(client: Client, wanted: Mode) -> Kind:
     return Kind.FILE if client.environment.url.startswith("file:") else Kind.OBJECT
 
 
-async def _alter(client: Client, kinds: Mapping[PchannelRecord, Kind]) -> None:
+async def _switch(
+    session: Session, client: Client, logs: Sequence[PchannelRecord], by_pin: Mapping[str, Kind]
+) -> None:
+    """Give each log the mode for its pin, if there is one. Raises: as ``_roll``."""
+    kinds = {one: by_pin[one.mode] for one in logs if one.mode in by_pin}
     for record, kind in kinds.items():
         log = await client.open_log(record.log)
         if (await client.environment.catalog.read(record.log)).options.mode is not kind:
             await log.alter(mode=str(kind))
+    await _roll(session, client, kinds)
 
 
 async def _roll(session: Session, client: Client, kinds: Mapping[PchannelRecord, Kind]) -> None:
