@@ -5,15 +5,12 @@ What somebody has set stays as it is.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 from woodpecker.logstore.settings import NodeSettings
-from woodpecker.streaming.codec.records import COUNTERS
-from woodpecker.streaming.core.records import Counters
-from woodpecker.streaming.metadata.layout import load_layout
+from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
@@ -29,9 +26,8 @@ async def pchannels_to_fit(records: StreamRecords, settings: StreamSettings) -> 
     A store can have more than the settings would create. Hundreds of dedicated logs are rarely all
     congested at once, so only the first few of a store's logs count.
     """
-    counters, layout = await asyncio.gather(records.load(COUNTERS), load_layout(records))
-    stored = (counters.record or Counters()).pchannels + len(layout.splits)
-    return max(settings.new_pchannels, min(stored, MOST_QUEUES))
+    stored = await records.store.list(PCHANNELS.prefix, limit=MOST_QUEUES)
+    return max(settings.new_pchannels, len(stored))
 
 
 def streaming_within(

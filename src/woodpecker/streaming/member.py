@@ -255,19 +255,25 @@ class PchannelLogs:
                 "mode file needs a store in a local directory, or a single server with --buffer: "
                 "give mode quorum for low latency on a bucket, or leave the mode out"
             )
-        with contextlib.suppress(NotFound):
-            found = (await env.catalog.read(log_of(next(pinned_names(mode))))).options.mode
-            if found is not kind:
-                return f"the logs for mode {mode} write in mode {found} for now: run `{RESUME}`"
+        if (found := await self._mode_for(mode)) is not kind:
+            return f"the logs for mode {mode} write in mode {found} for now: run `{RESUME}`"
         return ""
 
+    async def _mode_for(self, pin: str) -> Kind:
+        """Return the mode of a pin's logs, which a restore or `cluster mode --all` can change."""
+        try:
+            first = await self._client.environment.catalog.read(log_of(next(pinned_names(pin))))
+        except NotFound:
+            return Kind(pin)
+        return first.options.mode
+
     async def _mode(self, name: str) -> dict[str, Any]:
-        """Return a log's pin, or the mode that was given, or that of the first log.
+        """Return the mode for a log's pin, or the mode that was given, or that of the first log.
 
         The last is the cluster's mode, which `cluster mode` can change.
         """
         if pin := pin_of(name.removeprefix(log_of(""))):
-            return {"mode": pin}
+            return {"mode": str(await self._mode_for(pin))}
         if "mode" not in self._options:
             with contextlib.suppress(NotFound):
                 first = await self._client.open_log(FIRST_LOG)

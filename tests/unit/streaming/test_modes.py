@@ -19,11 +19,12 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.mirror.copier import Copier
 from woodpecker.mirror.plan import plan_topics
+from woodpecker.server.memory import pchannels_to_fit
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import FEATURES, PCHANNELS
 from woodpecker.streaming.core.channels.modes import MODE
-from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.core.records import Features, Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -232,6 +233,30 @@ async def test_a_restore_keeps_the_pin_and_does_without_missing_journals(
                 await fleet.wait_up()
                 with pytest.raises(wp.InvalidRequest, match="cluster mode pinned"):
                     await service.native.create_channel("new", mode="quorum")
+
+
+@pytest.mark.deep
+@simulated
+async def test_dedicated_logs_are_still_added_while_the_mode_is_suspended(tmp_path):
+    """Otherwise a creation that the backup caught halfway could be neither finished nor deleted."""
+    async with store_with_journals() as (store, _), service_on(store) as service:
+        await service.native.create_channel("t", mode="quorum", partitions=2, own_log=True)
+        await service.catalog.change("t", lambda found: replace(found, state=Life.CREATING))
+        await back_up(store, tmp_path)
+    async with store_with_journals(0, seed=1) as (store, _):
+        await backup.restore(store, tmp_path, lambda *_: None)
+        async with service_on(store) as service:
+            await service.native.create_channel("t", exist_ok=True)
+            channel = await service.native.alter_channel("t", partitions=4)
+            assert (channel.mode, await modes_of(store, channel)) == ("quorum", {"object"})
+            await service.native.delete_channel("t")
+
+
+@on_virtual_time
+async def test_the_memory_of_a_process_is_planned_for_pinned_logs_too():
+    async with a_service() as service:
+        await service.native.create_channel("t", mode="object", partitions=4, own_log=True)
+        assert await pchannels_to_fit(service.records, standalone.SETTINGS) == 5
 
 
 @pytest.mark.deep

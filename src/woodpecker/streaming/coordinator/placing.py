@@ -32,7 +32,7 @@ class Placing:
         limit: the most channels that one pchannel may have.
         maker: creates more pchannels.
         zone_of: returns the zone in which a pchannel is served, or "".
-        modes: is asked before pinned pchannels are created.
+        modes: is asked before a mode gets more shared pchannels.
 
     Attributes:
         counts: the number of channels in each pchannel.
@@ -178,7 +178,6 @@ class Placing:
             # Another coordinator may have created one of the next names as a shared pchannel.
             while (missing := count - len(self._free(mode))) > 0:
                 if mode:
-                    await self._modes.require(mode)
                     await self._maker.add_pinned(mode, missing, is_own=True)
                 else:
                     await self._maker.add(missing, is_own=True)
