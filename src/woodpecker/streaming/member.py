@@ -109,8 +109,7 @@ class Member:
         records = self._records = StreamRecords(env.catalog.store, env.runtime)
         self._roles = roles
         self._probe = ReachabilityProbe(records, dialer, address, leads=self._leads)
-        name = f"stream/{roles.node or COORDINATOR}"
-        self._proofs = ProofDesk(env.catalog.store, env.runtime, name)
+        self._proofs = ProofDesk(env.catalog.store, env.runtime, _process_name(roles))
         keyring = keyring or Keyring(runtime=env.runtime)
         self.authorizer = Authorizer(keyring, env.runtime, verifier=verifier)
         self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
@@ -148,7 +147,7 @@ class Member:
                 authorizer=self.authorizer,
                 spent=spent,
                 outlet=DeadLetterOutlet(dialer, address, env.runtime, settings),
-                routing=Routing(env.runtime, dialer, [address], name),
+                routing=Routing(env.runtime, dialer, [address], _process_name(roles)),
             )
         self._sole = self._new_sole_service(env.runtime, settings, address)
 
@@ -220,6 +219,10 @@ class Member:
         await self._dialer.end()
         await self.access.stop()
         await self._audit_log.close()
+
+
+def _process_name(roles: Roles) -> str:
+    return f"stream/{roles.node or COORDINATOR}"
 
 
 class PchannelLogs:
