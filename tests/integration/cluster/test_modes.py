@@ -55,7 +55,7 @@ async def test_the_commands_respect_and_show_a_mixture(cluster):  # noqa: F811  
     refusal = await cluster.shell("node", "drain", "member-2", code=3)
     assert "cluster mode object --all" in refusal
     await cluster.shell("cluster", "mode", "object", "--all")
-    assert (await status())["modes"] == ["file"]
+    assert await modes() == {None: ["file"], "object": ["object"], "quorum": ["file"]}
     assert "woodpecker cluster mode pinned" in await cluster.shell("status")
     await cluster.shell("node", "cancel-drain", "member-1")
     await cluster.shell("cluster", "mode", "pinned", "--yes")

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import json
+from dataclasses import replace
 
+import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
@@ -56,3 +59,46 @@ def test_cluster_mode_also_switches_a_log_that_appears_meanwhile(tmp_path, monke
         Cli(url).ok("cluster", "mode", "object")
         log = store.open_log(f"stream.{client.open_channel('late').pchannel}")
         assert log.describe().options.mode == "file"
+
+
+@pytest.fixture
+def mixture(tmp_path):
+    """A stopped service in a directory, and its logs that are pinned to object and to file."""
+    url = str(tmp_path / "store")
+    with wp.blocking.connect(url) as store:
+        with wp.blocking.streaming.Standalone(store) as service, service.connect() as client:
+            names = [client.create_channel(mode, mode=mode).pchannel for mode in ("object", "file")]
+        yield Cli(url), *(store.open_log(f"stream.{name}") for name in names)
+
+
+@pytest.fixture
+def no_rolling(monkeypatch):
+    """A stopped service has no open segments, and nobody to ask."""
+    monkeypatch.setattr(status, "_roll", lambda *_: asyncio.sleep(0))
+
+
+def test_pins_that_need_no_journals_keep_or_regain_their_mode(mixture, no_rolling, monkeypatch):
+    cli, in_object, _ = mixture
+    assert b"mode file in a directory" in cli.ok("cluster", "mode", "object", "--all")
+    assert in_object.describe().options.mode == "object"
+
+    in_object.alter(mode="file")
+    read = status.stream_nodes.pchannels
+
+    async def with_a_pin_to_quorum(client):
+        return [
+            replace(one, mode="quorum") if one.mode == "file" else one for one in await read(client)
+        ]
+
+    monkeypatch.setattr(status.stream_nodes, "pchannels", with_a_pin_to_quorum)
+    assert "needs 3 journals" in cli.fails(3, "cluster", "mode", "pinned")
+    assert in_object.describe().options.mode == "object"
+
+
+def test_cluster_mode_promises_no_more_than_status(mixture, no_rolling):
+    """A log that the command leaves alone cannot be written, because it has no journals."""
+    cli, _, in_file = mixture
+    in_file.alter(mode="quorum")
+    said = cli("--output", "json", "cluster", "mode", "object").stdout
+    assert json.loads(said)["promise"] == cli.json("status")["promise"]
+    assert "Too few journals" in said

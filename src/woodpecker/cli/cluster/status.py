@@ -411,7 +411,7 @@ def mode(
     if wanted is Mode.PINNED and also_pinned:
         raise InvalidRequest("`pinned` changes only channels that have a mode: leave out --all")
 
-    async def work(client: Client) -> str:
+    async def work(client: Client) -> tuple[str, str]:
         cluster = await look(session, client)
         if not cluster.pchannels:
             raise NotFound("no service has run on this store: start one with `woodpecker up`")
@@ -419,19 +419,36 @@ def mode(
             by_pin = _pins(client, cluster)
         else:
             by_pin = dict.fromkeys(("", *MODES) if also_pinned else ("",), _kind(client, wanted))
+            if also_pinned and wanted is Mode.OBJECT:
+                # In a directory the others get mode file, which these logs have no need of.
+                by_pin[Kind.OBJECT] = Kind.OBJECT
             if kept := sum(one.mode not in by_pin for one in cluster.pchannels):
                 warn(f"channels that were created with a mode keep it, in {counted(kept, 'log')}")
-        if Kind.QUORUM in by_pin.values():
-            check_journals(cluster, is_sure=yes)
-        await _switch(session, client, cluster.pchannels, by_pin)
-        # A log that was created meanwhile, by a split or for a new channel, may have the old mode.
-        pchannels = await stream_nodes.pchannels(client)
-        if len(pchannels) > len(cluster.pchannels):
-            await _switch(session, client, pchannels, by_pin)
-        return _promise(client, cluster, set(by_pin.values()))
+        try:
+            if Kind.QUORUM in by_pin.values():
+                check_journals(cluster, is_sure=yes)
+        except InvalidRequest:
+            if others := {pin: kind for pin, kind in by_pin.items() if kind is not Kind.QUORUM}:
+                await _switch_all(session, client, cluster, others)
+            raise
+        await _switch_all(session, client, cluster, by_pin)
+        return await _outcome(session, client, wanted)
 
-    said = session.with_client(work)
-    session.report({"mode": wanted, "promise": said}, f"mode {wanted}: {said}")
+    said, text = session.with_client(work)
+    session.report({"mode": wanted, "promise": said}, text)
+
+
+async def _outcome(session: Session, client: Client, wanted: Mode) -> tuple[str, str]:
+    """Return the weakest promise of all logs, switched or not, and the line that reports it."""
+    cluster = await look(session, client)
+    manifests = await _manifests(client, [record.log for record in cluster.pchannels])
+    kinds = {kind for part in _parts(cluster, manifests, None) for kind in part.kinds}
+    said = _promise(client, cluster, kinds)
+    is_file = wanted is Mode.OBJECT and _kind(client, wanted) is Kind.FILE
+    text = f"mode {wanted}{' (which is mode file in a directory)' if is_file else ''}: {said}"
+    if len(kinds) > 1:
+        text += "\nThat is the weakest promise of all logs. `woodpecker status` shows each mode's."
+    return said, text
 
 
 def _pins(client: Client, cluster: Cluster) -> dict[str, Kind]:
@@ -477,6 +494,17 @@ def _kind(client: Client, wanted: Mode) -> Kind:
     if wanted is Mode.QUORUM:
         return Kind.QUORUM
     return Kind.FILE if client.environment.url.startswith("file:") else Kind.OBJECT
+
+
+async def _switch_all(
+    session: Session, client: Client, cluster: Cluster, by_pin: Mapping[str, Kind]
+) -> None:
+    """Switch the logs of ``cluster``, and any that appear meanwhile. Raises: as ``_roll``."""
+    await _switch(session, client, cluster.pchannels, by_pin)
+    # A log that was created meanwhile, by a split or for a new channel, may have the old mode.
+    pchannels = await stream_nodes.pchannels(client)
+    if len(pchannels) > len(cluster.pchannels):
+        await _switch(session, client, pchannels, by_pin)
 
 
 async def _switch(
