@@ -9,6 +9,8 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.cli.cluster import stream_nodes
+from woodpecker.core import membership
+from woodpecker.metadata import node_records
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.core.cluster.node_state import node_state
@@ -47,6 +49,18 @@ def test_one_that_was_killed_goes_by_the_word_of_cluster_status(cli: Cli) -> Non
         node_state(is_alive=False, draining=False, frozen=False)
     ]
     assert node_state(is_alive=True, draining=False, frozen=False) == "active"
+
+
+def test_one_drained_role_does_not_make_a_member_safe_to_stop(cli, monkeypatch):
+    journal = membership.NodeRecord(
+        node="m1", boot=1, token="", incarnation="", address="", state=membership.NodeState.DRAINED
+    )
+    for method in ("drain", "load"):
+        monkeypatch.setattr(node_records.NodeRecords, method, lambda *_: asyncio.sleep(0, journal))
+    _register(cli.store, "m1", is_up=True)
+    assert b"safe to terminate" in cli.ok("node", "drain", "m1", "--role", "logstore")
+    _register(cli.store, "m1", is_up=True, host="machine")
+    assert b"before you stop the member" in cli.ok("node", "drain", "m1", "--role", "logstore")
 
 
 def test_what_was_given_up_is_not_held() -> None:

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from woodpecker.core.ids import Kind
-from woodpecker.core.membership import Load, NodeRecord
+from woodpecker.core.membership import Load, NodeRecord, NodeState
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.console import origin_check
@@ -128,6 +128,26 @@ def test_problems_come_first_with_the_command_that_helps() -> None:
     assert {need.command for need in found[2:]} == {
         "woodpecker node cancel-drain a", "woodpecker node forget b",
     }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("journal", "said"),
+    [
+        (NodeState.ACTIVE, "is draining and is waiting for the drain of its journal to begin"),
+        (NodeState.DRAINING, "is draining and is waiting for its journal to hand over 3 segments"),
+        (NodeState.DRAINED, "is drained and can be stopped"),
+        (NodeState.FORGOTTEN, "is drained and can be stopped"),
+    ],
+)
+def test_a_member_can_be_stopped_only_when_its_journal_is_drained(journal, said):
+    state = _state(_node("a", draining=True, safe_to_terminate=True))
+    load = Load(unsealed_segments=3)
+    journals = [
+        NodeRecord(node=name, boot=1, token="", incarnation="", address="", state=its, load=load)
+        for name, its in (("a", journal), ("b", NodeState.ACTIVE))
+    ]
+    (need,) = needs_of(state, journals)
+    assert need.text.startswith(f"Member a {said}")
 
 
 def test_the_weakest_segment_says_what_a_message_survives() -> None:

@@ -15,6 +15,7 @@ from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.streaming.core.cluster.node_state import node_state
 
 if TYPE_CHECKING:
+    from woodpecker.client.client import Client
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.requests import ClusterState, PchannelInfo, Request, TransactionState
 
@@ -64,10 +65,25 @@ async def cluster_state(admin: AdminClient) -> ClusterState:
     return await admin.ask(DescribeCluster(), "describe the cluster")
 
 
+def _with_journals(session: Session, state: ClusterState) -> ClusterState:
+    """The journals' records are in the store, which is unknown if an address names the service."""
+    from woodpecker.metadata.node_records import NodeRecords
+    from woodpecker.streaming.core.cluster.draining import with_journals
+
+    async def work(client: Client) -> ClusterState:
+        env = client.environment
+        journals = await NodeRecords(env.catalog.store, env.runtime).all()
+        return with_journals(state, (one.record for one in journals))
+
+    has_store = session.config.text("streaming.address") is None
+    is_leaving = any(node.draining or node.safe_to_terminate for node in state.nodes)
+    return session.with_client(work, reads=True) if has_store and is_leaving else state
+
+
 def status(ctx: typer.Context) -> None:
     """Show the coordinator, the nodes and the state of each pchannel."""
     session: Session = ctx.obj
-    state = with_admin(session, cluster_state)
+    state = _with_journals(session, with_admin(session, cluster_state))
     if session.is_json:
         print_json(asdict(state))
         return

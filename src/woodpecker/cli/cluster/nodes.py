@@ -208,10 +208,26 @@ def drain(
     state = _with_nodes(session, work)
     if session.is_json:
         print_json({"node": node, "state": state})
+    elif state == NodeState.DRAINED and role is not None and _is_member(session, node):
+        print(
+            f"the {role} role of member {node} is drained; run "
+            f"`woodpecker node drain {node} --wait` before you stop the member"
+        )
     elif state == NodeState.DRAINED:
         print(f"node {node} is drained: safe to terminate")
     else:
         print(f"node {node} is {state}; `woodpecker node drain {node} --wait` shows the progress")
+
+
+def _is_member(session: Session, node: str) -> bool:
+    """Whether one process has both roles under this name."""
+
+    async def work(nodes: Nodes) -> bool:
+        streams = await stream_nodes.records(nodes.client)
+        has_journal = await nodes.records.load(node) is not None
+        return has_journal and any(each.node == node and each.host for each in streams)
+
+    return _with_nodes(session, work, reads=True)
 
 
 def cancel_drain(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:

@@ -9,6 +9,7 @@ from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
 from woodpecker.streaming.core.channels.modes import RESUME
+from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.mixture import Part
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.requests import ClusterState, HotPartition, NodeInfo, PchannelInfo
@@ -18,8 +19,9 @@ YES, NO = "yes", "no"
 ARCHIVE_LATE_MIN = 15
 
 
-def needs_of(state: ClusterState, journals: Iterable[NodeRecord]) -> list[Need]:
+def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
     """Return all findings, with problems before notices."""
+    state = with_journals(state, journals)
     nodes = {node.node: node for node in state.nodes}
     found = [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])

@@ -30,6 +30,7 @@ from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.history import SAMPLE_MS, History
 from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.core.cluster.node_state import node_state
 from woodpecker.streaming.requests import (
@@ -156,6 +157,7 @@ def _of_store(store: Client, backup_ms: int | None) -> answers.Overview:
 async def members(backend: Backend, _: Asked) -> answers.Members:
     """List the members, the journals, and the logs with their leaders"""
     state, journals = await _look(backend, await backend.store())
+    state = with_journals(state, journals)
     return answers.Members(
         coordinator=state.coordinator,
         epoch=state.epoch,
