@@ -17,7 +17,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.auth.authorizer import INSIDE, ON_BEHALF, PRINCIPAL, Principal
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import Stream
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.transport.pipe import Pipe
@@ -222,7 +222,7 @@ class MemoryEndpoint:
         server = None if self._dialer.is_closed else self._network.server_at(self.address)
         if server is None:
             text = f"{what}: no server answers at that address; nothing was done"
-            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text))
+            raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message=text, reason=NOBODY))
         line = self._line(what)
         here, there = line.ends()
         server.start(line, _answer(server.services, there), f"answer {what}")

@@ -9,6 +9,7 @@ import pytest
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import Channel as ChannelInfo
 from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
@@ -70,3 +71,14 @@ async def test_an_address_where_nobody_is():
         with pytest.raises(Unavailable, match=r"nowhere.*does `woodpecker up`.*WOODPECKER_TLS_CA"):
             await client.list_channels()
         assert "nowhere" in client.trouble
+
+
+@on_virtual_time
+async def test_a_server_that_answers_is_not_said_to_be_missing(monkeypatch):
+    async def refuse(*_, **__):
+        raise Refused(Refusal(kind=ErrorCode.UNAVAILABLE, message="the issuer is unreachable"))
+
+    async with a_client() as client:
+        monkeypatch.setattr(type(client._env.dialer.endpoint("nowhere")), "call", refuse)
+        with pytest.raises(Unavailable, match=r"the issuer is unreachable$"):
+            await client.list_channels()

@@ -161,7 +161,8 @@ class _Question(Generic[Reply]):
         seconds = self._env.timeout_ms / 1000
         text = f"{self._what}: not done within {seconds:g} s: {because}"
         is_away = met is None or met.kind is ErrorCode.UNAVAILABLE
-        if is_away and self._env.routing.map is EMPTY_MAP:
+        routing = self._env.routing
+        if is_away and routing.map is EMPTY_MAP and not routing.is_anybody_there:
             text += ADVICE
         if self._changes and (self._is_unknown or self._is_out):
             return OutcomeUnknown(text)
