@@ -19,6 +19,7 @@ from woodpecker.cli.catalog import SECTIONS, LazyCommands
 from woodpecker.cli.common.exits import Debug, guarded
 from woodpecker.cli.common.global_options import Buffer, Metadata, Output, Store, Trace
 from woodpecker.cli.common.help import help_text
+from woodpecker.errors import NotFound
 from woodpecker.host.system import print_in_utf8
 
 TYPED = "woodpecker.typed"  # where the context keeps the words of the command line
@@ -57,7 +58,12 @@ class Commands(TyperGroup):
 
     def invoke(self, ctx: Any) -> object:  # noqa: ANN401
         with guarded(ctx.meta[TYPED]):
-            return super().invoke(ctx)
+            try:
+                return super().invoke(ctx)
+            except NotFound as error:
+                if ctx.obj is not None:
+                    ctx.obj.explain_missing_store(error)
+                raise
 
 
 app = typer.Typer(

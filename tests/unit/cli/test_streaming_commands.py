@@ -102,6 +102,14 @@ def test_who_names_no_store_learns_how_to_name_it(args) -> None:
     assert "--store" in done.stderr and "woodpecker up" in done.stderr
 
 
+@pytest.mark.parametrize("line", ["status", "log list", "quota list", "user list"])
+def test_a_command_says_that_an_address_does_not_replace_the_store(line) -> None:
+    done = CliRunner().invoke(app, line, env={"WOODPECKER_STREAMING_ADDRESS": "127.0.0.1:1"})
+    assert done.exit_code == 4
+    assert "needs the store even though" in done.stderr and "--store" in done.stderr
+    assert "create" not in done.stderr
+
+
 @pytest.mark.integration
 @pytest.mark.parametrize("args", [("channel", "list"), ("consume", "orders")])
 def test_who_names_an_address_of_nobody_learns_soon_why(tmp_path, args) -> None:

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+NO_STORE = "there is no Woodpecker store"
+
 
 @dataclass(slots=True)
 class Session:
@@ -102,6 +104,15 @@ class Session:
             zone=self.config.text("zone"),
         )
 
+    def explain_missing_store(self, error: NotFound) -> None:
+        """Raises: NotFound: ``error`` is about a missing store, and the service's address is set."""
+        if str(error).startswith(NO_STORE) and self.config.text("streaming.address") is not None:
+            with needing_the_store(
+                "this command needs the store even though WOODPECKER_STREAMING_ADDRESS "
+                "(streaming.address) is set: select it with --store or WOODPECKER_STORE"
+            ):
+                raise error
+
     def writable(self) -> None:
         """Raises: InvalidRequest: the settings say ``read_only``."""
         if self.config["read_only"]:
@@ -173,7 +184,7 @@ def needing_the_store(reason: str) -> Iterator[None]:
     try:
         yield
     except NotFound as error:
-        if str(error).startswith("there is no Woodpecker store"):
+        if str(error).startswith(NO_STORE):
             # The advice to create a store would mislead, because the service has one.
             missing = str(error).rpartition(": ")[0]
             raise NotFound(f"{reason}; {missing}") from error
