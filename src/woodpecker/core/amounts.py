@@ -42,6 +42,13 @@ def bytes_in(text: str) -> float | None:
     return None if size is None else float(size)
 
 
+def unknown_size_unit(text: str) -> str:
+    """Return what follows the number in ``text`` if it is a word but no unit of size, or else ""."""
+    found = _SIZE.match(text)
+    unit = text[found.start(2) :] if found and found[2] else ""
+    return "" if unit in _BYTES else unit
+
+
 def seconds_in(text: str) -> float | None:
     """Return the duration that ``text`` names, or None if it is not a duration."""
     seconds = _duration(text)

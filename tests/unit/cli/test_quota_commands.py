@@ -45,3 +45,11 @@ def test_a_rate_in_place_of_a_size_is_pointed_out(cli, line):
     done = cli(*line.split(), "5kB/s")
     assert done.exit_code == 0
     assert f"{line.split()[-1]} takes a size, not a rate: '5kB/s' is read as 5kB" in done.stderr
+
+
+@pytest.mark.parametrize("flag", ["--rate", "--read-rate", "--kept"])
+def test_an_unknown_unit_is_named(cli, flag):
+    assert "the unit 'Mb' is not" in cli.fails(3, "quota", "set", "q", flag, "5Mb/s")
+    assert "the unit 'MB/h' is not" in cli.fails(3, "quota", "set", "q", flag, "5 MB/h")
+    for text in ("0MB", "-5MB", "1,5MB", "fast"):
+        assert "a size above 0" in cli.fails(3, "quota", "set", "q", flag, text)

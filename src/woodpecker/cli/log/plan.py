@@ -11,7 +11,7 @@ from woodpecker.cli.common.output import bytes_text, print_json, print_table, wa
 from woodpecker.cli.common.prices import GetPrice, PutPrice
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.times import amount, whole_milliseconds
-from woodpecker.core.amounts import bytes_in
+from woodpecker.core.amounts import bytes_in, unknown_size_unit
 from woodpecker.core.costs import RequestPrices
 from woodpecker.core.options import BOUNDS
 from woodpecker.core.planning import USUAL_ZONES, Forecast, Prices, Speeds, Workload, forecast
@@ -73,6 +73,11 @@ TransferPrice = Annotated[float, typer.Option(min=0, help="Dollars per GiB sent 
 
 def parse_size(text: str, flag: str) -> float:
     """``20MB/s``, ``1KiB``, ``100``: bytes. Raises: InvalidRequest."""
+    if unit := unknown_size_unit(text.removesuffix("/s")):
+        raise InvalidRequest(
+            f"{flag} {text!r}: the unit {unit!r} is not supported; give bytes, not bits, "
+            "in B, kB, MB, GB, TB, KiB, MiB, GiB or TiB, as in 20MB/s or 1KiB"
+        )
     size = bytes_in(text.removesuffix("/s"))
     if not size:
         raise InvalidRequest(f"{flag} {text!r}: must be a size above 0, as in 20MB/s or 1KiB")
