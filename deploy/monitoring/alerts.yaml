@@ -33,6 +33,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is running but not ready"
+      - alert: WoodpeckerIssuerUnreachable
+        expr: min by (job, instance) (woodpecker_stream_issuer_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot fetch the keys of the OAuth issuer"
       - alert: WoodpeckerLogsNotServed
         expr: sum by (job) (woodpecker_stream_unassigned_pchannels) > 0
         for: 2m

@@ -106,6 +106,7 @@ FIRING = [
     ("NobodyLeads", {on("a", "stream_leader"): between(20, 60, 0, 1)}),
     ("NobodyLeads", NOBODY),
     ("MemberNotReady", {on("b", "stream_ready"): between(20, 60, 0, 1)}),
+    ("IssuerUnreachable", {on("b", "stream_issuer_up"): between(20, 60, 0, 1)}),
     ("LogsNotServed", {on("a", "stream_unassigned_pchannels"): between(20, 60, 1)}),
     ("ProducersWait", {on("a", "stream_rate_state", pchannel="p0"): between(20, 60, 2)}),
     ("Corruption", {CORRUPT: between(49, 121, 1)}),
