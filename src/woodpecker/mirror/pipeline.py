@@ -242,7 +242,8 @@ class Pipeline:
         if self._now_ms() - first.stalled_ms >= STALLED_MS:
             self._warn(
                 f"{first.there} makes no progress: the source returns nothing at offset {first.next}, "
-                f"although it has more; check the log of broker {leader}, and its tiered storage"
+                f"although it has more; check the log of broker {leader}, its tiered storage, "
+                "and whether a quota on the source limits reading this topic"
             )
 
     def _advance(

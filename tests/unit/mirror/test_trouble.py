@@ -293,6 +293,7 @@ async def test_the_wait_grows_for_a_slow_source_and_a_stuck_one_causes_a_warning
             assert (await pair.messages("t"), pair.warnings, waits[-1]) == ({0: b"0"}, [], 200)
         else:
             assert [one[:21] for one in pair.warnings] == ["t:0 makes no progress"]
+            assert "quota" in pair.warnings[0]
 
 
 @pytest.mark.deep
