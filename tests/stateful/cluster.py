@@ -20,6 +20,8 @@ from woodpecker.server.console import groups
 from woodpecker.server.console.backend import Backend, View
 from woodpecker.server.console.brokers import Brokers
 from woodpecker.server.console.routes import ROUTES
+from woodpecker.streaming.metadata.access import AccessRecords
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import DescribeCluster, Move
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.internal.stream_sim import brokers
@@ -85,6 +87,11 @@ class Cluster:
             access=Access(),
         )
         self._console = Backend(view, self.application.runtime)
+        self._console.rules = self._rules
+
+    async def _rules(self):
+        town = self.town
+        return await AccessRecords(StreamRecords(town.records, town.runtime), town.runtime).load()
 
     def _new_machine(self, name):
         return self.town.machine(f"{name}.{next(self._numbers)}", Weather(), Weather())

@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -20,6 +21,7 @@ from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.streaming import standalone
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from
 from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.records import Features
@@ -64,6 +66,7 @@ async def in_the_console(ports, topic, index):
         runtime=runtime,
         service=lambda: nullcontext(ports.streaming),
         decoding=Decoding(None, runtime),
+        rules=AsyncMock(return_value=Rules()),
     )
     pages = [Reading(name=topic, partition=index, limit=5, start=one) for one in ("", "earliest")]
     found = [(await console.read_messages(backend, page)).messages for page in pages]
@@ -104,6 +107,7 @@ async def test_positions_and_offsets_survive_the_archive(name, tmp_path, monkeyp
     monkeypatch.setattr(standalone, "SETTINGS", settings)
     monkeypatch.setattr(console, "SEARCH_MS", 60_000)
     monkeypatch.setattr("woodpecker.server.console.messages.LOOK_FOR_MS", 60_000)
+    monkeypatch.setattr("woodpecker.server.console.slow_reads.WAIT_S", 600)
     monkeypatch.setattr(leader_module, "LOOK_AT_LEVEL_MS", 10)
     async with ports_of(f"file://{tmp_path}/{STORES[name]}") as ports:
         node, topics = ports.partitions._node, await ports.topics.list()

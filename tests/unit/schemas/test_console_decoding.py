@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.unit.schemas.kit import ORDER, channel_with
@@ -10,6 +11,7 @@ from tests.unit.schemas.kit import ORDER, channel_with
 import woodpecker as wp
 from woodpecker.server.console import decoding, messages, search
 from woodpecker.server.console.asked import Reading, Tailing
+from woodpecker.streaming.core.access.grants import Rules
 
 JSON = '{"id":77,"name":"a"}'
 
@@ -24,7 +26,12 @@ def order(registry, monkeypatch):
 def backend_of(client, registry):
     runtime = client.environment.runtime
     found = decoding.Decoding(wp.SchemaRegistry(registry.url), runtime)
-    return SimpleNamespace(runtime=runtime, decoding=found, service=lambda: nullcontext(client))
+    return SimpleNamespace(
+        runtime=runtime,
+        decoding=found,
+        rules=AsyncMock(return_value=Rules()),
+        service=lambda: nullcontext(client),
+    )
 
 
 @pytest.mark.parametrize("given", [{"key": "5"}, {"key": "5", "start": "earliest"}, {"text": "77"}])

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from tests.unit.server.test_named_metrics import a_cluster
@@ -18,6 +19,7 @@ from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.overview import record_history
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.frames import Data
 from woodpecker.streaming.store_proof import ProvenDialer
 from woodpecker.streaming.transport.pipe import Pipe
@@ -28,6 +30,7 @@ def backend_of(cluster):
     return SimpleNamespace(
         runtime=cluster.runtime,
         decoding=Decoding(None, cluster.runtime),
+        rules=AsyncMock(return_value=Rules()),
         service=lambda: nullcontext(cluster.client),
     )
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager, nullcontext
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -15,6 +16,7 @@ from woodpecker.server.console.decoding import Decoding
 from woodpecker.server.console.messages import contains
 from woodpecker.streaming import standalone
 from woodpecker.streaming.client.messages import Message
+from woodpecker.streaming.core.access.grants import Rules
 
 PARTITIONS = 12
 
@@ -34,7 +36,10 @@ async def reading(directory):
                 await asyncio.gather(*map(producer.send, orders))
         runtime = client.environment.runtime
         backend = SimpleNamespace(
-            runtime=runtime, decoding=Decoding(None, runtime), service=lambda: nullcontext(client)
+            runtime=runtime,
+            decoding=Decoding(None, runtime),
+            rules=AsyncMock(return_value=Rules()),
+            service=lambda: nullcontext(client),
         )
 
         async def read(**given):

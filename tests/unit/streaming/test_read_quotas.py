@@ -159,6 +159,7 @@ def test_members_share_the_rate_of_an_archived_backlog_and_the_console_obeys_it(
 
             found = await cluster.get("/channels/t/messages", text="absent", partition=0)
             assert (0 < found.searched <= 6, found.is_end) == (True, False)
+            assert "the quota 't'" in found.quota_notice
         await cluster.close()
         assert not town.failures
 

@@ -278,7 +278,8 @@ class Messages(Answer):
     A search reports how many messages it ``searched``, and lists in ``open_transactions`` the partitions
     whose newest messages it could not see. The newest messages of all partitions have no ``next``, and
     ``unread_partitions`` lists the partitions that could not be read in time. ``decode_error`` is set if
-    the filter may have missed a message because it could not be decoded.
+    the filter may have missed a message because it could not be decoded. ``quota_notice`` is set if the
+    request was slow and a quota limits reading the channel.
     """
 
     messages: list[Message]
@@ -289,6 +290,7 @@ class Messages(Answer):
     open_transactions: list[int] = []
     unread_partitions: list[int] = []
     decode_error: str = ""
+    quota_notice: str = ""
 
 
 class Tail(Answer):

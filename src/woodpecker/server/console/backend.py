@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 
 from prometheus_client import CollectorRegistry
 
+from woodpecker.app.streaming import access_of
 from woodpecker.client.client import Client
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
@@ -19,9 +20,11 @@ from woodpecker.server.console.history import Recorder
 from woodpecker.server.console.login import AccessPolicy, Authenticator
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
+from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.requests import ClusterState, DescribeCluster, Request
 
 CLUSTER_MS = 1_000.0
+RULES_MS = 2_000.0
 IDLE_MS = 30_000.0  # Disconnect from the service after this long without a request.
 READ_ONLY = (
     "this console is read-only: start the service with --console write, or use the command line"
@@ -130,6 +133,10 @@ class Backend:
         return await self.shared(
             "the service", CLUSTER_MS, lambda: self.ask(request, "describe the service")
         )
+
+    async def rules(self) -> Rules:
+        """Return the users, ACLs and quotas, which may be up to two seconds old."""
+        return await self.shared("users", RULES_MS, access_of(await self.store()).load)
 
     async def close(self) -> None:
         """Close the client of the service."""

@@ -17,6 +17,7 @@ from woodpecker.server.console.backend import READ_ONLY, Backend
 from woodpecker.server.console.commands import run
 from woodpecker.server.console.groups import admin_of
 from woodpecker.server.console.login import VISITOR
+from woodpecker.server.console.slow_reads import in_time
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.read.places import StartInput
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionState
@@ -24,6 +25,7 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.values import Position
 
 COUNT_MS = 2_000.0  # for what a reset repeats or skips
+PREVIEW_S = 20.0  # A preview reads the partitions one after another.
 
 
 async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
@@ -44,13 +46,15 @@ async def reset_subscription(backend: Backend, asked: Resetting) -> Change:
             await channel.count(start, count_for_s=0)
         until_ms = backend.runtime.monotonic_ms() + COUNT_MS
         again = skipped = 0
-        for state in states:
-            part = channel.partition(state.partition)
-            place = await _place(part, asked.to)
-            count = await _between(backend, part, state, place, until_ms)
-            again, skipped = (
-                (again + count, skipped) if place < state.position else (again, skipped + count)
-            )
+        async with in_time(backend, channel, PREVIEW_S):
+            for state in states:
+                part = channel.partition(state.partition)
+                place = await _place(part, asked.to)
+                count = await _between(backend, part, state, place, until_ms)
+                if place < state.position:
+                    again += count
+                else:
+                    skipped += count
     effect = _effect(again, skipped)
     if backend.runtime.monotonic_ms() >= until_ms:
         effect += " Counting timed out, so there may be more."

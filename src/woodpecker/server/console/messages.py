@@ -7,7 +7,7 @@ import json
 from base64 import b64encode
 from collections import deque
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from msgspec.structs import replace
@@ -25,6 +25,7 @@ from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.core.values import Position, Where
 
 LOOK_FOR_MS = 3_000.0  # for messages that fit a filter, or for the newest ones
+FINISH_MS = 3_000.0  # after that, to finish the range that is being read
 FIRST_WINDOW = 1_000  # seqs to look back; a log carries other channels too
 TAIL_MOST = 200  # messages in one event of the live tail
 KEPT_BYTES = 16 << 20  # of payloads, for one answer
@@ -192,15 +193,21 @@ async def _newest(
     if asked.before:
         end = min(end, _position(asked.before))
     wanted = Filter(asked, backend.decoding)
-    while True:
-        start = max(0, end.seq - window)
+
+    async def read_last(seqs: int) -> tuple[Newest, int]:
+        start = max(0, end.seq - seqs)
         try:
-            newest = await _between(channel, start, end, wanted, asked.limit)
+            return await _between(channel, start, end, wanted, asked.limit), start
         except OutOfRange:  # retention has removed that position
-            newest, start = await _between(channel, "earliest", end, wanted, asked.limit), 0
-        if newest.is_full or start == 0 or backend.runtime.monotonic_ms() > until_ms:
-            break
-        window *= 10
+            return await _between(channel, "earliest", end, wanted, asked.limit), 0
+
+    newest, start = await read_last(window)
+    # A range that is cut short lacks its newest messages, so the previous range is the answer.
+    with suppress(TimeoutError):
+        async with asyncio.timeout((until_ms + FINISH_MS - backend.runtime.monotonic_ms()) / 1000):
+            while not newest.is_full and start > 0 and backend.runtime.monotonic_ms() <= until_ms:
+                window *= 10
+                newest, start = await read_last(window)
     found = newest.messages
     is_all = start == 0 and not newest.is_full
     oldest = place_text(found[0].position) if found else str(start)

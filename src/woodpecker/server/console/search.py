@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from woodpecker.app.positions import start_of
 from woodpecker.app.times import HINT
-from woodpecker.errors import InvalidRequest, OutOfRange, Unavailable
+from woodpecker.errors import InvalidRequest, OutOfRange
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.server.console import answers, messages
+from woodpecker.server.console import answers, messages, slow_reads
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.backend import Backend
 from woodpecker.server.console.decoding import Decoding
@@ -33,8 +33,8 @@ from woodpecker.streaming.requests import ReadPoint
 SEARCH_MS = 2_000.0
 SEARCH_BYTES = 64 << 20
 SMALL_BYTES = 256 << 10
-# A request stops waiting for a slow or unreachable partition after this long.
-WAIT_S = 8.0
+# A response that took this long names the quotas on reading its channel.
+SLOW_MS = 2_000.0
 NEWEST_S = 4.0
 # Under a quota even a small partition can take long. It is then searched batch by batch.
 LOOK_AHEAD_S = 1.0
@@ -54,24 +54,37 @@ async def read_messages(backend: Backend, asked: Reading) -> answers.Messages:
         raise InvalidRequest("give either 'partition' or 'all_partitions', not both")
     async with backend.service() as client:
         channel = await client.open_channel(asked.name)
-        is_filtered = bool(asked.key or asked.type or asked.text)
-        is_resumed = _RESUME.fullmatch(asked.start) is not None
-        has_seq = bool(asked.before) or (not is_resumed and _is_seq(asked.start))
-        wants_all = asked.all_partitions or is_resumed or (is_filtered and not has_seq)
-        if wants_all and asked.partition is None and channel.partitions > 1:
-            if has_seq:
-                raise InvalidRequest("a seq is a position in one partition: choose the partition")
-            if not is_filtered and not asked.start:
-                return await _newest_of_each(backend, channel, asked)
-            return await _search(backend, channel, range(channel.partitions), asked)
-        number = asked.partition or 0
+        began_ms = backend.runtime.monotonic_ms()
+        page, source = await _read(backend, channel, asked)
+        if backend.runtime.monotonic_ms() - began_ms < SLOW_MS:
+            return page
+        return replace(page, quota_notice=await slow_reads.quota_notice(backend, source))
+
+
+async def _read(
+    backend: Backend, channel: Channel, asked: Reading
+) -> tuple[answers.Messages, Channel]:
+    """Return a page, and the whole channel or the partition from which it was read."""
+    is_filtered = bool(asked.key or asked.type or asked.text)
+    is_resumed = _RESUME.fullmatch(asked.start) is not None
+    has_seq = bool(asked.before) or (not is_resumed and _is_seq(asked.start))
+    wants_all = asked.all_partitions or is_resumed or (is_filtered and not has_seq)
+    if wants_all and asked.partition is None and channel.partitions > 1:
+        if has_seq:
+            raise InvalidRequest("a seq is a position in one partition: choose the partition")
+        if not is_filtered and not asked.start:
+            return await _newest_of_each(backend, channel, asked), channel
+        return await _search(backend, channel, range(channel.partitions), asked), channel
+    number = asked.partition or 0
+    part = channel.partition(number)
+    async with slow_reads.in_time(backend, part):
         if has_seq and asked.start:
-            await _check_seq(channel.partition(number), asked.start)
+            await _check_seq(part, asked.start)
         if not asked.text and not is_resumed:
-            return await messages.read_partition(backend, channel.partition(number), asked)
-        if asked.before:
-            raise InvalidRequest("a search for text runs forward: give 'from' instead of 'before'")
-        return await _search(backend, channel, range(number, number + 1), asked)
+            return await messages.read_partition(backend, part, asked), part
+    if asked.before:
+        raise InvalidRequest("a search for text runs forward: give 'from' instead of 'before'")
+    return await _search(backend, channel, range(number, number + 1), asked), part
 
 
 def _is_seq(text: str) -> bool:
@@ -124,17 +137,14 @@ async def _search(
     search = _Search.of(backend, numbers, asked)
     began = search.resume_at
     try:
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(slow_reads.WAIT_S):
             while search.number < numbers.stop and not search.is_spent:
                 group = range(search.number, min(search.number + AT_ONCE, numbers.stop))
                 await search.read([channel.partition(number) for number in group], backend)
     except TimeoutError:
         if search.resume_at == began:
-            text = (
-                f"partition {search.number} did not respond within {WAIT_S:.0f} s: try again, "
-                "and check whether a quota limits reading it"
-            )
-            raise Unavailable(text) from None
+            part = channel.partition(search.number)
+            raise await slow_reads.too_slow(backend, part, slow_reads.WAIT_S) from None
     is_end = search.number == numbers.stop
     return answers.Messages(
         messages=search.found,
@@ -282,7 +292,8 @@ async def _look_ahead(
     point = await read_point_of(backend, part)
     if point.stored_bytes > SMALL_BYTES:
         return point, None
-    found, size_bytes = [], 0
+    found: list[list[Message]] = []
+    size_bytes = 0
     until_ms = backend.runtime.monotonic_ms() + 1000 * LOOK_AHEAD_S
     async with aclosing(_batches(backend.runtime, part, start, point)) as batches:
         async for batch in batches:

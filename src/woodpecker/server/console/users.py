@@ -6,12 +6,9 @@ from dataclasses import asdict
 
 from msgspec import structs
 
-from woodpecker.app.streaming import access_of
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.backend import Backend
-
-SHARED_MS = 2_000.0
 
 
 class User(Answer):
@@ -57,7 +54,7 @@ class Users(Answer):
 
 async def list_users(backend: Backend, _: Asked) -> Users:
     """List the users with their grants, the ACLs and the quotas"""
-    rules = await backend.shared("users", SHARED_MS, access_of(await backend.store()).load)
+    rules = await backend.rules()
     users = [
         User(
             name=user.name,

@@ -81,6 +81,7 @@ function useSearch(route, wanted) {
         searched: state.searched + page.searched,
         held: [...state.held, ...page.open_transactions],
         undecoded: page.decode_error || state.undecoded,
+        quota: page.quota_notice,
         isEnd: page.is_end,
         isOn: !page.is_end && page.messages.length < limit,
       }),
@@ -111,6 +112,7 @@ function Search({ name, wanted, form, isAll, partitions }) {
     <${Trouble} state=${state} />
     <${Rows}
       undecoded=${state.undecoded}
+      quota=${state.quota}
       name=${name}
       messages=${[...state.messages].sort((one, other) => one.tick - other.tick)}
       form=${form}
@@ -158,7 +160,7 @@ function Stored({ name, wanted, form, isAll, partitions, onPage }) {
   return html`
     ${isAll && html`<p class="lead">These are the newest messages of ${covered}. To see more, search or choose a partition.</p>`}
     ${isShort && html`<p role="status">There may be more messages. Continue with “${isNewest ? "Older" : "Newer"}”.</p>`}
-    <${Rows} name=${name} messages=${messages} undecoded=${found.decode_error} form=${form} empty="No messages." />
+    <${Rows} name=${name} messages=${messages} undecoded=${found.decode_error} quota=${found.quota_notice} form=${form} empty="No messages." />
     <div class="pages">
       ${found.older &&
       html`<button type="button" onClick=${() => onPage({ ...wanted, from: "", before: found.older })}>
@@ -172,9 +174,12 @@ function Stored({ name, wanted, form, isAll, partitions, onPage }) {
   `;
 }
 
-function Rows({ name, messages, form, empty, undecoded }) {
+function Rows({ name, messages, form, empty, undecoded, quota }) {
   const reason = undecoded || messages.find((message) => message.decode_error)?.decode_error;
-  const warning = reason && html`<p class="trouble" role="alert">At least one message could not be decoded: <${Text} value=${reason} /></p>`;
+  const warning = html`
+    ${quota && html`<p class="trouble" role="alert"><${Text} value=${quota} /></p>`}
+    ${reason && html`<p class="trouble" role="alert">At least one message could not be decoded: <${Text} value=${reason} /></p>`}
+  `;
   if (!messages.length) return html`${warning}<p class="empty">${empty}</p>`;
   return html`${warning}<${RedriveHints} name=${name} messages=${messages} /><div class="messages">
     <div class="row head" aria-hidden="true">
