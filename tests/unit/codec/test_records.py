@@ -34,6 +34,7 @@ from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     CheckpointsRecord,
+    PchannelRecord,
     RestoreRecord,
     TopicDefaults,
 )
@@ -53,6 +54,7 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "needs": needs.decode_needs,
     "fork": forks.decode_fork,
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
+    "pchannel": partial(stream_records.decode, type_=PchannelRecord, where="record"),
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
     "slayout": partial(stream_records.decode, type_=LayoutRecord, where="record"),
     "saccess": partial(stream_records.decode, type_=Rules, where="record"),
