@@ -11,6 +11,7 @@ from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
 from woodpecker.cli.cluster import status
+from woodpecker.core.membership import NodeRecord, NodeState
 
 
 def test_the_mode_is_shown_while_no_segment_is_open(tmp_path):
@@ -102,3 +103,17 @@ def test_cluster_mode_promises_no_more_than_status(mixture, no_rolling):
     said = cli("--output", "json", "cluster", "mode", "object").stdout
     assert json.loads(said)["promise"] == cli.json("status")["promise"]
     assert "Too few journals" in said
+
+
+def test_a_drained_journal_does_not_count_for_mode_quorum():
+    """It responds, but refuses new segments."""
+    states = NodeState.ACTIVE, NodeState.ACTIVE, NodeState.DRAINED
+    journals = [
+        NodeRecord(node=name, boot=1, token="", incarnation="", address="", state=state)
+        for name, state in zip("abc", states, strict=True)
+    ]
+    cluster = status.Cluster(
+        members=(), records=(), journals=journals, answering=frozenset("abc"), pchannels=()
+    )
+    with pytest.raises(wp.InvalidRequest, match=r"there are 2.*cancel-drain"):
+        status.check_journals(cluster, is_sure=True)

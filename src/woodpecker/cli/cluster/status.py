@@ -65,6 +65,15 @@ class Cluster:
     answering: frozenset[str]  # names of journals
     pchannels: Sequence[PchannelRecord]
 
+    @property
+    def writable(self) -> frozenset[str]:
+        """The journals that respond and are not drained."""
+        from woodpecker.core.membership import NodeState
+
+        return self.answering - {
+            record.node for record in self.journals if record.state is NodeState.DRAINED
+        }
+
 
 def add_to(app: typer.Typer, cluster: typer.Typer) -> None:
     """Register the commands of this file; ``cluster``: the group of that name."""
@@ -163,12 +172,9 @@ def _parts(
 
 def _promise(client: Client, cluster: Cluster, kinds: Collection[Kind]) -> str:
     """What a message survives, or what the next one waits for."""
-    from woodpecker.core.membership import NodeState
-
-    drained = {record.node for record in cluster.journals if record.state is NodeState.DRAINED}
     return promise(
         kinds,
-        len(cluster.answering - drained),
+        len(cluster.writable),
         in_bucket=is_billed(client.environment.url),
         is_pinned=any(record.mode == Kind.QUORUM for record in cluster.pchannels),
     )
@@ -468,8 +474,13 @@ def _pins(client: Client, cluster: Cluster) -> dict[str, Kind]:
 
 
 def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
-    """Raises: InvalidRequest: fewer than three answer, or two share a machine."""
-    count = len(cluster.answering)
+    """Raises: InvalidRequest: fewer than three can be written, or two share a machine."""
+    count = len(cluster.writable)
+    if count < JOURNALS <= len(cluster.answering):
+        raise InvalidRequest(
+            f"mode quorum needs {JOURNALS} journals that are not drained, but there are {count}: "
+            "run `woodpecker node cancel-drain MEMBER`, or start another member with --dir"
+        )
     if count < JOURNALS:
         raise InvalidRequest(
             f"mode quorum needs {JOURNALS} journals that respond, but there are {count}: "
@@ -485,7 +496,7 @@ def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
 
 def _share_a_machine(cluster: Cluster) -> bool:
     machines = {record.node: record.host.partition("/")[0] for record in cluster.records}
-    hosts = [machines.get(name) or name for name in cluster.answering]
+    hosts = [machines.get(name) or name for name in cluster.writable]
     return len(set(hosts)) < len(hosts)
 
 
