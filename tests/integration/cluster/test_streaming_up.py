@@ -27,7 +27,8 @@ def service(tmp_path):
 async def test_from_other_shells_and_to_an_orderly_end(service, tmp_path):
     ready = await service.start()
     assert ready["address"] == service.address
-    assert set(ready) == {"role", "node", "address", "http", "store", "pid", "kafka", "workers"}
+    fields = {"role", "node", "address", "http", "http_tls", "store", "pid", "kafka", "workers"}
+    assert set(ready) == fields
     store = tmp_path / "store"
 
     def shell(*args, stdin=b""):

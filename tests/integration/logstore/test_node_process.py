@@ -101,7 +101,8 @@ def memory_kib(pid: int) -> int:
 async def test_one_line_when_ready_and_an_orderly_end(serve) -> None:
     node = serve("--json")
     ready = json.loads(await node.line())
-    assert set(ready) == {"node", "incarnation", "boot", "address", "http", "store", "pid"}
+    fields = {"node", "incarnation", "boot", "address", "http", "http_tls", "store", "pid"}
+    assert set(ready) == fields
     assert (ready["node"], ready["boot"], ready["pid"]) == ("n1", 1, node.process.pid)
     node.process.send_signal(signal.SIGTERM)
     assert await node.ended() == 0
