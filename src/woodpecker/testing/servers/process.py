@@ -6,16 +6,18 @@ import asyncio
 import contextlib
 import os
 import signal
+import ssl
 import subprocess
 import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from http.client import HTTPException
 from pathlib import Path
-
-import aiohttp
+from urllib.error import HTTPError
 
 from woodpecker.errors import Unavailable
+from woodpecker.host.direct_http import open_directly
 from woodpecker.host.ports import free_port
 
 __all__ = ["LOOPBACK", "Host", "ServerProcess", "free_port", "wait_until_stopped"]
@@ -23,6 +25,7 @@ __all__ = ["LOOPBACK", "Host", "ServerProcess", "free_port", "wait_until_stopped
 STOP_TIMEOUT_S = 10.0
 START_TIMEOUT_S = 60.0
 POLL_S = 0.02
+PROBE_S = 1.0
 STOPPED_S = 1.0
 
 LAUNCH = Path(__file__).with_name("launch.py")
@@ -167,17 +170,14 @@ class ServerProcess:
         await self.start()
 
     async def _wait_ready(self) -> None:
-        timeout = aiohttp.ClientTimeout(total=1.0)
-        async with aiohttp.ClientSession(timeout=timeout) as session:
-            while True:
-                if self._process is None or self._process.poll() is not None:
-                    raise Unavailable("the process ended")
-                with contextlib.suppress(aiohttp.ClientError, TimeoutError):
-                    # A probe sends nothing secret, so it accepts any certificate.
-                    async with session.get(self.ready_url, ssl=False) as response:
-                        if response.status < 500:
-                            return
-                await asyncio.sleep(POLL_S)
+        while True:
+            if self._process is None or self._process.poll() is not None:
+                raise Unavailable("the process ended")
+            # A blocking probe has closed its socket when it returns. In the event loop, the end of
+            # a TLS connection could outlast the loop itself.
+            if await asyncio.to_thread(_answers, self.ready_url):
+                return
+            await asyncio.sleep(POLL_S)
 
     def _signal(self, number: signal.Signals) -> None:
         assert self._process is not None, f"{self.argv[0]} is not running"
@@ -197,3 +197,20 @@ class ServerProcess:
             if waited_s > STOP_TIMEOUT_S:
                 process.kill()
         self.exit_code = process.wait()
+
+
+def _answers(url: str) -> bool:
+    """Return whether a server responds with a status below 500."""
+    tls = None
+    if url.startswith("https://"):
+        # A probe sends nothing secret, so it accepts any certificate.
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    try:
+        with open_directly(url, timeout_s=PROBE_S, tls=tls):
+            return True
+    except HTTPError as error:
+        error.close()
+        return error.code < 500
+    except (OSError, HTTPException):
+        return False
