@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from dataclasses import replace
+from functools import partial
 
 from tests.day.clients.base import Login, Reason, refused
 from tests.day.clients.kafka import KafkaClient
@@ -11,6 +13,7 @@ from tests.day.feature import Feature
 from tests.day.topics import NEIGHBOUR, TOPIC, Topic
 
 from woodpecker.testing.servers.certificates import make_certificates
+from woodpecker.testing.servers.oidc import OidcServer, install_oidc_provider
 
 PASSWORD = "chosen by the reader"
 
@@ -45,11 +48,12 @@ class UsersWithTls(Feature):
         )
         day.operator = Login(tls=files)
 
-    def provision(self, day):
-        def add(name, *grants):
-            key = day.shell.json("user", "add", name, *grants)["credential"]
-            return replace(day.operator, key=key)
+    def add_user(self, day, name, *grants):
+        key = day.shell.json("user", "add", name, *grants)["credential"]
+        return replace(day.operator, key=key)
 
+    def provision(self, day):
+        add = partial(self.add_user, day)
         day.user = add("shop", "--read", "shop.*", "--write", "shop.*", "--manage", "shop.*")
         self._reader = add("reader")
         self._outsider = add("outsider", "--read", "hr.*", "--write", "hr.*", "--manage", "hr.*")
@@ -86,6 +90,28 @@ class UsersWithTls(Feature):
         for position in day.positions:
             with refused(Reason.NOT_FOUND, Reason.DENIED):
                 position.reset(outsider, "latest")
+
+
+class OAuth(UsersWithTls):
+    """The same users have no keys, and log in with the tokens of a real issuer."""
+
+    def prepare(self, day):
+        super().prepare(day)
+        library = asyncio.run(install_oidc_provider())
+        self._issuer = OidcServer(day.directory / "oidc", library, ["shop", "reader", "outsider"])
+        day.cleanup.callback(lambda: asyncio.run(self._issuer.kill()))
+        asyncio.run(self._issuer.start())
+        self.flags += tuple(self._issuer.flags)
+
+    def add_user(self, day, name, *grants):
+        day.shell.json("user", "add", name, "--no-key", *grants)
+        oidc = (
+            ("method", "oidc"),
+            ("token.endpoint.url", self._issuer.token_url),
+            ("client.id", name),
+            ("client.secret", self._issuer.SECRET),
+        )
+        return replace(day.operator, token=self._issuer.token(name), oidc=oidc)
 
 
 class Quota(Feature):

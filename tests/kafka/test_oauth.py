@@ -321,7 +321,7 @@ async def test_clients_keep_running_through_renewals_and_a_rotation_of_keys(tmp_
 
 
 @pytest.mark.slow
-async def test_clients_wait_while_the_keys_cannot_be_fetched(tmp_path):
+async def test_clients_wait_while_the_keys_cannot_be_fetched(tmp_path, monkeypatch):
     """The service reaches the keys through a relay, which is closed at first."""
     async with AsyncExitStack() as stack:
         port = free_port()
@@ -339,6 +339,11 @@ async def test_clients_wait_while_the_keys_cannot_be_fetched(tmp_path):
         assert "woodpecker_stream_issuer_up 0" in await service.server.page("/metrics")
         assert "so no token is accepted" in service.server.log
         assert (await checks(service))["accepted"] == 0
+        monkeypatch.setenv("WOODPECKER_STREAMING_OAUTH_ISSUER", service.issuer.issuer)
+        monkeypatch.setenv("WOODPECKER_STREAMING_OAUTH_AUDIENCE", service.issuer.AUDIENCE)
+        assert "publishes 1" in (await asyncio.to_thread(service.operator, "doctor")).stdout
+        monkeypatch.setenv("WOODPECKER_STREAMING_OAUTH_JWKS_URL", flags[1])
+        assert "unreachable" in (await asyncio.to_thread(service.operator, "doctor")).stdout
 
         async def relay(reader, writer):
             await reader.readuntil(b"\r\n\r\n")

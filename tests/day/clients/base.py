@@ -41,12 +41,14 @@ STEPS = (
 class Login:
     secret: str | None = None
     key: str | None = None
+    token: str | None = None
+    oidc: tuple[tuple[str, str], ...] = ()  # how a Kafka client gets the same user's tokens
     tls: Certificates | None = None
 
     @property
     def settings(self):
         """As keyword arguments of ``connect``, and in capitals as environment variables."""
-        found = {"secret": self.secret, "key": self.key}
+        found = {"secret": self.secret, "key": self.key, "token": self.token}
         if self.tls:
             found["tls_ca"] = str(self.tls.ca_file)
             found["tls_cert"] = str(self.tls.client_certificate_file)

@@ -31,9 +31,10 @@ class CliClient(Client):
 
     def _invoke(self, *words):
         env = {f"WOODPECKER_{name.upper()}": value for name, value in self.login.settings.items()}
+        env["WOODPECKER_OAUTH_TOKEN"] = env.pop("WOODPECKER_TOKEN", None)
         is_for_kafka = not {"group", "transaction", "revert"}.isdisjoint(words)
-        # A user with a key has no access to the store, where the others find the addresses.
-        if self.login.key:
+        # A user has no access to the store, where the others find the addresses.
+        if self.login.key or self.login.token:
             env["WOODPECKER_STREAMING_ADDRESS"] = ",".join(self.addresses("channels"))
             words += ("--kafka", self.service.alive[0].kafka) if is_for_kafka else ()
         else:

@@ -29,6 +29,8 @@ class HttpClient(Client):
         request = urllib.request.Request(url, method=method)
         if credential := self.login.key or (self.login.secret and f":{self.login.secret}"):
             request.add_header("Authorization", f"Basic {b64encode(credential.encode()).decode()}")
+        elif self.login.token:
+            request.add_header("Authorization", f"Bearer {self.login.token}")
         deadline = time.monotonic() + TIMEOUT_S
         while True:
             try:
@@ -79,7 +81,7 @@ class HttpClient(Client):
         self._change(path, to=position_text(position))
 
     def group_lags(self):
-        asker = self.service.alive[-1].http, self.login.key
+        asker = self.service.alive[-1].http, self.login.key or self.login.token
         time.sleep(max(0, _cached_until.get(asker, 0) - time.monotonic()))
         groups = self._ask("/groups")["groups"]
         _cached_until[asker] = time.monotonic() + GROUPS_CACHED_S

@@ -132,6 +132,9 @@ class KafkaClient(Client):
             credential = self.login.key or f"_cluster:{self.login.secret}"
             options["sasl.username"], options["sasl.password"] = credential.split(":", 1)
             protocol, options["sasl.mechanism"] = f"sasl_{protocol}", self._mechanism
+        elif self.login.token:
+            options |= {f"sasl.oauthbearer.{name}": value for name, value in self.login.oidc}
+            protocol, options["sasl.mechanism"] = f"sasl_{protocol}", "OAUTHBEARER"
         return options | {"security.protocol": protocol}
 
     def _change(self, work):

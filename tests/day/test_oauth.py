@@ -1,0 +1,28 @@
+"""A user's whole day with OAuth tokens. In the table, this value would add a case to CI."""
+
+from __future__ import annotations
+
+import pytest
+from tests.day.access import OAuth
+from tests.day.scenario import live
+from tests.day.table import CHOICES, name_of
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+USUAL = {choice: next(iter(values)) for choice, values in CHOICES.items()} | {"access": "oauth"}
+CASES = [
+    USUAL | {"client": "kafka", "service": "three"},
+    USUAL
+    | {"client": "cli", "topic": "compacted_partitions", "service": "workers", "logs": "split"},
+    USUAL | {"client": "http"},
+]
+
+
+@pytest.fixture(autouse=True)
+def _with_oauth(monkeypatch):
+    monkeypatch.setitem(CHOICES["access"], "oauth", OAuth)
+
+
+@pytest.mark.parametrize("case", CASES, ids=name_of)
+def test_day(day):
+    live(day)
