@@ -12,6 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 from woodpecker.bench.append import Say
 from woodpecker.bench.company.tenants import commit_request
@@ -82,7 +83,11 @@ class _Client:
     async def transact(self) -> None:
         """Send the coordinators what they get for one step of an exactly-once application."""
         name, producer, epoch, api = self._name, self._producer, self._epoch, transactions_api
-        ids = {"transactional_id": name, "producer_id": producer, "producer_epoch": epoch}
+        ids: dict[str, Any] = {
+            "transactional_id": name,
+            "producer_id": producer,
+            "producer_epoch": epoch,
+        }
         add = api.AddPartitionsToTxnRequest(
             v3_and_below_transactional_id=name,
             v3_and_below_producer_id=producer,
@@ -92,12 +97,12 @@ class _Client:
         (added,) = (await self._ask(add)).results_by_topic_v3_and_below
         _check(added.results_by_partition[0].partition_error_code)
         group = f"{name}-offsets"
-        _check((await self._ask(api.AddOffsetsToTxnRequest(group_id=group, **ids))).error_code)  # type: ignore[arg-type]
+        _check((await self._ask(api.AddOffsetsToTxnRequest(group_id=group, **ids))).error_code)
         offset = api.TxnCommittedPartition(partition_index=0, committed_offset=next(self._offsets))
         topics = [api.TxnCommittedTopic(name=self._topic, partitions=[offset])]
-        commit = api.TxnOffsetCommitRequest(group_id=group, topics=topics, **ids)  # type: ignore[arg-type]
+        commit = api.TxnOffsetCommitRequest(group_id=group, topics=topics, **ids)
         _check((await self._ask(commit)).topics[0].partitions[0].error_code)
-        _check((await self._ask(api.EndTxnRequest(committed=True, **ids))).error_code)  # type: ignore[arg-type]
+        _check((await self._ask(api.EndTxnRequest(committed=True, **ids))).error_code)
 
 
 async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
