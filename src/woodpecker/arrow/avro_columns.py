@@ -14,9 +14,10 @@ from typing import Any, TypeAlias
 
 import pyarrow as pa
 
-from woodpecker.arrow.misfits import Misfits, malformed
+from woodpecker.arrow.misfits import Cause, Misfit, Misfits, wrong_value
 from woodpecker.arrow.rows import Column
-from woodpecker.schemas.avro import DECLARED_PRECISION, RECORDS, AvroSchema, AvroType, to_text
+from woodpecker.schemas.avro import AvroSchema, inner_types, to_text
+from woodpecker.schemas.avro_types import NAME_TYPE, RECORDS, AvroType, OutOfRangeTime, logical_type
 
 # Each type comes with the schema that defines the names in it.
 Choices: TypeAlias = Sequence[tuple[AvroSchema, AvroType]]
@@ -35,6 +36,7 @@ PRIMITIVE: dict[str, pa.DataType] = {
     "fixed": pa.binary(),
 }
 LOGICAL: dict[tuple[str, str], pa.DataType] = {
+    ("fixed", NAME_TYPE): pa.string(),
     ("int", "date"): pa.date32(),
     ("int", "time-millis"): pa.time32("ms"),
     ("long", "time-micros"): pa.time64("us"),
@@ -54,6 +56,7 @@ WIDENINGS: tuple[tuple[pa.DataType, ...], ...] = (
     (pa.timestamp("us", "UTC"), pa.timestamp("ms", "UTC")),
     (pa.timestamp("us"), pa.timestamp("ms")),
 )
+_REFUSED = (pa.ArrowInvalid, pa.ArrowTypeError, OverflowError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,35 +74,100 @@ _TEXT = _Plan(pa.string(), to_text)
 
 
 class AvroColumns:
-    """Makes a column of each field of records, and the column ``payload`` of any other values."""
+    """Makes a column of each field of records, and the column ``payload`` of any other values.
 
-    def __init__(self, schemas: Sequence[AvroSchema]) -> None:
-        plan = _merge([(schema, schema.root) for schema in schemas], frozenset())
+    With ``names_records``, the columns are those for a ``RegistryDecoder`` with that argument:
+    there is always one for the record's name, and other values do not turn records into text.
+
+    Attributes:
+        names_records: whether the values must include the name of the outermost record.
+    """
+
+    def __init__(self, schemas: Sequence[AvroSchema], *, names_records: bool = False) -> None:
+        names = {name for schema in schemas for name in schema.record_names}
+        self.names_records = names_records or len(names) > 1
+        roots = [(one, one.named_root if self.names_records else one.root) for one in schemas]
+        if names_records:
+            roots = [(one, _as_record(kind)) for one, root in roots for kind in one.branches(root)]
+        plan = _merge(roots, frozenset())
         self.has_records = isinstance(plan.kind, pa.StructType)
         self._plan = plan if self.has_records else _struct({PAYLOAD: plan})
         assert isinstance(self._plan.kind, pa.StructType)
         self.fields: list[pa.Field[Any]] = list(self._plan.kind)
 
     def build(self, payloads: list[dict[str, Any] | None]) -> tuple[list[Column], Misfits]:
-        """Return the columns, which are null in the rows whose payload is None."""
-        rows = list(map(self._plan.fit, payloads))
-        with suppress(pa.ArrowInvalid, OverflowError):
-            return self._columns(rows), []
-        # Avro's encoding lets a writer exceed the range of an int or the precision of a decimal.
-        reasons = {}
-        for number, row in enumerate(rows):
+        """Return the columns, which are null where a payload is None or a value does not fit."""
+        rows: list[Any] = list(map(self._plan.fit, payloads))
+        with suppress(*_REFUSED):
+            structs: Any = pa.array(rows, self._plan.kind)
+            return list(structs.flatten()), []
+        columns = []
+        misfits: Misfits = []
+        for field in self.fields:
+            values = [None if row is None else row.get(field.name) for row in rows]
             try:
-                self._columns([row])
-            except (pa.ArrowInvalid, OverflowError) as error:
-                rows[number] = None
-                reasons[number] = (
-                    f"a value breaks its own schema ({error}), but infer_rows='all' can read it"
-                )
-        return self._columns(rows), malformed(reasons)
+                columns.append(pa.array(values, field.type))
+            except _REFUSED:
+                for row, value in enumerate(values):
+                    found: list[Misfit] = []
+                    values[row] = _fitting(value, field.type, field.name, found)
+                    misfits += [(row, misfit) for misfit in found]
+                columns.append(pa.array(values, field.type))
+        return columns, misfits
 
-    def _columns(self, rows: list[object]) -> list[Column]:
-        structs: Any = pa.array(rows, self._plan.kind)
-        return list(structs.flatten())
+
+def _as_record(kind: dict[str, Any]) -> dict[str, Any]:
+    if kind["type"] in RECORDS:
+        return kind
+    return {"type": "record", "name": "", "fields": [{"name": PAYLOAD, "type": kind}]}
+
+
+def _fitting(value: Any, kind: pa.DataType, path: str, misfits: list[Misfit]) -> object:  # noqa: ANN401  any decoded value
+    """Return the value with null in place of each part that its type cannot hold."""
+    if value is None:
+        return None
+    if isinstance(kind, pa.StructType):
+        return {
+            field.name: _fitting(value.get(field.name), field.type, f"{path}.{field.name}", misfits)
+            for field in kind
+        }
+    if isinstance(kind, pa.MapType):
+        return [(key, _fitting(item, kind.item_type, path, misfits)) for key, item in value]
+    if isinstance(kind, pa.ListType):
+        return [_fitting(item, kind.value_type, path, misfits) for item in value]
+    reason = ""
+    if not isinstance(value, OutOfRangeTime):
+        with suppress(*_REFUSED):
+            pa.scalar(value, kind)
+            return value
+        # Avro's encoding lets a writer exceed the range of an int or the precision of a decimal.
+        reason = ". It breaks its own schema"
+    reason = f"{wrong_value(path, value, kind).reason}{reason}, but infer_rows='all' can read it"
+    misfits.append(Misfit(Cause.MALFORMED, reason))
+    return None
+
+
+def confusable_records(schemas: Sequence[AvroSchema]) -> frozenset[str]:
+    """Return the names of the inner records that share a place in a table with another record."""
+    found: set[str] = set()
+    seen: set[frozenset[int]] = set()
+    pending: list[Choices] = [[(schema, schema.root) for schema in schemas]]
+    while pending:
+        outer = [(one, branch) for one, kind in pending.pop() for branch in one.branches(kind)]
+        # Recursive types lead to the same definitions again.
+        if (key := frozenset(id(branch) for _, branch in outer if inner_types(branch))) in seen:
+            continue
+        seen.add(key)
+        places = defaultdict(list)
+        for schema, branch in outer:
+            for place, kind in inner_types(branch).items():
+                places[place].append((schema, kind))
+        for choices in places.values():
+            names = {record["name"] for schema, kind in choices for record in schema.records(kind)}
+            if len(names) > 1:
+                found |= names
+            pending.append(choices)
+    return frozenset(found)
 
 
 def _merge(choices: Choices, enclosing: frozenset[str]) -> _Plan:
@@ -150,8 +218,7 @@ def _merge_scalars(scalars: Sequence[dict[str, Any]]) -> _Plan:
     if any(map(_is_decimal, scalars)):
         return _merge_decimals(scalars) if all(map(_is_decimal, scalars)) else _TEXT
     kinds = {
-        LOGICAL.get((one["type"], str(one.get("logicalType"))), PRIMITIVE[one["type"]])
-        for one in scalars
+        LOGICAL.get((one["type"], logical_type(one)), PRIMITIVE[one["type"]]) for one in scalars
     }
     if len(kinds) == 1:
         return _Plan(kinds.pop())
@@ -159,11 +226,12 @@ def _merge_scalars(scalars: Sequence[dict[str, Any]]) -> _Plan:
 
 
 def _is_decimal(scalar: dict[str, Any]) -> bool:
-    return scalar.get("logicalType") == "decimal" and scalar["type"] in ("bytes", "fixed")
+    return logical_type(scalar) == "decimal"
 
 
 def _merge_decimals(decimals: Sequence[dict[str, Any]]) -> _Plan:
-    scale = max(one.get("scale", 0) for one in decimals)
-    digits = scale + max(one[DECLARED_PRECISION] - one.get("scale", 0) for one in decimals)
+    # A scale may be negative or exceed the precision, which Parquet does not allow.
+    scale = max(0, *(one["scale"] for one in decimals))
+    digits = scale + max(0, *(one["precision"] - one["scale"] for one in decimals))
     # polars and DuckDB cannot read Arrow's 256-bit decimals.
     return _Plan(pa.decimal128(digits, scale)) if digits <= DECIMAL128_DIGITS else _TEXT

@@ -16,17 +16,22 @@ from woodpecker.arrow.misfits import Cause, Misfit, Misfits, wrong_value
 from woodpecker.arrow.notices import Notices
 from woodpecker.arrow.rows import Column
 from woodpecker.arrow.scalars import ScalarBuilder
+from woodpecker.schemas.avro_types import RECORD_NAME
 
 OTHER_FIELDS = "other_fields"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """Holds what all builders of a table share. ``is_given`` is false for an inferred schema."""
+    """Holds what all builders of a table share. ``is_given`` is false for an inferred schema.
+
+    With ``may_omit_names``, the schema need not have the fields that hold the names of records.
+    """
 
     notices: Notices
     is_given: bool
     ignore_unknown: bool
+    may_omit_names: bool = False
 
 
 class _Builder(Protocol):
@@ -73,7 +78,7 @@ class _Objects:
     def __init__(self, fields: Iterable[pa.Field[Any]], prefix: str, options: Options) -> None:
         self._fields = [(one, _builder(one.type, prefix + one.name, options)) for one in fields]
         self._prefix = prefix
-        self._ignore_unknown = options.ignore_unknown
+        self._options = options
         self.names = frozenset(field.name for field, _ in self._fields)
 
     def build(self, objects: list[dict[str, Any]]) -> tuple[list[Column], Misfits]:
@@ -91,13 +96,20 @@ class _Objects:
         return columns, misfits
 
     def unknown_fields(self, objects: list[dict[str, Any]]) -> Misfits:
-        if self._ignore_unknown:
+        if self._options.ignore_unknown:
             return []
+        names = set[str]().union(*objects) - self.names
+        if self._options.may_omit_names and RECORD_NAME in names:
+            names.remove(RECORD_NAME)
+            self._options.notices.warn(
+                self._prefix + RECORD_NAME,
+                "is left out. Add it to the schema as a string to tell the types of records apart",
+            )
         unknown = {
             name: Misfit(
                 Cause.UNKNOWN_FIELD, f"the field {self._prefix + name!r} is not in the schema"
             )
-            for name in set[str]().union(*objects) - self.names
+            for name in names
         }
         if not unknown:
             return []

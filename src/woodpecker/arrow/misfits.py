@@ -9,8 +9,10 @@ import msgspec
 import pyarrow as pa
 
 from woodpecker.arrow.times import expected_form
+from woodpecker.schemas.avro_types import OutOfRangeTime, stored_number
 
 VALUE_CHARS = 80
+_encode = msgspec.json.Encoder(enc_hook=stored_number).encode
 
 
 class Cause(Enum):
@@ -40,8 +42,11 @@ def malformed(reasons: dict[int, str]) -> Misfits:
 
 def wrong_value(path: str, value: object, kind: pa.DataType) -> Misfit:
     """Explain why a column of type ``kind`` cannot hold ``value``."""
+    if isinstance(value, OutOfRangeTime):
+        reason = f"the field {path!r} is {value.number}, which is a time outside {value.limits}"
+        return Misfit(Cause.WRONG_TYPE, reason)
     try:
-        shown = repr(value) if isinstance(value, float) else msgspec.json.encode(value).decode()
+        shown = repr(value) if isinstance(value, float) else _encode(value).decode()
     except UnicodeError:
         return Misfit(Cause.MALFORMED, f"the field {path!r} is not valid UTF-8")
     except RecursionError:

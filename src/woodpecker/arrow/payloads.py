@@ -41,6 +41,8 @@ class Form:
     infer_rows: InferRows | None
     decode: DecodeFunction | None
     schema_registry: SchemaRegistry | str | None = None
+    # The channel's name, with which a registry finds the context of its schemas.
+    topic: str | None = None
 
     def __post_init__(self) -> None:
         if str(self.payload) == "avro":
@@ -90,7 +92,7 @@ class Form:
     def decoder(self) -> Decoder:
         """Return the decoder for payloads that have fields. A table asks for it once."""
         if self.schema_registry is not None:
-            return RegistryDecoder(self.schema_registry)
+            return RegistryDecoder(self.schema_registry, self.topic)
         return JsonDecoder() if self.decode is None else FunctionDecoder(self.decode)
 
 
@@ -113,6 +115,7 @@ class Converter:
                 notices=notices,
                 is_given=form.schema is not None,
                 ignore_unknown=form.unknown_fields == "ignore",
+                may_omit_names=form.schema is not None and isinstance(decoder, RegistryDecoder),
             )
             declared = decoder.columns if isinstance(decoder, RegistryDecoder) else None
             self._builder = declared or PayloadBuilder(fields, options)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
+from copy import copy
 
 import pyarrow as pa
 
-from woodpecker.arrow.avro_columns import PAYLOAD, AvroColumns
+from woodpecker.arrow.avro_columns import PAYLOAD, AvroColumns, confusable_records
 from woodpecker.arrow.decoding import Decoded, JsonDecoder
 from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.rows import BATCH_ROWS, Rows, Source
 from woodpecker.schemas.avro import AvroSchema
+from woodpecker.schemas.avro_types import RECORD_NAME
 from woodpecker.schemas.decoder import HEAD_BYTES, Decoder, JsonSchema, Undecodable, schema_id_of
 from woodpecker.schemas.registry import SchemaRegistry
 
@@ -21,14 +23,38 @@ DECODED_KEY = pa.field("decoded_key", pa.string())
 class RegistryDecoder:
     """Decodes Avro, framed JSON and plain JSON.
 
+    With ``names_records``, every Avro record has its full name under ``RECORD_NAME``, and any other
+    Avro value is under ``PAYLOAD``. Otherwise only records that differ from the first one are sure
+    to have a name, so that it appears as a new field once there are several.
+
     Attributes:
         columns: builds the columns, once ``declared_fields`` has found that the range is all Avro.
     """
 
-    def __init__(self, registry: SchemaRegistry | str) -> None:
+    def __init__(
+        self,
+        registry: SchemaRegistry | str,
+        topic: str | None = None,
+        *,
+        names_records: bool = False,
+    ) -> None:
         self.columns: AvroColumns | None = None
-        self._decoder = Decoder(registry)
+        self._decoder = Decoder(registry, topic)
         self._json = JsonDecoder()
+        self._names_records = names_records
+        self._first_names = frozenset[str]()
+        self._wanted = frozenset[str]()
+
+    def for_fields(self, fields: Fields) -> RegistryDecoder:
+        """Return a decoder that names every record if these fields have a place for the name."""
+        decoder = copy(self)
+        decoder._wanted = frozenset(fields.schema.names)  # noqa: SLF001  a copy of self
+        return decoder
+
+    def avro_schemas(self, payloads: Sequence[bytes | None]) -> list[AvroSchema]:
+        """Return the Avro schemas of payloads that have been decoded, in the order of their ids."""
+        found = map(self._decoder.schemas.get, sorted(_schema_ids(payloads)))
+        return [schema for schema in found if isinstance(schema, AvroSchema)]
 
     def with_keys(self, source: Source) -> Source:
         """Return the rows of a channel with one more column, for their decoded keys."""
@@ -52,7 +78,11 @@ class RegistryDecoder:
                         return None
         if not used:
             return None
-        self.columns = AvroColumns([used[schema_id] for schema_id in sorted(used)])
+        schemas = [used[schema_id] for schema_id in sorted(used)]
+        if not self._names_records and (names := confusable_records(schemas)):
+            schemas = [schema.naming(names) for schema in schemas]
+            self._decoder.schemas.update(zip(sorted(used), schemas, strict=True))
+        self.columns = AvroColumns(schemas, names_records=self._names_records)
         return Fields(pa.schema(self.columns.fields))
 
     async def decode(self, payloads: Sequence[bytes | None]) -> Decoded:
@@ -60,6 +90,7 @@ class RegistryDecoder:
         await self._decoder.load(payloads)
         decoded = Decoded([None] * len(payloads))
         texts: dict[int, bytes] = {}
+        named = set(filter(self._is_named, _schema_ids(payloads)))
         for row, payload in enumerate(payloads):
             if not payload:
                 continue
@@ -70,7 +101,8 @@ class RegistryDecoder:
                 texts[row] = payload[HEAD_BYTES:]
             else:
                 try:
-                    decoded.values[row] = self._as_row(self._decoder.value(payload))
+                    value = self._decoder.value(payload, named=schema_id in named)
+                    decoded.values[row] = self._as_row(value, named=schema_id in named)
                 except Undecodable as error:
                     decoded.reasons[row] = str(error)
         parsed = await self._json.decode(list(texts.values()))
@@ -80,10 +112,33 @@ class RegistryDecoder:
                 decoded.reasons[row] = parsed.reasons[number]
         return decoded
 
-    def _as_row(self, value: object) -> dict[str, object] | None:
-        if isinstance(value, dict) and (self.columns is None or self.columns.has_records):
-            return value
-        return None if value is None else {PAYLOAD: value}
+    def _is_named(self, schema_id: int) -> bool:
+        schema = self._decoder.schemas.get(schema_id)
+        if not isinstance(schema, AvroSchema) or not schema.record_names:
+            return False
+        if self.columns is not None:
+            return self.columns.names_records
+        self._first_names = self._first_names or schema.record_names
+        return (
+            self._names_records
+            or schema.record_names != self._first_names
+            or schema.name_fields <= self._wanted
+        )
+
+    def _as_row(self, value: object, *, named: bool) -> dict[str, object] | None:
+        if not isinstance(value, dict):
+            return None if value is None else {PAYLOAD: value}
+        if self._names_records:
+            # A map is a dict too, but its keys are data.
+            has_fields = named and RECORD_NAME in value
+        else:
+            has_fields = self.columns is None or self.columns.has_records
+        return value if has_fields else {PAYLOAD: value}
+
+
+def _schema_ids(payloads: Sequence[bytes | None]) -> list[int]:
+    heads = dict.fromkeys(payload[:HEAD_BYTES] for payload in payloads if payload)
+    return list(filter(None, map(schema_id_of, heads)))
 
 
 async def _payloads(source: Source, limit: int | None) -> AsyncGenerator[list[bytes | None], None]:

@@ -19,13 +19,14 @@ from woodpecker.arrow.misfits import Misfits, wrong_value
 from woodpecker.arrow.notices import Notices
 from woodpecker.arrow.rows import Column
 from woodpecker.errors import InvalidRequest
+from woodpecker.schemas.avro_types import stored_number
 
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())
 _BINARIES = (pa.binary(), pa.large_binary(), pa.binary_view())
 _NUMBERS = (int, Raw, float, Decimal)
 _REFUSED = (ValueError, TypeError, ArithmeticError, RecursionError, msgspec.MsgspecError)
 _FLOAT32_OVERFLOW = 2.0**128 - 2.0**103
-_encode = msgspec.json.Encoder(decimal_format="number").encode
+_encode = msgspec.json.Encoder(decimal_format="number", enc_hook=stored_number).encode
 
 
 class ScalarBuilder:

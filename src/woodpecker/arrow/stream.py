@@ -102,7 +102,10 @@ class ArrowStream:
             fields = await self._decoder.declared_fields(self._payload_source, limit)
         if fields is None and form.has_fields:
             fields = await infer(self._payload_source, form, self._decoder, limit)
-        self._converter = Converter(self._source, form, fields, self._decoder, self._notices)
+        decoder = self._decoder
+        if fields is not None and isinstance(decoder, RegistryDecoder):
+            decoder = decoder.for_fields(fields)
+        self._converter = Converter(self._source, form, fields, decoder, self._notices)
 
     @property
     def schema(self) -> pa.Schema:

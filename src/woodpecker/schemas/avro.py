@@ -5,64 +5,97 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterator, Sequence
-from decimal import MAX_PREC
 from graphlib import CycleError, TopologicalSorter
 from importlib import import_module
 from io import BytesIO
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.schemas.avro_types import (
+    RECORDS,
+    AvroType,
+    add_readers,
+    after_parsing,
+    before_parsing,
+    name_field,
+    stored_number,
+    with_name,
+)
 
-# A name, a union, or a definition.
-AvroType: TypeAlias = str | list[Any] | dict[str, Any]
-
-RECORDS = ("record", "error")
-DECLARED_PRECISION = "woodpecker.precision"
-_encode = msgspec.json.Encoder(decimal_format="number").encode
+_encode = msgspec.json.Encoder(decimal_format="number", enc_hook=stored_number).encode
 
 
 class AvroSchema:
     """A writer's schema, together with the schemas that it refers to.
 
+    A record has its name as a first field if it shares a union with another, or is in ``named``.
+
     Attributes:
         root: the type of a whole value.
+        named_root: the same type, in which even a single record has its name.
+        record_names: the full names of the records that a whole value may be.
+        name_fields: the keys under which ``named_root`` has these names.
 
     Raises: ValueError: the schema is invalid. InvalidRequest: fastavro is not installed.
     """
 
-    def __init__(self, text: str, referenced: Sequence[str]) -> None:
+    def __init__(
+        self, text: str, referenced: Sequence[str], named: frozenset[str] = frozenset()
+    ) -> None:
         try:
             fastavro = import_module("fastavro")
         except ImportError as error:
             raise InvalidRequest(
                 f"decoding Avro needs an extra: pip install 'woodpecker-wal[avro]' ({error})"
             ) from error
+        add_readers(fastavro.read.LOGICAL_READERS)
+        self._texts = text, referenced
         self._named: dict[str, Any] = {}
+        parsed: dict[str, Any] = {}
         try:
             for each in (*referenced, text):
                 # Only a parsed record remembers referenced types. Wrapping adds no bytes.
-                field = {"name": "value", "type": json.loads(each, object_hook=_without_lossy_type)}
+                field = {"name": "value", "type": json.loads(each, object_hook=before_parsing)}
                 wrapper = {"type": "record", "name": "_WoodpeckerValue", "fields": [field]}
-                # Defaults play no part in reading, and registries hold many invalid ones.
-                self._parsed = fastavro.parse_schema(
-                    wrapper, self._named, _ignore_default_error=True
-                )
+                parsed = fastavro.parse_schema(wrapper, self._named)
         except Exception as error:  # fastavro's errors have no common base class.
             raise ValueError(f"{type(error).__name__}: {error}") from error
-        self.root: AvroType = self._parsed["fields"][0]["type"]
+        for kind in self._named.values():
+            after_parsing(kind)
+        self.root: AvroType = parsed["fields"][0]["type"]
         self._refuse_endless_arrays()
-        self._keep_all_digits()
+        self._name_inner_records(named)
+        records = self.records(self.root)
+        self.record_names = frozenset(record["name"] for record in records)
+        self.name_fields = frozenset(map(name_field, records))
+        self.named_root = self._with_names(self.root)
+        if len(records) > 1:
+            self.root = self.named_root
+        self._plain, self._naming = (
+            parsed | {"fields": [{"name": "value", "type": root}]}
+            for root in (self.root, self.named_root)
+        )
+        self._is_bytes = self.root == "bytes" or (
+            isinstance(self.root, dict) and self.root["type"] == "bytes"
+        )
         # A deeply nested value would overflow the compiled reader's stack and end the process.
         reader = import_module("fastavro._read_py") if self._is_recursive() else fastavro
         self._read = reader.schemaless_reader
 
-    def read(self, body: bytes) -> object:
-        """Decode one value. Raises: ValueError: it was not written with this schema."""
+    def naming(self, names: frozenset[str]) -> AvroSchema:
+        """Return this schema with names in these records too."""
+        return AvroSchema(*self._texts, names) if names & self._named.keys() else self
+
+    def read(self, body: bytes, *, named: bool = False) -> object:
+        """Decode a ``root`` or ``named_root``. Raises: ValueError: it has another schema."""
+        if self._is_bytes:
+            # Confluent's serializers leave out the length if the whole value is bytes.
+            body = _encoded_length(len(body)) + body
         stream = BytesIO(body)
         try:
-            value = self._read(stream, self._parsed)["value"]
+            value = self._read(stream, self._naming if named else self._plain)["value"]
         except EOFError:
             raise ValueError("it ends too early") from None
         except Exception as error:  # Damaged data can raise almost anything.
@@ -77,6 +110,29 @@ class AvroSchema:
             return [branch for each in kind for branch in self.branches(each)]
         found = self._named.get(kind, {"type": kind}) if isinstance(kind, str) else kind
         return [] if found["type"] == "null" else [found]
+
+    def records(self, kind: AvroType) -> list[dict[str, Any]]:
+        """Return the definitions of the records that a value may be."""
+        return [branch for branch in self.branches(kind) if branch["type"] in RECORDS]
+
+    def _with_names(self, kind: AvroType) -> AvroType:
+        if isinstance(kind, list):
+            return list(map(self._with_names, kind))
+        return next(map(with_name, self.records(kind)), kind)
+
+    def _name_inner_records(self, named: frozenset[str]) -> None:
+        seen: set[int] = set()
+        pending = self.branches(self.root)
+        while pending:
+            if not (inner := inner_types(outer := pending.pop())) or id(outer) in seen:
+                continue
+            seen.add(id(outer))
+            for kind in inner.values():
+                pending += self.branches(kind)
+                records = self.records(kind)
+                for record in records:
+                    if len(records) > 1 or record["name"] in named:
+                        record.update(with_name(record))
 
     def _used_by(self, record: dict[str, Any]) -> Iterator[dict[str, Any]]:
         """Yield the types in a record's fields, without entering other records."""
@@ -97,14 +153,6 @@ class AvroSchema:
             return True
         return False
 
-    def _keep_all_digits(self) -> None:
-        """Keep fastavro from rounding the decimals that exceed their declared precision."""
-        for kind in self._named.values():
-            for used in self._used_by(kind):
-                if used.get("logicalType") == "decimal":
-                    used.setdefault(DECLARED_PRECISION, used["precision"])
-                    used["precision"] = MAX_PREC
-
     def _refuse_endless_arrays(self) -> None:
         """If items take no bytes, a tiny damaged message can claim enough of them to fill memory."""
         for kind in self._named.values():
@@ -121,12 +169,22 @@ class AvroSchema:
         )
 
 
-def _without_lossy_type(kind: dict[str, Any]) -> dict[str, Any]:
-    """Keep fastavro from respelling UUIDs, and from counting a duration's months as 30 days."""
-    logical = kind.get("logicalType")
-    if logical in ("uuid", "duration") or (logical == "decimal" and "precision" not in kind):
-        del kind["logicalType"]
-    return kind
+def inner_types(kind: dict[str, Any]) -> dict[str, AvroType]:
+    """Return the types directly inside a definition, by the names of their places."""
+    if kind["type"] in RECORDS:
+        return {field["name"]: field["type"] for field in kind["fields"]}
+    if kind["type"] == "array":
+        return {"[]": kind["items"]}
+    return {"{}": kind["values"]} if kind["type"] == "map" else {}
+
+
+def _encoded_length(length: int) -> bytes:
+    """Return a length as Avro writes it: doubled, and with seven bits in each byte."""
+    rest, encoded = 2 * length, bytearray()
+    while rest > 0x7F:
+        encoded.append(rest & 0x7F | 0x80)
+        rest >>= 7
+    return bytes([*encoded, rest])
 
 
 def to_json(value: object) -> bytes:

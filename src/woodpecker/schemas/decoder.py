@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from typing import TypeAlias
 
 import msgspec
 
@@ -23,12 +24,17 @@ class Undecodable(InvalidRequest):
 class JsonSchema:
     """Stands for any JSON Schema. Values describe themselves, and are not validated against it."""
 
-    def read(self, body: bytes) -> object:
+    record_names = frozenset[str]()
+
+    def read(self, body: bytes, *, named: bool = False) -> object:
         """Return the JSON as it was written. Raises: ValueError: it is malformed."""
         try:
             return msgspec.json.decode(body.decode(), type=msgspec.Raw)
         except (msgspec.DecodeError, RecursionError) as error:
             raise ValueError(str(error)) from None
+
+
+Schema: TypeAlias = AvroSchema | JsonSchema
 
 
 def schema_id_of(data: bytes | None) -> int | None:
@@ -40,83 +46,117 @@ def schema_id_of(data: bytes | None) -> int | None:
 
 
 class Decoder:
-    """Fetches each schema once. Await ``load`` for a batch of messages, and then decode them.
+    """Decodes the messages of one topic. Await ``load`` for a batch, and then decode them.
+
+    Once it has loaded payloads of different records, or with ``names_records``, the JSON of each
+    record includes its name.
 
     Attributes:
-        schemas: the usable schemas that have been fetched, by id.
+        schemas: the usable schemas that have been fetched for payloads, by id.
     """
 
-    def __init__(self, registry: SchemaRegistry | str) -> None:
-        given = registry if isinstance(registry, SchemaRegistry) else SchemaRegistry(registry)
-        self.schemas: dict[int, AvroSchema | JsonSchema] = {}
-        self._client = RegistryClient(given)
-        self._failures: dict[int, str] = {}
-        self._fetching = asyncio.Lock()
+    def __init__(
+        self,
+        registry: SchemaRegistry | RegistryClient | str,
+        topic: str | None = None,
+        *,
+        names_records: bool = False,
+    ) -> None:
+        given = (
+            registry
+            if isinstance(registry, SchemaRegistry | RegistryClient)
+            else SchemaRegistry(registry)
+        )
+        client = given if isinstance(given, RegistryClient) else RegistryClient(given)
+        self._payloads = _Subject(client, topic and f"{topic}-value")
+        self._keys = _Subject(client, topic and f"{topic}-key")
+        self._names_records = names_records
+        self.schemas = self._payloads.schemas
 
     async def load(
         self, payloads: Iterable[bytes | None], keys: Iterable[bytes | None] = ()
     ) -> None:
         """Fetch the missing schemas. Raises: Unavailable, InvalidRequest: the registry fails."""
         for schema_id in dict.fromkeys(map(schema_id_of, payloads)):
-            await self._load(schema_id)
+            await self._payloads.load(schema_id)
         for schema_id in dict.fromkeys(map(schema_id_of, keys)):
-            if len(self._failures) < MOST_FAILURES_FOR_KEYS:
-                await self._load(schema_id)
+            if len(self._keys.failures) < MOST_FAILURES_FOR_KEYS:
+                await self._keys.load(schema_id)
 
     def forget_failures(self) -> None:
         """Ask again for the schemas that were missing, when they are next needed."""
-        self._failures.clear()
+        self._payloads.failures.clear()
+        self._keys.failures.clear()
 
-    def value(self, data: bytes) -> object:
-        """Decode a framed payload or key. Raises: Undecodable."""
-        schema_id = schema_id_of(data)
-        if schema_id is None:
-            raise Undecodable("it does not begin with a zero byte and the id of a schema")
-        if schema_id not in self.schemas:
-            raise Undecodable(
-                self._failures.get(schema_id, f"schema {schema_id} is not loaded yet")
-            )
-        try:
-            return self.schemas[schema_id].read(data[HEAD_BYTES:])
-        except ValueError as error:
-            raise Undecodable(f"it cannot be read with schema {schema_id}: {error}") from None
+    def value(self, data: bytes, *, named: bool = False) -> object:
+        """Decode a framed payload, which if ``named`` has its record's name. Raises: Undecodable."""
+        return self._payloads.value(data, named=named)
 
     def payload(self, data: bytes) -> bytes:
         """Return a framed payload as JSON, and any other as it is. Raises: Undecodable."""
-        return data if schema_id_of(data) is None else to_json(self.value(data))
+        if schema_id_of(data) is None:
+            return data
+        named = self._names_records or len(self._payloads.record_names) > 1
+        return to_json(self.value(data, named=named))
 
     def key(self, data: bytes | None) -> str | None:
         """Return a key as text, or None unless it is exactly one value of a registered schema."""
         if data is None or schema_id_of(data) is None:
             return None
         try:
-            return to_text(self.value(data))
+            return to_text(self._keys.value(data, named=False))
         except Undecodable:
             return None
 
-    async def _load(self, schema_id: int | None) -> None:
+
+class _Subject:
+    """Fetches each schema of a topic's payloads, or of its keys, once.
+
+    Each context of a registry has its own ids, and the subject's name leads to the right one.
+    """
+
+    def __init__(self, client: RegistryClient, name: str | None) -> None:
+        self.schemas: dict[int, Schema] = {}
+        self.failures: dict[int, str] = {}
+        self.record_names: set[str] = set()
+        self._client = client
+        self._name = name
+        self._fetching = asyncio.Lock()
+
+    def value(self, data: bytes, *, named: bool) -> object:
+        schema_id = schema_id_of(data)
+        if schema_id is None:
+            raise Undecodable("it does not begin with a zero byte and the id of a schema")
+        if schema_id not in self.schemas:
+            raise Undecodable(self.failures.get(schema_id, f"schema {schema_id} is not loaded yet"))
+        try:
+            return self.schemas[schema_id].read(data[HEAD_BYTES:], named=named)
+        except ValueError as error:
+            raise Undecodable(f"it cannot be read with schema {schema_id}: {error}") from None
+
+    async def load(self, schema_id: int | None) -> None:
         if schema_id is None or schema_id in self.schemas:
             return
         async with self._fetching:
-            if schema_id not in self.schemas and schema_id not in self._failures:
+            if schema_id not in self.schemas and schema_id not in self.failures:
                 await asyncio.to_thread(self._fetch, schema_id)
 
     def _fetch(self, schema_id: int) -> None:
         """Store the result from the thread, so that it is kept even if the caller stops waiting."""
         try:
-            found = self._client.schema(schema_id)
+            found = self._client.schema(schema_id, self._name)
             if found.schema_type in (None, "AVRO"):
-                self.schemas[schema_id] = AvroSchema(
-                    found.schema, self._client.referenced_by(found)
-                )
+                schema = AvroSchema(found.schema, self._client.referenced_by(found))
+                self.record_names |= schema.record_names
+                self.schemas[schema_id] = schema
             elif found.schema_type == "JSON":
                 self.schemas[schema_id] = JsonSchema()
             else:
-                self._failures[schema_id] = (
+                self.failures[schema_id] = (
                     f"schema {schema_id} is {found.schema_type}, and only Avro and JSON are "
                     "decoded: see `woodpecker docs schemas`"
                 )
         except NotFound as error:
-            self._failures[schema_id] = str(error)
+            self.failures[schema_id] = str(error)
         except (ValueError, RecursionError) as error:
-            self._failures[schema_id] = f"schema {schema_id} cannot be used: {error}"
+            self.failures[schema_id] = f"schema {schema_id} cannot be used: {error}"

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import ssl
+import time  # noqa: TID251  the requests block a thread of their own, outside any simulation
 from base64 import b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from http import HTTPStatus
-from http.client import HTTPException
+from http.client import HTTPException, IncompleteRead
 from urllib.error import HTTPError, URLError
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 from urllib.request import Request
@@ -20,6 +22,9 @@ from woodpecker.host.direct_http import open_directly
 from woodpecker.host.home import expanded
 
 TIMEOUT_S = 10.0
+# Together these are shorter than the console waits, so that it can show the last error.
+PAUSES_S = (0.25, 0.5, 1.0)
+LONGEST_PAUSE_S = 5.0
 RESPONSE_BYTES = 16 << 20
 ACCEPT = "application/vnd.schemaregistry.v1+json, application/json"
 
@@ -98,6 +103,15 @@ class Registered(msgspec.Struct, rename="camel"):
     schema: str
     schema_type: str | None = None
     references: list[Reference] | None = None
+    subject: str | None = None
+
+
+class _PassingError(Exception):
+    """A request failed in a way that is worth another try, after at least ``pause_s``."""
+
+    def __init__(self, error: Unavailable, pause_s: float = 0.0) -> None:
+        self.error = error
+        self.pause_s = pause_s
 
 
 class RegistryClient:
@@ -118,29 +132,44 @@ class RegistryClient:
     def __str__(self) -> str:
         return f"the schema registry at {self._address}"
 
-    def schema(self, schema_id: int) -> Registered:
-        """Return the schema with this id."""
-        return self._get(f"/schemas/ids/{schema_id}", f"schema {schema_id}")
+    def schema(self, schema_id: int, subject: str | None = None) -> Registered:
+        """Return the schema with this id, from the context that has it in ``subject`` if any."""
+        path, what = f"/schemas/ids/{schema_id}", f"schema {schema_id}"
+        if subject is not None:
+            # Producers may name their subjects otherwise, and the login may not cover this one.
+            with suppress(NotFound, InvalidRequest):
+                return self._get(f"{path}?subject={quote(subject, safe='')}", what)
+        return self._get(path, what)
 
     def referenced_by(self, schema: Registered) -> list[str]:
         """Return the schemas that this one needs, each after those that it needs itself."""
-        seen: set[Reference] = set()
+        seen: set[tuple[str, int]] = set()
         texts: list[str] = []
 
-        def visit(user: Registered) -> None:
+        def visit(user: Registered, user_subject: str) -> None:
             for reference in user.references or ():
-                if reference not in seen:
-                    seen.add(reference)
-                    subject, version = reference.subject, reference.version
+                subject, version = _beside(user_subject, reference.subject), reference.version
+                if (subject, version) not in seen:
+                    seen.add((subject, version))
                     path = f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true"
                     found = self._get(path, f"version {version} of subject {subject!r}")
-                    visit(found)
+                    visit(found, subject)
                     texts.append(found.schema)
 
-        visit(schema)
+        visit(schema, schema.subject or "")
         return texts
 
     def _get(self, path: str, what: str) -> Registered:
+        pauses_s = iter(PAUSES_S)
+        while True:
+            try:
+                return self._get_once(path, what)
+            except _PassingError as failure:
+                if (pause_s := next(pauses_s, None)) is None:
+                    raise failure.error from None
+                time.sleep(min(max(pause_s, failure.pause_s), LONGEST_PAUSE_S))
+
+    def _get_once(self, path: str, what: str) -> Registered:
         request = Request(self._address + path, headers=self._headers)  # noqa: S310  only HTTP(S)
         try:
             try:
@@ -148,7 +177,11 @@ class RegistryClient:
                     return msgspec.json.decode(response.read(RESPONSE_BYTES), type=Registered)
             except HTTPError as error:
                 with error:
-                    raise self._refusal(error.code, error.read(RESPONSE_BYTES), what) from None
+                    refusal = self._refusal(error.code, error.read(RESPONSE_BYTES), what)
+                if not isinstance(refusal, Unavailable):
+                    raise refusal from None
+                asked = error.headers.get("Retry-After", "")
+                raise _PassingError(refusal, float(asked) if asked.isdecimal() else 0) from None
         except (OSError, HTTPException) as error:
             reason = error.reason if isinstance(error, URLError) else error
             if isinstance(reason, ssl.SSLCertVerificationError):
@@ -156,9 +189,11 @@ class RegistryClient:
                     f"the certificate of {self} is not trusted ({reason.verify_message}): give its "
                     "CA in the setting schema_registry_ca, or as tls_ca of SchemaRegistry"
                 ) from None
-            raise Unavailable(
+            outage = Unavailable(
                 f"{self} is unreachable ({reason}): check its URL, and that it is running"
-            ) from None
+            )
+            was_cut = isinstance(reason, ConnectionResetError | BrokenPipeError | IncompleteRead)
+            raise (_PassingError(outage) if was_cut else outage) from None
         except (msgspec.DecodeError, UnicodeError):
             raise InvalidRequest(f"{self} did not respond with a schema: check its URL") from None
 
@@ -169,9 +204,16 @@ class RegistryClient:
         text = f"{self} answered the request for {what} with status {status}"
         if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
             return InvalidRequest(f"{text}: put a valid login into its URL, as USER:PASSWORD@HOST")
-        if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS:
+        is_busy = status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+        if is_busy or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             return Unavailable(f"{text}: try again later")
         return InvalidRequest(f"{text}: check its URL")
+
+
+def _beside(user: str, subject: str) -> str:
+    """Put a referenced subject into its user's context, as in ``:.NAME:``, unless it has one."""
+    context = re.match(r":\.[^:]*:", user)
+    return subject if context is None or subject.startswith(":.") else context[0] + subject
 
 
 def _tls_context(registry: SchemaRegistry) -> ssl.SSLContext:

@@ -6,7 +6,8 @@ The messages come from confluent-kafka's serializers, whose own client registers
 import json
 import threading
 from base64 import b64encode
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import ExitStack, asynccontextmanager, contextmanager
+from functools import cached_property
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
@@ -15,8 +16,12 @@ from confluent_kafka.schema_registry.json_schema import JSONSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 
 import woodpecker as wp
+from woodpecker.cli.channel.message_output import ConsumeOptions
+from woodpecker.cli.common.formats import Shape
+from woodpecker.schemas.decoder import Decoder
 
 PASSWORD = "hunter2/+x"
+HANG_UP = 0
 UNKNOWN = b"\0\0\0\0\x63?"
 
 
@@ -31,12 +36,16 @@ ORDER = record("Order", id="long", name="string")
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         self.server.requests.append(self.path)
-        if (
+        pages = self.server.pages
+        if self.server.failures:
+            if (status := self.server.failures.pop()) != HANG_UP:
+                self.respond(status, {"error_code": status * 100 + 3})
+        elif (
             self.headers["Authorization"]
             != f"Basic {b64encode(f'ann:{PASSWORD}'.encode()).decode()}"
         ):
             self.respond(401, {"error_code": 401})
-        elif found := self.server.pages.get(self.path.partition("?")[0]):
+        elif found := pages.get(self.path) or pages.get(self.path.partition("?")[0]):
             self.respond(self.server.status, found)
         else:
             self.respond(404, {"error_code": 40403 if self.path.startswith("/s") else 404})
@@ -62,9 +71,13 @@ class Registry(HTTPServer):
         self.address = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}"
         self.url = self.address.replace("//", f"//ann:{PASSWORD}@")
         self.pages, self.requests, self.status, self.last_id = {}, [], 200, 0
-        self.client = SchemaRegistryClient(
-            {"url": self.address, "basic.auth.user.info": f"ann:{PASSWORD}"}
-        )
+        self.failures, self.closing = [], ExitStack()
+
+    @cached_property
+    def client(self):
+        login = f"ann:{PASSWORD}"
+        client = SchemaRegistryClient({"url": self.address, "basic.auth.user.info": login})
+        return self.closing.enter_context(client)
 
     def add(self, schema, subject="other"):
         self.last_id += 1
@@ -89,7 +102,7 @@ class Registry(HTTPServer):
 
 @contextmanager
 def serving(tls=None):
-    with Registry(tls) as registry, registry.client:
+    with Registry(tls) as registry, registry.closing:
         thread = threading.Thread(target=registry.serve_forever, args=(0.01,))
         thread.start()
         try:
@@ -111,3 +124,34 @@ async def channel_with(*messages):
         async with channel.producer() as producer:
             await producer.send_many(messages)
         yield client, channel
+
+
+def logical(kind, name, **attributes):
+    return {"type": kind, "logicalType": name, **attributes}
+
+
+async def table_of(registry, *messages, **options):
+    async with channel_with(*messages) as (_, channel):
+        return await channel.to_arrow(schema_registry=registry.url, **options).read_all()
+
+
+async def decoded(registry, payload):
+    decoder = Decoder(registry)
+    await decoder.load([payload])
+    return decoder.payload(payload)
+
+
+def consuming(registry):
+    """Return the options of ``consume orders --decode``."""
+    return ConsumeOptions(
+        name="orders",
+        start=None,
+        end="tail",
+        follow=False,
+        type=None,
+        key=None,
+        properties=[],
+        shape=Shape.LINES,
+        limit=None,
+        registry=wp.SchemaRegistry(registry.url),
+    )

@@ -8,24 +8,23 @@ from decimal import Decimal
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from tests.unit.schemas.kit import ORDER, UNKNOWN, channel_with, record
+from tests.unit.schemas.kit import (
+    ORDER,
+    UNKNOWN,
+    channel_with,
+    consuming,
+    logical,
+    record,
+    table_of,
+)
 
 import woodpecker as wp
-from woodpecker.cli.channel.message_output import ConsumeOptions, copy_out, copy_subscribed
-from woodpecker.cli.common.formats import Output, Shape
+from woodpecker.cli.channel.message_output import copy_out, copy_subscribed
+from woodpecker.cli.common.formats import Output
 from woodpecker.cli.common.table_flags import TableFlags
 from woodpecker.host.ports import free_port
 
 NOON = datetime(2026, 1, 31, 12, 0, 0, 123_000, UTC)
-
-
-def logical(kind, name, **attributes):
-    return {"type": kind, "logicalType": name, **attributes}
-
-
-async def table_of(registry, *messages, **options):
-    async with channel_with(*messages) as (_, channel):
-        return await channel.to_arrow(schema_registry=registry.url, **options).read_all()
 
 
 def test_two_versions_of_a_schema_are_one_table(registry):
@@ -144,19 +143,7 @@ async def test_an_unknown_schema_costs_one_row_but_an_outage_fails_the_read(regi
 
 async def test_commands_print_and_export_decoded_messages(registry):
     order = wp.Message(registry.avro(ORDER, {"id": 1, "name": "a"}), key=registry.avro("long", 5))
-    request = ConsumeOptions(
-        name="orders",
-        start=None,
-        end="tail",
-        follow=False,
-        type=None,
-        key=None,
-        properties=[],
-        shape=Shape.LINES,
-        limit=None,
-        template="%k %v",
-        registry=wp.SchemaRegistry(registry.url),
-    )
+    request = replace(consuming(registry), template="%k %v")
     parquet = TableFlags(
         output=Output.PARQUET,
         payload=None,

@@ -1,12 +1,13 @@
 """The console's API with a schema registry."""
 
 import asyncio
+import json
 from contextlib import nullcontext
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
-from tests.unit.schemas.kit import ORDER, channel_with
+from tests.unit.schemas.kit import ORDER, channel_with, record
 
 import woodpecker as wp
 from woodpecker.server.console import decoding, messages, search
@@ -56,3 +57,20 @@ async def test_the_live_tail_filters_and_shows_decoded_messages(registry, order)
             await producer.send_many([order, b"plain"])
             await asyncio.sleep(0.01)
     assert {one.decoded_payload for one in event.messages} == {JSON}
+
+
+async def test_each_channel_has_its_own_schemas_and_record_names(registry, order):
+    refund = registry.head(record("Refund", id="long")) + b"\x0e"
+    registry.pages["/schemas/ids/1?subject=other-value"] = {
+        "schema": json.dumps(record("Row", code="long", text="string"))
+    }
+    async with channel_with(order, refund) as (client, _):
+        async with (await client.create_channel("other")).producer() as producer:
+            await producer.send(order.payload)
+        backend = backend_of(client, registry)
+        pages = [await search.read_messages(backend, Reading(name=n)) for n in ("orders", "other")]
+    assert [json.loads(one.decoded_payload) for page in pages for one in page.messages] == [
+        {"_record_name": "shop.Order", "id": 77, "name": "a"},
+        {"_record_name": "shop.Refund", "id": 7},
+        {"code": 77, "text": "a"},
+    ]

@@ -1,5 +1,6 @@
 """Fetching schemas, and decoding single payloads and keys."""
 
+import io
 import json
 import ssl
 import sys
@@ -9,18 +10,23 @@ from dataclasses import replace
 import pytest
 from confluent_kafka.schema_registry import SchemaReference
 from tests.unit.cli.kit import Cli
-from tests.unit.schemas.kit import ORDER, PASSWORD, UNKNOWN, record, serving
+from tests.unit.schemas.kit import (
+    HANG_UP,
+    ORDER,
+    PASSWORD,
+    UNKNOWN,
+    channel_with,
+    consuming,
+    decoded,
+    record,
+    serving,
+)
 
 import woodpecker as wp
+from woodpecker.cli.channel.message_output import copy_out
 from woodpecker.host.ports import free_port
 from woodpecker.schemas.decoder import MOST_FAILURES_FOR_KEYS, Decoder, Undecodable
 from woodpecker.testing.servers.certificates import make_certificates
-
-
-async def decoded(registry, payload):
-    decoder = Decoder(registry)
-    await decoder.load([payload])
-    return decoder.payload(payload)
 
 
 async def test_references_are_followed_also_from_a_union(registry):
@@ -36,12 +42,15 @@ async def test_references_are_followed_also_from_a_union(registry):
     head = registry.head(
         ["shop.Order", "shop.Paid"], references=[reference("Paid"), reference("Order")]
     )
-    assert json.loads(await decoded(registry.url, head + b"\2" + payload[5:])) == value
+    assert json.loads(await decoded(registry.url, head + b"\2" + payload[5:])) == {
+        "_record_name": "shop.Paid",
+        **value,
+    }
 
 
 async def test_json_keeps_every_number(registry):
     price = {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2}
-    assert await decoded(registry.url, registry.head(price) + b"\2\x6e") == b"1.10"
+    assert await decoded(registry.url, registry.head(price) + b"\x6e") == b"1.10"
     assert await decoded(registry.url, registry.avro("double", float("nan"))) == b'"NaN"'
     body = b'{"p": 1.10, "n": null, "id": 123456789012345678901}'
     assert await decoded(registry.url, registry.head({}, schemaType="JSON") + body) == body
@@ -87,9 +96,45 @@ async def test_a_failing_registry_is_explained_without_its_password(registry):
     assert "hunter" not in repr(wp.SchemaRegistry(registry.url))
 
 
+@pytest.mark.parametrize("failure", [408, 429, 500, 503, HANG_UP])
+async def test_a_passing_failure_of_the_registry_is_retried(registry, failure):
+    payload, registry.failures = registry.head("long") + b"\2", [failure] * 3
+    assert await decoded(registry.url, payload) == b"1"
+    registry.failures = [failure] * 5
+    with pytest.raises(wp.Unavailable):
+        await decoded(registry.url, payload)
+    assert len(registry.requests) == 8
+
+
+async def test_an_id_is_looked_up_in_the_context_of_the_topic(registry):
+    message = registry.head(record("Row", employee="long")) + b"\x0e"
+    registry.add({"schema": json.dumps(record("Sum", wrong="long"))}, "sum")
+    registry.add({"schema": json.dumps(record("Sum", cents="long"))}, "%3A.shop%3Asum")
+    registry.pages["/schemas/ids/1?subject=orders-value"] = {
+        "schema": '"shop.Sum"',
+        "subject": ":.shop:orders-value",
+        "references": [{"name": "shop.Sum", "subject": "sum", "version": 1}],
+    }
+    registry.pages["/schemas/ids/1?subject=orders-key"] = {"schema": '"long"'}
+    out = io.BytesIO()
+    async with channel_with(wp.Message(message, key=message)) as (client, _):
+        await copy_out(client, replace(consuming(registry), template="%k %v"), out)
+    assert out.getvalue() == b'7 {"cents":7}\n'
+
+
+@pytest.mark.parametrize("status", [403, 404])
+async def test_an_id_that_the_subject_lacks_is_looked_up_alone(registry, status):
+    payload, registry.failures = registry.head("long") + b"\2", [status]
+    decoder = Decoder(registry.url, "orders")
+    await decoder.load([payload])
+    assert decoder.payload(payload) == b"1"
+    assert registry.requests == ["/schemas/ids/1?subject=orders-value", "/schemas/ids/1"]
+
+
 def test_the_setting_is_needed_and_is_shown_without_its_password(tmp_path, monkeypatch):
     cli = Cli(str(tmp_path))
     assert "--schema-registry" in cli.fails(3, "consume", "orders", "--decode")
+    assert "--decode" in cli.fails(3, "subscribe", "orders", "s", "--record-names")
     monkeypatch.setenv("WOODPECKER_SCHEMA_REGISTRY", f"http://ann:{PASSWORD}@127.0.0.1:8081")
     values = {row["name"]: row["value"] for row in cli.json("config", "explain")}
     assert values["schema_registry"] == "http://127.0.0.1:8081"

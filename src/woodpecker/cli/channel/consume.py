@@ -67,6 +67,13 @@ Decode = Annotated[
         help="Decode Avro and JSON in Confluent's framing, with the setting schema_registry.",
     ),
 ]
+RecordNames = Annotated[
+    bool,
+    typer.Option(
+        "--record-names",
+        help="Print the name of every decoded Avro record, even before a second type appears.",
+    ),
+]
 Registry = Annotated[
     str | None, typer.Option(metavar="URL", help="Decode messages with this schema registry.")
 ]
@@ -183,6 +190,7 @@ def consume(
     limit: Limit = None,
     decode: Decode = False,
     schema_registry: Registry = None,
+    record_names: RecordNames = False,
     payload: table_flags.Payload = None,
     schema: table_flags.Schema = None,
     errors: table_flags.Errors = None,
@@ -219,6 +227,7 @@ def consume(
         limit=limit,
         template=template,
         registry=_registry(session, schema_registry, decode=decode),
+        names_records=record_names,
     )
 
     async def work(client: StreamingClient) -> None:
@@ -241,6 +250,7 @@ def subscribe(
     template: Template = None,
     decode: Decode = False,
     schema_registry: Registry = None,
+    record_names: RecordNames = False,
     shared: Shared = False,
     ack_wait_s: AckWait = None,
     max_deliveries: MaxDeliveries = None,
@@ -269,6 +279,7 @@ def subscribe(
         limit=limit,
         template=template,
         registry=_registry(session, schema_registry, decode=decode),
+        names_records=record_names,
     )
 
     options = SharedOptions(
@@ -282,13 +293,9 @@ def subscribe(
         raise InvalidRequest(f"--{given[0].replace('_', '-')} needs --shared")
 
     async def work(client: StreamingClient) -> None:
+        queue, is_auto = options if shared else None, ack is Ack.AUTO
         await copy_subscribed(
-            client,
-            request,
-            cursor,
-            sys.stdout.buffer,
-            acknowledge=ack is Ack.AUTO,
-            shared=options if shared else None,
+            client, request, cursor, sys.stdout.buffer, acknowledge=is_auto, shared=queue
         )
 
     with_streaming(session, work)

@@ -21,6 +21,7 @@ from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_rang
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.schemas.avro_types import RECORD_NAME
 from woodpecker.schemas.decoder import Decoder, Undecodable
 from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.streaming.client.channel import Channel, consume_until
@@ -49,6 +50,16 @@ class ConsumeOptions:
     limit: int | None
     template: str | None = None
     registry: SchemaRegistry | None = None
+    names_records: bool = False
+
+    def __post_init__(self) -> None:
+        if self.names_records and self.registry is None:
+            raise InvalidRequest("--record-names needs --decode or --schema-registry")
+        if self.names_records and isinstance(self.shape, TableFlags):
+            raise InvalidRequest(
+                "leave out --record-names: a table names its records if there are several, "
+                f"or if --schema has {RECORD_NAME}:string"
+            )
 
     @property
     def begin(self) -> str | Place:
@@ -87,7 +98,9 @@ class _Printer:
 
     def __init__(self, request: ConsumeOptions, channel: Channel, out: BinaryIO) -> None:
         self._format = request.writer(channel)
-        self._decoder = None if request.registry is None else Decoder(request.registry)
+        self._decoder = None
+        if (registry := request.registry) is not None:
+            self._decoder = Decoder(registry, channel.name, names_records=request.names_records)
         self._channel = channel
         self._out = out
 

@@ -4,25 +4,39 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
+from functools import lru_cache, partial
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.schemas.decoder import Decoder, Undecodable, schema_id_of
-from woodpecker.schemas.registry import SchemaRegistry
+from woodpecker.schemas.registry import RegistryClient, SchemaRegistry
 from woodpecker.streaming.client.messages import Message
 
 WAIT_S = 2.5
 RETRY_MS = 10_000.0
 # Decoding runs in the event loop that also serves producers.
 LARGEST_BYTES = 1 << 20
+KEPT_CHANNELS = 64
 
 
 class Decoding:
-    """Uses the registry that the server's settings name. Without one, it decodes nothing."""
+    """Uses the registry that the server's settings name. Without one, it decodes nothing.
+
+    Attributes:
+        of: returns the decoding for a channel's name. An id can mean another schema in each.
+    """
 
     def __init__(self, registry: SchemaRegistry | None, runtime: Runtime) -> None:
-        self.is_on = registry is not None
-        self._decoder = None if registry is None else Decoder(registry)
+        client = None if registry is None else RegistryClient(registry)
+        self.of = lru_cache(KEPT_CHANNELS)(partial(ChannelDecoding, client, runtime))
+
+
+class ChannelDecoding:
+    """Decodes the messages of one channel."""
+
+    def __init__(self, client: RegistryClient | None, runtime: Runtime, channel: str) -> None:
+        self.is_on = client is not None
+        self._decoder = None if client is None else Decoder(client, channel)
         self._runtime = runtime
         self._outage = ""
         self._retry_at_ms = 0.0

@@ -19,7 +19,7 @@ from woodpecker.schemas.decoder import Undecodable, schema_id_of
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Reading, Tailing
 from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.decoding import Decoding
+from woodpecker.server.console.decoding import ChannelDecoding
 from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.messages import Message, TickSignal
 from woodpecker.streaming.core.values import Position, Where
@@ -41,7 +41,7 @@ class Filter:
         decode_error: why a message may have been missed, or "".
     """
 
-    def __init__(self, asked: Reading | Tailing, decoding: Decoding) -> None:
+    def __init__(self, asked: Reading | Tailing, decoding: ChannelDecoding) -> None:
         self._key = asked.key or ""
         self._key_bytes = self._key.encode()
         self._type = asked.type or None
@@ -154,7 +154,7 @@ async def _forward(
     start = start_of(asked.start, "from")
     next_place, is_end = asked.start, False
     end = await channel.read_point(stable=True)
-    wanted = Filter(asked, backend.decoding)
+    wanted = Filter(asked, backend.decoding.of(asked.name))
     consumption = channel.consume(start, end=end, where=wanted.where, ticks=True)
     async with consumption as items:
         while len(found) < asked.limit and size_bytes < KEPT_BYTES:
@@ -177,7 +177,7 @@ async def _forward(
                     size_bytes += len(item.payload)
                 next_place = place_text(item.position.after())
     return answers.Messages(
-        messages=await _all_shown(found, backend.decoding, asked),
+        messages=await _all_shown(found, backend.decoding.of(asked.name), asked),
         decode_error=wanted.decode_error,
         next=next_place,
         older=place_text(found[0].position) if found and start != "earliest" else "",
@@ -192,7 +192,7 @@ async def _newest(
     end = await channel.read_point(stable=True)
     if asked.before:
         end = min(end, _position(asked.before))
-    wanted = Filter(asked, backend.decoding)
+    wanted = Filter(asked, backend.decoding.of(asked.name))
 
     async def read_last(seqs: int) -> tuple[Newest, int]:
         start = max(0, end.seq - seqs)
@@ -212,7 +212,7 @@ async def _newest(
     is_all = start == 0 and not newest.is_full
     oldest = place_text(found[0].position) if found else str(start)
     return answers.Messages(
-        messages=await _all_shown(found, backend.decoding, asked),
+        messages=await _all_shown(found, backend.decoding.of(asked.name), asked),
         decode_error=wanted.decode_error,
         next=place_text(end),
         older="" if is_all else oldest,
@@ -245,7 +245,7 @@ def _position(text: str) -> Position:
 class LiveTail:
     """Collects a channel's new messages. ``error`` is set when it cannot continue."""
 
-    def __init__(self, asked: Tailing, decoding: Decoding) -> None:
+    def __init__(self, asked: Tailing, decoding: ChannelDecoding) -> None:
         self.error: WoodpeckerError | None = None
         self._newest = Newest(TAIL_MOST)
         self._count = self._size_bytes = 0
@@ -297,7 +297,7 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
         channel = await client.open_channel(asked.name)
         if asked.partition is not None:
             channel = channel.partition(asked.partition)
-        live = LiveTail(asked, backend.decoding)
+        live = LiveTail(asked, backend.decoding.of(asked.name))
         following = backend.runtime.spawn(live.follow(channel), "follow a channel")
         try:
             yield live
@@ -309,14 +309,14 @@ async def tail(backend: Backend, asked: Tailing) -> AsyncIterator[LiveTail]:
 
 
 async def _all_shown(
-    messages: Collection[Message], decoding: Decoding, asked: Reading
+    messages: Collection[Message], decoding: ChannelDecoding, asked: Reading
 ) -> list[answers.Message]:
     await decoding.load(messages)
     return [shown(one, decoding, asked.payload_bytes, asked.partition or 0) for one in messages]
 
 
 def shown(
-    message: Message, decoding: Decoding, payload_bytes: int, partition: int = 0
+    message: Message, decoding: ChannelDecoding, payload_bytes: int, partition: int = 0
 ) -> answers.Message:
     """Convert a message for JSON, and truncate its payload."""
     found: dict[str, Any] = text_of("payload", message.payload, payload_bytes)
@@ -340,7 +340,9 @@ def shown(
     )
 
 
-def _decoded_fields(message: Message, decoding: Decoding, payload_bytes: int) -> dict[str, Any]:
+def _decoded_fields(
+    message: Message, decoding: ChannelDecoding, payload_bytes: int
+) -> dict[str, Any]:
     try:
         decoded = decoding.payload(message)
     except Undecodable as error:

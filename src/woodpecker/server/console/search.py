@@ -20,7 +20,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import answers, messages, slow_reads
 from woodpecker.server.console.asked import Reading
 from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.decoding import Decoding
+from woodpecker.server.console.decoding import ChannelDecoding
 from woodpecker.server.console.messages import KEPT_BYTES, Filter, place_text, shown
 from woodpecker.server.console.partitions import AT_ONCE, gather_some, read_point_of
 from woodpecker.streaming.client.channel import Channel
@@ -171,7 +171,7 @@ class _Search:
     """
 
     runtime: Runtime
-    decoding: Decoding
+    decoding: ChannelDecoding
     wanted: Filter
     asked: Reading
     until_ms: float
@@ -200,8 +200,8 @@ class _Search:
         until_ms = backend.runtime.monotonic_ms() + SEARCH_MS
         return cls(
             runtime=backend.runtime,
-            decoding=backend.decoding,
-            wanted=Filter(asked, backend.decoding),
+            decoding=backend.decoding.of(asked.name),
+            wanted=Filter(asked, backend.decoding.of(asked.name)),
             asked=asked,
             until_ms=until_ms,
             origin=origin,
