@@ -30,21 +30,16 @@ class Notices:
             more = ". Further such fields are not listed" if len(paths) == MAX_NAMED_FIELDS else ""
             logger.warning("%s: the field %r %s%s", self._source, path, text, more)
 
-    def check_names(self, fields: Iterable[pa.Field[Any]], prefix: str = "") -> None:
-        """Warn about names that SQL confuses. Renaming them would break programs that do not."""
+    def check_names(self, fields: Iterable[pa.Field[Any]]) -> None:
+        """Warn about columns that SQL confuses. Renaming them would break programs that do not."""
         seen: dict[str, str] = {}
         for field in fields:
-            path, kind = prefix + field.name, field.type
-            if (first := seen.setdefault(path.lower(), path)) != path:
+            if (first := seen.setdefault(field.name.lower(), field.name)) != field.name:
                 self.warn(
-                    path,
+                    field.name,
                     f"differs from {first!r} only in case, so in DuckDB both names select "
                     f"{first!r}. DESCRIBE shows the name that DuckDB gives to the second field",
                 )
-            while isinstance(kind, pa.ListType):
-                kind = kind.value_type
-            if isinstance(kind, pa.StructType):
-                self.check_names(kind, f"{path}.")
 
 
 class UnusedFields:

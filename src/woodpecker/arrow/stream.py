@@ -13,6 +13,7 @@ from typing import Any, Self, TypeVar
 
 import pyarrow as pa
 
+from woodpecker.arrow.aliases import Aliases
 from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.notices import Notices, UnusedFields
 from woodpecker.arrow.payloads import Converter, Form, SampleTooSmallError
@@ -55,6 +56,7 @@ class ArrowStream:
             self._source = self._decoder.with_keys(source)
         self._notices = Notices(source)
         self._converter: Converter | None = None
+        self._aliases: Aliases | None = None
         self._opening = asyncio.Lock()
         self._loop = _running_loop()
 
@@ -106,6 +108,7 @@ class ArrowStream:
         if fields is not None and isinstance(decoder, RegistryDecoder):
             decoder = decoder.for_fields(fields)
         self._converter = Converter(self._source, form, fields, decoder, self._notices)
+        self._aliases = Aliases(self._converter.schema, self._notices)
 
     @property
     def schema(self) -> pa.Schema:
@@ -114,9 +117,9 @@ class ArrowStream:
         Raises:
             InvalidRequest: The stream has not been awaited yet.
         """
-        if self._converter is None:
+        if self._aliases is None:
             raise InvalidRequest("the schema is not known yet: await the stream first")
-        return self._converter.schema
+        return self._aliases.schema
 
     async def batches(self, limit: int | None = None) -> AsyncGenerator[pa.RecordBatch, None]:
         """Read the range from its start, one partition after the other, up to ``limit`` rows.
@@ -126,6 +129,7 @@ class ArrowStream:
         """
         await self.open()
         assert self._converter is not None
+        assert self._aliases is not None
         batch_rows = min(BATCH_ROWS, BATCH_CELLS // _width(pa.struct(self.schema)))
         unused = UnusedFields()
         for partition in range(self._source.partitions):
@@ -140,7 +144,7 @@ class ArrowStream:
                         unused.add(
                             self._given.schema.names, batch.columns[rows.fixed.num_columns :]
                         )
-                    yield batch
+                    yield self._aliases.add_to(batch)
                     if limit is not None and (limit := limit - len(rows)) <= 0:
                         break
         unused.report(self._notices)

@@ -13,6 +13,7 @@ from woodpecker import blocking
 REASON = "pip install -e '.[dev]'"
 duckdb = pytest.importorskip("duckdb", reason=REASON)
 pandas = pytest.importorskip("pandas", reason=REASON)
+pq = pytest.importorskip("pyarrow.parquet", reason=REASON)
 polars = pytest.importorskip("polars", reason=REASON)
 
 
@@ -63,6 +64,23 @@ def test_duckdb_reads_mixed_types_and_names_that_differ_in_case(channel, caplog)
         query = "select userId, userID_1 from orders where total = 'much'"
         assert connection.sql(query).fetchall() == [(1, 2**64 - 1)]
     assert "'userID' differs from 'userId' only in case" in caplog.text
+
+
+def test_nested_names_that_differ_in_case_are_all_reachable(channel, caplog, tmp_path):
+    with channel.producer() as producer:
+        tags = b'{"ETag": "A", "etag": "b", "ETAG": "C"}'
+        producer.send(b'{"total": 99, "head": %s, "parts": [null, %s]}' % (tags, tags))
+    orders, file = channel.to_arrow(payload="json"), tmp_path / "orders.parquet"
+    pq.write_table(orders.read_all(), file)
+    with duckdb.connect() as connection:
+        for source in ("orders", f"'{file}'"):
+            fields = "head.ETag, head.etag_1, head.ETAG_2, parts[2].etag_1, parts[1]"
+            query = f"select {fields} from {source} where head is not null"
+            assert connection.sql(query).fetchall() == [("A", "b", "C", "b", None)]
+    head = polars.DataFrame(orders)["head"].drop_nulls().struct
+    assert [head.field(name).item() for name in ("ETag", "etag", "ETAG")] == ["A", "b", "C"]
+    assert "'head.etag' differs from 'head.ETag' only in case" in caplog.text
+    assert "'head.etag_1'" in caplog.text
 
 
 def test_duckdb_joins_a_stream_with_itself(channel):
