@@ -76,20 +76,14 @@ _TEXT = _Plan(pa.string(), to_text)
 class AvroColumns:
     """Makes a column of each field of records, and the column ``payload`` of any other values.
 
-    With ``names_records``, the columns are those for a ``RegistryDecoder`` with that argument:
-    there is always one for the record's name, and other values do not turn records into text.
-
     Attributes:
         names_records: whether the values must include the name of the outermost record.
     """
 
-    def __init__(self, schemas: Sequence[AvroSchema], *, names_records: bool = False) -> None:
-        names = {name for schema in schemas for name in schema.record_names}
-        self.names_records = names_records or len(names) > 1
+    def __init__(self, schemas: Sequence[AvroSchema]) -> None:
+        self.names_records = len({name for one in schemas for name in one.record_names}) > 1
         roots = [(one, one.named_root if self.names_records else one.root) for one in schemas]
-        if names_records:
-            roots = [(one, _as_record(kind)) for one, root in roots for kind in one.branches(root)]
-        plan = _merge(roots, frozenset())
+        plan = _merge(roots, frozenset(), _TEXT)
         self.has_records = isinstance(plan.kind, pa.StructType)
         self._plan = plan if self.has_records else _struct({PAYLOAD: plan})
         assert isinstance(self._plan.kind, pa.StructType)
@@ -114,6 +108,16 @@ class AvroColumns:
                     misfits += [(row, misfit) for misfit in found]
                 columns.append(pa.array(values, field.type))
         return columns, misfits
+
+
+def declared_fields(schemas: Sequence[AvroSchema]) -> pa.Schema:
+    """Return the fields that a ``RegistryDecoder`` with ``names_records`` gives for these schemas.
+
+    Values that have no common type are JSON, so that a table can tell them from strings.
+    """
+    roots = [(one, _as_record(kind)) for one in schemas for kind in one.branches(one.named_root)]
+    kind = _merge(roots, frozenset(), _Plan(pa.json_())).kind
+    return pa.schema(kind if isinstance(kind, pa.StructType) else [])
 
 
 def _as_record(kind: dict[str, Any]) -> dict[str, Any]:
@@ -170,28 +174,31 @@ def confusable_records(schemas: Sequence[AvroSchema]) -> frozenset[str]:
     return frozenset(found)
 
 
-def _merge(choices: Choices, enclosing: frozenset[str]) -> _Plan:
-    """Plan for a value of any of these types. ``enclosing`` names the records around it."""
+def _merge(choices: Choices, enclosing: frozenset[str], text: _Plan) -> _Plan:
+    """Plan for a value of any of these types, or return ``text`` if no column holds them all.
+
+    ``enclosing`` names the records around the value.
+    """
     branches = [(schema, branch) for schema, kind in choices for branch in schema.branches(kind)]
     names = {branch["type"] for _, branch in branches}
     if names <= set(RECORDS):
-        return _merge_records(branches, enclosing)
+        return _merge_records(branches, enclosing, text)
     if names == {"array"}:
-        item = _merge([(schema, branch["items"]) for schema, branch in branches], enclosing)
+        item = _merge([(schema, branch["items"]) for schema, branch in branches], enclosing, text)
         if item.convert is None:
             return _Plan(pa.list_(item.kind))
         return _Plan(pa.list_(item.kind), lambda items: list(map(item.fit, items)))
     if names == {"map"}:
-        item = _merge([(schema, branch["values"]) for schema, branch in branches], enclosing)
+        item = _merge([(schema, branch["values"]) for schema, branch in branches], enclosing, text)
         kind = pa.map_(pa.string(), item.kind)
         return _Plan(kind, lambda items: [(key, item.fit(one)) for key, one in items.items()])
     if names <= PRIMITIVE.keys():
-        return _merge_scalars([branch for _, branch in branches])
-    return _TEXT
+        return _merge_scalars([branch for _, branch in branches], text)
+    return text
 
 
 def _merge_records(
-    records: Sequence[tuple[AvroSchema, dict[str, Any]]], enclosing: frozenset[str]
+    records: Sequence[tuple[AvroSchema, dict[str, Any]]], enclosing: frozenset[str], text: _Plan
 ) -> _Plan:
     names = {record["name"] for _, record in records}
     fields = defaultdict(list)
@@ -200,8 +207,10 @@ def _merge_records(
             fields[field["name"]].append((schema, field["type"]))
     # Arrow has no recursive types, and Parquet has no structs without fields.
     if names & enclosing or not fields:
-        return _TEXT
-    return _struct({name: _merge(choices, enclosing | names) for name, choices in fields.items()})
+        return text
+    return _struct(
+        {name: _merge(choices, enclosing | names, text) for name, choices in fields.items()}
+    )
 
 
 def _struct(plans: dict[str, _Plan]) -> _Plan:
@@ -214,24 +223,24 @@ def _struct(plans: dict[str, _Plan]) -> _Plan:
     )
 
 
-def _merge_scalars(scalars: Sequence[dict[str, Any]]) -> _Plan:
+def _merge_scalars(scalars: Sequence[dict[str, Any]], text: _Plan) -> _Plan:
     if any(map(_is_decimal, scalars)):
-        return _merge_decimals(scalars) if all(map(_is_decimal, scalars)) else _TEXT
+        return _merge_decimals(scalars, text) if all(map(_is_decimal, scalars)) else text
     kinds = {
         LOGICAL.get((one["type"], logical_type(one)), PRIMITIVE[one["type"]]) for one in scalars
     }
     if len(kinds) == 1:
         return _Plan(kinds.pop())
-    return next((_Plan(row[0]) for row in WIDENINGS if kinds <= set(row)), _TEXT)
+    return next((_Plan(row[0]) for row in WIDENINGS if kinds <= set(row)), text)
 
 
 def _is_decimal(scalar: dict[str, Any]) -> bool:
     return logical_type(scalar) == "decimal"
 
 
-def _merge_decimals(decimals: Sequence[dict[str, Any]]) -> _Plan:
+def _merge_decimals(decimals: Sequence[dict[str, Any]], text: _Plan) -> _Plan:
     # A scale may be negative or exceed the precision, which Parquet does not allow.
     scale = max(0, *(one["scale"] for one in decimals))
     digits = scale + max(0, *(one["precision"] - one["scale"] for one in decimals))
     # polars and DuckDB cannot read Arrow's 256-bit decimals.
-    return _Plan(pa.decimal128(digits, scale)) if digits <= DECIMAL128_DIGITS else _TEXT
+    return _Plan(pa.decimal128(digits, scale)) if digits <= DECIMAL128_DIGITS else text

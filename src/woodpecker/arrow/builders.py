@@ -26,12 +26,14 @@ class Options:
     """Holds what all builders of a table share. ``is_given`` is false for an inferred schema.
 
     With ``may_omit_names``, the schema need not have the fields that hold the names of records.
+    With ``is_exact``, a value that would become text or lose precision does not fit.
     """
 
     notices: Notices
     is_given: bool
     ignore_unknown: bool
     may_omit_names: bool = False
+    is_exact: bool = False
 
 
 class _Builder(Protocol):
@@ -69,7 +71,9 @@ def _builder(kind: pa.DataType, path: str, options: Options) -> _Builder:
             return _MapBuilder(kind, path, options)
     elif isinstance(kind, pa.ListType):
         return _ListBuilder(kind, path, options)
-    return ScalarBuilder(kind, path, options.notices, is_given=options.is_given)
+    return ScalarBuilder(
+        kind, path, options.notices, is_given=options.is_given, is_exact=options.is_exact
+    )
 
 
 class _Objects:

@@ -121,6 +121,14 @@ class Inference:
         fields = [(name, _type_of(shape)) for name, shape in self._root.fields.items()]
         return Fields(pa.schema(fields), self._has_others)
 
+    def open_fields(self) -> pa.Schema:
+        """Return the fields for a table that gains columns later, and so need not guess.
+
+        What has only been null or empty has the type null, and what has no common type is JSON.
+        """
+        fields = self._root.fields.items()
+        return pa.schema([(name, _type_of(shape, is_open=True)) for name, shape in fields])
+
     def is_irregular(self) -> bool:
         """Return whether some values had to become text."""
         return self._has_others or any(shape.is_text for shape in self._root.walk())
@@ -229,28 +237,31 @@ def _known_values(shape: _Shape) -> Any:  # noqa: ANN401  a type annotation
     return kind | None
 
 
-def _type_of(shape: _Shape | None) -> pa.DataType:
-    if shape is None or shape.is_text or not shape.counts:
-        return pa.string()
+def _type_of(shape: _Shape | None, *, is_open: bool = False) -> pa.DataType:
+    text = pa.json_() if is_open else pa.string()
+    if shape is not None and shape.is_text:
+        return text
+    if shape is None or not shape.counts:
+        return pa.null() if is_open else text
     # In a tie, the type that came first wins.
     [(kind, _)] = shape.votes().most_common(1)
     if kind is dict:
-        fields = [(name, _type_of(inner)) for name, inner in shape.fields.items()]
+        fields = [(name, _type_of(one, is_open=is_open)) for name, one in shape.fields.items()]
         # Parquet and DuckDB have no struct without fields.
-        return pa.struct(fields or [("_", pa.string())])
+        return pa.struct(fields if fields or is_open else [("_", text)])
     if kind is list:
-        return pa.list_(_type_of(shape.item))
+        return pa.list_(_type_of(shape.item, is_open=is_open))
     if kind is datetime:
         return pa.timestamp("us", "UTC") if shape.has_zone else pa.timestamp("us")
     if kind in (int, float, Decimal):
-        return _number_type(shape, kind)
-    return _SCALARS.get(kind, pa.string())
+        return _number_type(shape, kind, text)
+    return _SCALARS.get(kind, text)
 
 
-def _number_type(shape: _Shape, kind: type) -> pa.DataType:
+def _number_type(shape: _Shape, kind: type, text: pa.DataType) -> pa.DataType:
     largest = max(shape.highest, -shape.lowest)
     if kind is float:
-        return pa.float64() if largest <= MAX_EXACT_INTEGER else pa.string()
+        return pa.float64() if largest <= MAX_EXACT_INTEGER else text
     if kind is int and shape.lowest >= -(1 << 63) and shape.highest < 1 << 63:
         return pa.int64()
     if kind is int and shape.lowest >= 0 and shape.highest < 1 << 64:
@@ -258,4 +269,4 @@ def _number_type(shape: _Shape, kind: type) -> pa.DataType:
     room = DECIMAL_DIGITS - shape.scale
     if shape.whole_digits <= room and largest < 10**room:
         return pa.decimal128(DECIMAL_DIGITS, shape.scale)
-    return pa.string()
+    return text

@@ -19,6 +19,8 @@ class Cause(Enum):
     """Why something does not fit, which decides the remedy."""
 
     UNKNOWN_FIELD = auto()
+    # The field has the type null, because it has had no value so far.
+    UNTYPED_FIELD = auto()
     WRONG_TYPE = auto()
     # No other schema would help.
     MALFORMED = auto()
@@ -56,6 +58,8 @@ def wrong_value(path: str, value: object, kind: pa.DataType) -> Misfit:
         return Misfit(Cause.MALFORMED, f"the field {path!r}, or one inside it, occurs twice")
     if len(shown) > VALUE_CHARS:
         shown = f"{shown[:VALUE_CHARS]}..."
+    if pa.types.is_null(kind):
+        return Misfit(Cause.UNTYPED_FIELD, f"the field {path!r} is {shown}, but has no type yet")
     name = str(kind).partition("<")[0]
     problem = f"needs {expected_form(kind)}" if pa.types.is_temporal(kind) else "cannot hold that"
     return Misfit(Cause.WRONG_TYPE, f"the field {path!r} is {shown}, but its type {name} {problem}")

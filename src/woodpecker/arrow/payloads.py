@@ -89,10 +89,10 @@ class Form:
         """Whether the caller has left it to the table what to do if its sample is too small."""
         return self.schema is None and self.infer_rows is None and self.errors == "raise"
 
-    def decoder(self) -> Decoder:
+    def decoder(self, *, names_records: bool = False) -> Decoder:
         """Return the decoder for payloads that have fields. A table asks for it once."""
         if self.schema_registry is not None:
-            return RegistryDecoder(self.schema_registry, self.topic)
+            return RegistryDecoder(self.schema_registry, self.topic, names_records=names_records)
         return JsonDecoder() if self.decode is None else FunctionDecoder(self.decode)
 
 
@@ -134,11 +134,11 @@ class Converter:
         if self._builder is not None:
             columns, misfits = await self._as_fields(rows.payloads, self._builder)
         elif self._form.payload == "text":
-            columns, misfits = _as_text(rows.payloads)
+            columns, misfits = as_text(rows.payloads)
         else:
             columns, misfits = [rows.payloads], []
         if self._form.errors == "null":
-            columns.append(_error_column(len(rows), misfits))
+            columns.append(error_column(len(rows), misfits))
         elif misfits:
             row, misfit = min(misfits, key=lambda pair: pair[0])
             is_avoidable = self._form.may_infer_from_all and misfit.cause is not Cause.MALFORMED
@@ -180,7 +180,8 @@ class Converter:
         )
 
 
-def _error_column(count: int, misfits: Misfits) -> Column:
+def error_column(count: int, misfits: Misfits) -> Column:
+    """Return the reasons of each of ``count`` rows as one text, or null."""
     errors: list[str | None] = [None] * count
     for row, misfit in misfits:
         earlier = errors[row]
@@ -210,7 +211,8 @@ def _renamed(fields: list[pa.Field[Any]], reserved: list[str]) -> list[pa.Field[
     return renamed
 
 
-def _as_text(payloads: Column) -> tuple[list[Column], Misfits]:
+def as_text(payloads: Column) -> tuple[list[Column], Misfits]:
+    """Return one column of the payloads as strings, and those that are not UTF-8."""
     try:
         return [payloads.cast(pa.string())], []
     except pa.ArrowInvalid:

@@ -58,7 +58,19 @@ class RegistryDecoder:
 
     def with_keys(self, source: Source) -> Source:
         """Return the rows of a channel with one more column, for their decoded keys."""
-        return _WithDecodedKeys(source, self._decoder)
+        return _WithDecodedKeys(source, self)
+
+    async def with_decoded_keys(self, rows: Rows) -> Rows:
+        """Return these rows with the column ``decoded_key``. Raises: as ``decode``."""
+        keys = rows.fixed.column("key").to_pylist()
+        await self._decoder.load((), keys)
+        texts = {key: self._decoder.key(key) for key in set(keys)}
+        column = pa.array([texts[key] for key in keys], pa.string())
+        return Rows(rows.fixed.append_column(DECODED_KEY, column), rows.payloads)
+
+    def forget_failures(self) -> None:
+        """Ask again for the schemas that were missing, when they are next needed."""
+        self._decoder.forget_failures()
 
     async def declared_fields(self, source: Source, limit: int | None) -> Fields | None:
         """Merge the schemas of the first ``limit`` rows, or return None if some rows are JSON.
@@ -79,10 +91,10 @@ class RegistryDecoder:
         if not used:
             return None
         schemas = [used[schema_id] for schema_id in sorted(used)]
-        if not self._names_records and (names := confusable_records(schemas)):
+        if names := confusable_records(schemas):
             schemas = [schema.naming(names) for schema in schemas]
             self._decoder.schemas.update(zip(sorted(used), schemas, strict=True))
-        self.columns = AvroColumns(schemas, names_records=self._names_records)
+        self.columns = AvroColumns(schemas)
         return Fields(pa.schema(self.columns.fields))
 
     async def decode(self, payloads: Sequence[bytes | None]) -> Decoded:
@@ -153,7 +165,7 @@ async def _payloads(source: Source, limit: int | None) -> AsyncGenerator[list[by
 class _WithDecodedKeys:
     """A ``Source`` that adds the column ``decoded_key`` to another."""
 
-    def __init__(self, source: Source, decoder: Decoder) -> None:
+    def __init__(self, source: Source, decoder: RegistryDecoder) -> None:
         self.fixed = source.fixed.append(DECODED_KEY)
         self._source = source
         self._decoder = decoder
@@ -171,11 +183,7 @@ class _WithDecodedKeys:
     async def read(self, partition: int, batch_rows: int) -> AsyncGenerator[Rows, None]:
         async with aclosing(self._source.read(partition, batch_rows)) as found:
             async for rows in found:
-                keys = rows.fixed.column("key").to_pylist()
-                await self._decoder.load((), keys)
-                texts = {key: self._decoder.key(key) for key in set(keys)}
-                column = pa.array([texts[key] for key in keys], pa.string())
-                yield Rows(rows.fixed.append_column(DECODED_KEY, column), rows.payloads)
+                yield await self._decoder.with_decoded_keys(rows)
 
     def describe(self, rows: Rows, row: int) -> str:
         return self._source.describe(rows, row)

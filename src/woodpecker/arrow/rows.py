@@ -38,6 +38,14 @@ class Rows:
     def __len__(self) -> int:
         return len(self.payloads)
 
+    @classmethod
+    def joined(cls, parts: Sequence[Rows]) -> Rows:
+        """Return the rows of all parts, of which there must be one or more."""
+        if len(parts) == 1:
+            return parts[0]
+        fixed = pa.concat_batches([part.fixed for part in parts])  # type: ignore[attr-defined]  # the stubs lack it
+        return cls(fixed, pa.concat_arrays([part.payloads for part in parts]))
+
     def head(self, count: int) -> Rows:
         """Return the first ``count`` rows."""
         return Rows(self.fixed.slice(0, count), self.payloads.slice(0, count))

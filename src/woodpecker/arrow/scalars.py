@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import time, timedelta
 from decimal import Context, Decimal, Inexact, InvalidOperation
 from types import NoneType
 from typing import Any
@@ -24,6 +25,8 @@ from woodpecker.schemas.avro_types import stored_number
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())
 _BINARIES = (pa.binary(), pa.large_binary(), pa.binary_view())
 _NUMBERS = (int, Raw, float, Decimal)
+# Not every table has a type for these, so text is their exact form.
+_WITHOUT_COLUMN_TYPE = (time, timedelta)
 _REFUSED = (ValueError, TypeError, ArithmeticError, RecursionError, msgspec.MsgspecError)
 _FLOAT32_OVERFLOW = 2.0**128 - 2.0**103
 _encode = msgspec.json.Encoder(decimal_format="number", enc_hook=stored_number).encode
@@ -32,12 +35,15 @@ _encode = msgspec.json.Encoder(decimal_format="number", enc_hook=stored_number).
 class ScalarBuilder:
     """Builds the column of one field. Numbers are rounded only to a type that the caller gave."""
 
-    def __init__(self, kind: pa.DataType, path: str, notices: Notices, *, is_given: bool) -> None:
+    def __init__(
+        self, kind: pa.DataType, path: str, notices: Notices, *, is_given: bool, is_exact: bool
+    ) -> None:
         """Raises: InvalidRequest: no value can be converted to this type."""
         self._kind: Any = kind
         self._path = path
         self._notices = notices
         self._is_given = is_given
+        self._is_exact = is_exact
         # Arrow takes values of the types in ``_plain`` as they are.
         self._plain, self._convert = self._conversion()
         self._integers = range(0)
@@ -67,7 +73,7 @@ class ScalarBuilder:
             return values
         if others == {Raw} and float in plain and are_short(_encode(values)):
             convert = float
-        elif others == {int} and self._kind in _STRINGS:
+        elif others == {int} and self._kind in _STRINGS and not self._is_exact:
             self._warn_about_text()
             convert = repr
         if kinds == others:
@@ -99,13 +105,15 @@ class ScalarBuilder:
     def _text(self, value: object) -> bytes:
         if isinstance(value, str):
             return value.encode()
+        if self._is_exact and not isinstance(value, _WITHOUT_COLUMN_TYPE):
+            raise ValueError
         text = json_text(value)
         self._warn_about_text()
         # JSON has dates and bytes as strings, whose quotes are not part of the value.
         return text.strip(b'"')
 
     def _warn_about_text(self) -> None:
-        if not self._is_given:
+        if not (self._is_given or self._is_exact):
             self._notices.warn(
                 self._path, "is kept as text, although not all its values are strings"
             )
@@ -146,7 +154,7 @@ class ScalarBuilder:
         if isinstance(value, Raw | float):
             value = _exact(value)
         count, rest_ns = times.count_of(value, self._kind)
-        if count not in self._integers:
+        if count not in self._integers or (rest_ns and self._is_exact):
             raise ValueError
         if rest_ns:
             self._notices.warn(

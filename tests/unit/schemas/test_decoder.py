@@ -117,8 +117,10 @@ async def test_an_id_is_looked_up_in_the_context_of_the_topic(registry):
     }
     registry.pages["/schemas/ids/1?subject=orders-key"] = {"schema": '"long"'}
     out = io.BytesIO()
-    async with channel_with(wp.Message(message, key=message)) as (client, _):
+    async with channel_with(wp.Message(message, key=message)) as (client, channel):
         await copy_out(client, replace(consuming(registry), template="%k %v"), out)
+        table = await channel.to_arrow(schema_registry=registry.url).read_all()
+    assert table["cents"].to_pylist() == [7]
     assert out.getvalue() == b'7 {"cents":7}\n'
 
 

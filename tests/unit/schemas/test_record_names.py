@@ -4,13 +4,12 @@ import io
 import json
 from dataclasses import replace
 
-import pyarrow as pa
 import pytest
 from tests.unit.schemas.kit import channel_with, consuming, record, table_of
 
 import woodpecker as wp
 from woodpecker.arrow import payloads, sampling
-from woodpecker.arrow.avro_columns import AvroColumns
+from woodpecker.arrow.avro_columns import declared_fields
 from woodpecker.arrow.builders import Options, PayloadBuilder
 from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.notices import Notices
@@ -138,13 +137,11 @@ async def test_columns_that_always_name_records_hold_all_that_is_decoded(registr
     decoder = RegistryDecoder(registry.url, names_records=True)
     for batch in ([messages[0]], messages):
         values = (await decoder.decode(batch)).values
-        declared = AvroColumns(decoder.avro_schemas(batch), names_records=True)
-        options = Options(notices=Notices(""), is_given=False, ignore_unknown=False)
-        columns, misfits = declared.build(values)
+        declared = Fields(declared_fields(decoder.avro_schemas(batch)))
+        options = Options(notices=Notices(""), is_given=False, ignore_unknown=False, is_exact=True)
+        columns, misfits = PayloadBuilder(declared, options).build(values)
         assert misfits == []
         assert columns[0].to_pylist()[0] == "shop.Paid"
-        general = PayloadBuilder(Fields(pa.schema(declared.fields)), options)
-        assert general.build(values) == (columns, [])
     assert values[1:] == [
         {NAME: "shop.Event", "what": ROWS[1]},
         {"payload": {"k": 7}},
