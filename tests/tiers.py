@@ -29,6 +29,7 @@ TIERS = list(COMMANDS)
 # Every other folder belongs to the fast tier.
 FOLDERS = {
     "conformance/uvloop": "integration",
+    "iceberg": "integration",
     "integration": "integration",
     "kafka": "integration",
     "portable": "integration",

@@ -20,7 +20,7 @@ PURE = (
     "woodpecker.streaming.codec", "woodpecker.streaming.frames", "woodpecker.streaming.requests",
     "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.codec.kafka_compression",
     "woodpecker.kafka.ports", "woodpecker.codec.kafka_records", "woodpecker.kafka.wire",
-    "woodpecker.mirror.core",
+    "woodpecker.mirror.core", "woodpecker.iceberg.core",
 )  # fmt: skip
 
 # Third-party modules by the longest matching prefix; what has no row of its own may use none.
@@ -29,6 +29,7 @@ THIRD_PARTY = {
     "woodpecker.core": {"msgspec"},
     "woodpecker.client": {"msgspec"},
     "woodpecker.arrow": {"msgspec", "pyarrow"},
+    "woodpecker.iceberg": {"msgspec", "pyarrow", "pyiceberg"},
     "woodpecker.client.arrow_source": {"pyarrow"},
     "woodpecker.streaming.client.read.arrow_source": {"pyarrow"},
     "woodpecker.blocking.arrow": {"pyarrow"},

@@ -70,6 +70,7 @@ CHAPTERS = {
         "client.verify.VerifyReport", "client.salvage.RecoverReport", "client.export.ExportReport",
         "client.background.WorkReport", "client.batch.CallerColumn", "client.objects.LogObject",
         "streaming.SubscriptionState", "streaming.Lag", "streaming.ChannelTrim",
+        "streaming.Appended",
     ),
     "The test broker": ("testing.kafka.KafkaBroker", "testing.kafka.KafkaRecord"),
     "Errors": ("WoodpeckerError", *(error.__name__ for error in errors.ALL_ERRORS)),

@@ -620,6 +620,7 @@ class Channel(Shown):
         return blocking_subscription(inner, self._portal)
 
     to_arrow = mirror_stream(channel_module.Channel.to_arrow)
+    to_iceberg = mirror(channel_module.Channel.to_iceberg)
     subscriptions = mirror(channel_module.Channel.subscriptions)
     describe_queue = mirror(channel_module.Channel.describe_queue)
     alter_queue = mirror(channel_module.Channel.alter_queue)

@@ -94,6 +94,7 @@ SECTIONS = {
         Listed("txn", "cluster.assignments", "Look up the outcome of a native transaction."),
         Listed("broadcast", "channel.broadcast", "Send one message to several channels."),
         Listed("mirror", "channel.mirror", "Copy topics from Kafka or another Woodpecker."),
+        Listed("iceberg", "channel.iceberg", "Copy a channel into an Iceberg table."),
     ),
     "Logs": (
         Listed("log", _log, "Create, inspect and maintain logs."),

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from woodpecker.app.streaming import connect
+    from woodpecker.iceberg import Appended
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
     from woodpecker.streaming.client.messages import Message, Tick, TickSignal
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from woodpecker.streaming.standalone import Standalone
 
 __all__ = [
+    "Appended",
     "BatchConsumption",
     "Channel",
     "ChannelTrim",
@@ -53,6 +55,7 @@ __all__ = [
 ]
 
 _HOMES = {
+    "Appended": "woodpecker.iceberg",
     "BatchConsumption": "woodpecker.streaming.client.read.deliveries",
     "Channel": "woodpecker.streaming.client.channel",
     "ChannelTrim": "woodpecker.streaming.client.trimming",

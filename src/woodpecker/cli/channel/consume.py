@@ -164,7 +164,8 @@ def add_to(app: typer.Typer) -> None:
     app.command("subscribe")(subscribe)
 
 
-def _registry(session: Session, url: str | None, *, decode: bool) -> SchemaRegistry | None:
+def registry_of(session: Session, url: str | None, *, decode: bool) -> SchemaRegistry | None:
+    """Return the registry that ``--schema-registry`` or ``--decode`` asks for, if any."""
     """The setting alone decodes nothing, because scripts that copy messages need their bytes."""
     if url is None and not decode:
         return None
@@ -226,7 +227,7 @@ def consume(
         shape=flags.checked(follow=follow, template=template),
         limit=limit,
         template=template,
-        registry=_registry(session, schema_registry, decode=decode),
+        registry=registry_of(session, schema_registry, decode=decode),
         names_records=record_names,
     )
 
@@ -278,7 +279,7 @@ def subscribe(
         shape=shape,
         limit=limit,
         template=template,
-        registry=_registry(session, schema_registry, decode=decode),
+        registry=registry_of(session, schema_registry, decode=decode),
         names_records=record_names,
     )
 

@@ -69,7 +69,7 @@ def list_subscriptions(
     counts = (*_COUNTS, "workers") if any(one["queue"] for one in found) else ()
     rows = [
         (
-            *(one["cursor"], one["partition"], _position(one), *_lag_texts(one["lag"])),
+            *(one["cursor"], one["partition"], _position(one), *lag_texts(one["lag"])),
             "(shared)" if one["queue"] else one["holder"],
             *(getattr(one["queue"], count, "") for count in counts),
         )
@@ -108,7 +108,7 @@ def describe(
     if session.is_json:
         print_json(found)
         return
-    messages, size, behind = _lag_texts(found["lag"])
+    messages, size, behind = lag_texts(found["lag"])
     where = found["where"]
     wanted = [f"{part} {where[part]}" for part in ("type", "key") if where[part] is not None]
     wanted += [f"property {key}={value}" for key, value in where["properties"]]
@@ -311,7 +311,7 @@ def _position(facts: dict[str, Any]) -> str:
     return f"{facts['seq']}.{facts['index']}"
 
 
-def _lag_texts(lag: Any) -> tuple[str, str, str]:  # noqa: ANN401  a Lag, or None
+def lag_texts(lag: Any) -> tuple[str, str, str]:  # noqa: ANN401  a Lag, or None
     """Messages, size, time."""
     if lag is None:
         return "its next messages are trimmed", "", ""

@@ -46,6 +46,10 @@ WORDS = {
     "unknown_fields='ignore'": "--unknown-fields ignore",
     "infer_rows='all'": "--infer-rows all",
     "infer_rows": "--infer-rows",
+    "payload='binary'": "--payload binary",
+    "allow_gaps=True": "--allow-gaps",
+    "partition_by": "--partition-by",
+    "commit_after_s": "--commit-after",
     "read_only=True": "WOODPECKER_READ_ONLY=true",
 }
 # A usage error repeats what was typed, which may be a URL with a key or a password.

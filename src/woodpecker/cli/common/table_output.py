@@ -25,14 +25,15 @@ def arguments_of(flags: TableFlags) -> dict[str, Any]:
     count = flags.infer_rows
     return {
         "payload": str(flags.payload or "binary"),
-        "schema": None if flags.schema is None else _fields_of(flags.schema),
+        "schema": None if flags.schema is None else fields_of(flags.schema),
         "errors": str(flags.errors or "raise"),
         "unknown_fields": str(flags.unknown_fields or "error"),
         "infer_rows": count if count is None or count == "all" else int(count),
     }
 
 
-def _fields_of(text: str) -> object:
+def fields_of(text: str) -> object:
+    """Parse the value of ``--schema``. Raises: InvalidRequest."""
     from woodpecker.arrow.schemas import parse_fields
 
     try:

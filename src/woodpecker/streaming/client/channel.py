@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, overload
@@ -17,6 +17,7 @@ from woodpecker.arrow import (
 )
 from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
+from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
@@ -53,6 +54,7 @@ from woodpecker.streaming.requests import Channel as ChannelInfo
 if TYPE_CHECKING:
     from woodpecker.arrow.schemas import SchemaInput
     from woodpecker.arrow.stream import ArrowStream
+    from woodpecker.iceberg.catalogs import CatalogInput
     from woodpecker.schemas.registry import SchemaRegistry
 
 
@@ -282,6 +284,7 @@ class Channel(ChannelAdmin):
             infer_rows=infer_rows,
             decode=decode,
             schema_registry=schema_registry,
+            topic=self.name,
         )
         asked = self._asked(start, end, where, ticks=False)
         self._layout.check_places(asked.start, asked.stop)
@@ -301,6 +304,74 @@ class Channel(ChannelAdmin):
 
         source = arrow_source.ChannelSource(self._env.runtime, self.name, find_parts)
         return stream.ArrowStream(source, form)
+
+    async def to_iceberg(
+        self,
+        table: str,
+        *,
+        catalog: CatalogInput = None,
+        payload: PayloadForm = "binary",
+        schema: SchemaInput | None = None,
+        decode: DecodeFunction | None = None,
+        schema_registry: SchemaRegistry | str | None = None,
+        partition_by: str | None = None,
+        commit_bytes: int = COMMIT_BYTES,
+        commit_after_s: float = COMMIT_AFTER_S,
+        once: bool = False,
+        allow_gaps: bool = False,
+        on_commit: Callable[[Appended], object] | None = None,
+    ) -> Appended:
+        """Append each committed message to an Iceberg table exactly once, until you cancel the call.
+
+        The table stores how far it has got, so a later call continues there. ``payload``,
+        ``decode`` and ``schema_registry`` work as in ``to_arrow``.
+
+        Args:
+            table: A name such as ``"shop.orders"``. The table is created if it is missing.
+            catalog: A name in pyiceberg's configuration, a ``Catalog``, or None for the default.
+            schema: The types of some fields. Those of the others are inferred.
+            partition_by: Such as ``"hour(time), bucket(16, key)"`` or ``"none"``. With None, a new
+                table is partitioned by ``day(time)``.
+            commit_bytes: Commit when this many bytes of messages are waiting.
+            commit_after_s: Commit when a message has waited this long.
+            once: Copy what the channel holds now, and return what was added.
+            allow_gaps: Continue with a warning after a trim or a restore has left a gap.
+            on_commit: Called after each commit that adds rows. It must not block.
+        Raises:
+            InvalidRequest: An argument is invalid, a permission is missing, or the table does not
+                match the channel or the arguments.
+            NotFound: The catalog is unknown, or the channel or the table was deleted.
+            OutOfRange: The table cannot be continued without a gap.
+            Unavailable: Something cannot be reached at the start, or repeatedly with ``once``.
+        """
+        require_pyiceberg()
+        from woodpecker.arrow.payloads import Form  # noqa: PLC0415  it imports pyarrow
+        from woodpecker.iceberg import options, run  # noqa: PLC0415  these import pyiceberg
+        from woodpecker.streaming.client.read import iceberg_source  # noqa: PLC0415  and pyarrow
+
+        if not self._layout.is_whole:
+            raise InvalidRequest("a table takes a whole channel: open it without a partition")
+        form = Form(
+            payload=payload,
+            schema=schema,
+            errors="raise",
+            unknown_fields="error",
+            infer_rows=None,
+            decode=decode,
+            schema_registry=schema_registry,
+            topic=self.name,
+        )
+        asked = options.Options(
+            table=table,
+            form=form,
+            commit_bytes=commit_bytes,
+            commit_after_s=commit_after_s,
+            once=once,
+            allow_gaps=allow_gaps,
+            on_commit=on_commit,
+        )
+        topic = iceberg_source.ChannelTopic(self._env, self._lanes, self._layout)
+        return await run.run_sink(self._env.runtime, topic, asked, catalog, partition_by)
 
     @overload
     def subscribe(

@@ -95,13 +95,13 @@ class ChannelSource:
         )
         asked = replace(part.asked, stop=_earlier(stop, self._points[partition]), frames=True)
         deliveries = Deliveries(part.lane(), asked, None)
-        gathered = _Gathered(part.number)
+        gathered = Gathered(part.number)
         try:
             while (delivery := await deliveries.next()) is not None:
                 if delivery.frame is not None:
                     gathered.add(delivery.frame)
                 if len(gathered) >= batch_rows or gathered.size_bytes >= BATCH_BYTES:
-                    rows, gathered = gathered.rows(*ticks), _Gathered(part.number)
+                    rows, gathered = gathered.rows(*ticks), Gathered(part.number)
                     # This sends the credit, so the server reads on while the rows are converted.
                     await self._runtime.sleep_ms(0)
                     if rows:
@@ -127,7 +127,7 @@ def _earlier(stop: Stop, point: Position) -> Stop:
     return stop_at(point)
 
 
-class _Gathered:
+class Gathered:
     """Joins consecutive frames of one partition. Every list has one item for each message."""
 
     def __init__(self, partition: int) -> None:
@@ -145,6 +145,7 @@ class _Gathered:
         return len(self._payloads)
 
     def add(self, frame: Data) -> None:
+        """Append the messages of a frame."""
         if frame.packed:
             try:
                 records = unpack_columns(frame.messages.payloads[0])
@@ -217,7 +218,8 @@ class _Gathered:
         if any(headers := self._headers[first:]):
             self.size_bytes += columns.headers_bytes(headers)
 
-    def rows(self, from_tick: int, below_tick: int) -> Rows:
+    def rows(self, from_tick: int = 0, below_tick: int = NO_TICK) -> Rows:
+        """Return the messages within these times."""
         count = len(self)
         payloads = pa.array(self._payloads, pa.binary())
         fixed = [

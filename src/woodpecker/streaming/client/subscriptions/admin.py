@@ -159,7 +159,7 @@ class SubscriptionAdmin:
         if (queue := await self._queue(name, locate=True)) is not None:
             done, where, is_done = _done_of(queue), queue.where, _done_in_queue(queue)
         else:
-            state = await self._state(name)
+            state = await self.state(name)
             done, where, is_done = state.done, state.where, _acknowledged(state)
         return await self.count(start_at(done), await self.end(), where, count_for_s, is_done)
 
@@ -202,7 +202,7 @@ class SubscriptionAdmin:
     async def reset(self, name: str, start: Start) -> Position:
         """Move a subscription to ``start``, fence its holder, and return the new position."""
         if await self._queue(name) is None:
-            state = await self._state(name)
+            state = await self.state(name)
             for _ in range(RESET_TRIES - 1):
                 place = await self.first_from(start)
                 # The message there can expire before the commit arrives.
@@ -287,17 +287,18 @@ class SubscriptionAdmin:
         what = f"deletion of subscription {name!r}"
         await ask_owner(self._env, self._info.pchannel, request, what, changes=True)
 
-    async def _state(self, name: str) -> CursorState:
+    async def state(self, name: str, *, create: bool = False) -> CursorState:
+        """Look at a subscription without taking it over. A new one begins at the earliest message."""
         request = OpenCursor(
             pchannel=self._info.pchannel,
             vcid=self._info.vcid,
             cursor=name,
             start=Start(form=StartForm.EARLIEST),
             attach=False,
+            create=create,
         )
-        return await ask_owner(
-            self._env, self._info.pchannel, request, f"subscription {name!r} of {self._info.name!r}"
-        )
+        what = f"subscription {name!r} of {self._info.name!r}"
+        return await ask_owner(self._env, self._info.pchannel, request, what, changes=create)
 
     async def end(self) -> Position:
         """Return how far the channel can be read without waiting for an open Kafka transaction."""

@@ -1,0 +1,52 @@
+"""Copies a channel into an Iceberg table. See docs/iceberg.md.
+
+Most modules of this package import pyiceberg, so callers load them only after ``require_pyiceberg``.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from importlib import import_module
+
+from woodpecker.errors import InvalidRequest
+
+COMMIT_BYTES = 512 << 20
+COMMIT_AFTER_S = 300.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Appended:
+    """What ``Channel.to_iceberg`` has added to a table.
+
+    Attributes:
+        rows: The number of rows, one for each message.
+        misfits: How many of them have a reason in the column ``error``.
+        files: The number of data files.
+        file_bytes: The size of those files.
+        commits: The number of commits that added them.
+    """
+
+    rows: int = 0
+    misfits: int = 0
+    files: int = 0
+    file_bytes: int = 0
+    commits: int = 0
+
+    def __add__(self, other: Appended) -> Appended:
+        return Appended(
+            rows=self.rows + other.rows,
+            misfits=self.misfits + other.misfits,
+            files=self.files + other.files,
+            file_bytes=self.file_bytes + other.file_bytes,
+            commits=self.commits + other.commits,
+        )
+
+
+def require_pyiceberg() -> None:
+    """Raise InvalidRequest, with what to install, if pyiceberg cannot write tables."""
+    try:
+        import_module("pyiceberg.io.pyarrow")
+    except ImportError as error:
+        raise InvalidRequest(
+            f"writing an Iceberg table needs an extra: pip install 'woodpecker-wal[iceberg]' ({error})"
+        ) from error

@@ -1,0 +1,1 @@
+"""The rules of the Iceberg sink, as pure functions."""

@@ -1,0 +1,65 @@
+"""Names the subscription of a sink, and the columns for the fields of payloads."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterable
+
+SUBSCRIPTION_PREFIX = "iceberg:"
+TABLE_CHARS = 120
+# Glue refuses longer names and comments.
+COMMENT_CHARS = 255
+
+_FIELD, _JSON_OF_FIELD = "The field ", "JSON text of the field "
+_COMMENT = re.compile(rf'({_FIELD}|{_JSON_OF_FIELD})("(?:[^"\\]|\\.)*")')
+
+
+def subscription_name(table: str, token: str) -> str:
+    """Return a name that tells this table from one of the same name, in any catalog."""
+    plain = re.sub(r"[^A-Za-z0-9._-]", "_", table)[:TABLE_CHARS]
+    return f"{SUBSCRIPTION_PREFIX}{plain}:{token[:8]}"
+
+
+def table_of(subscription: str) -> str | None:
+    """Return the table that a subscription is named after, or None if it is not a sink's."""
+    found = re.fullmatch(rf"{SUBSCRIPTION_PREFIX}([^:]+):[^:]+", subscription)
+    return found[1] if found else None
+
+
+def column_name(field: str, taken: Iterable[str], reserved: Iterable[str] = ()) -> str:
+    """Return a name that every SQL engine accepts, and tells from the others despite their case."""
+    name = re.sub(r"\W", "_", field)
+    if not name[:1].isalpha() and not name.startswith("_"):
+        name = f"_{name}"
+    if _folded(name) in set(map(_folded, reserved)):
+        name = f"payload_{name}"
+    used = set(map(_folded, taken))
+    numbered = (name if number == 1 else f"{name}_{number}" for number in range(1, len(used) + 2))
+    return next(one for one in numbered if _folded(one) not in used)
+
+
+def _folded(name: str) -> str:
+    return name.upper().casefold()
+
+
+def comment_for(field: str, column: str, *, is_json: bool) -> str | None:
+    """Return the comment from which ``source_of`` learns what the name and type do not tell."""
+    if field == column and not is_json:
+        return None
+    return (_JSON_OF_FIELD if is_json else _FIELD) + json.dumps(field, ensure_ascii=False)
+
+
+def can_name(field: str) -> bool:
+    """Return whether a field's name is short enough for a column."""
+    return len(f"{_JSON_OF_FIELD}{json.dumps(field, ensure_ascii=False)}") <= COMMENT_CHARS
+
+
+def source_of(column: str, comment: str | None) -> tuple[str, bool]:
+    """Return the field that a column holds, and whether it holds it as JSON text."""
+    if found := _COMMENT.match(comment or ""):
+        try:
+            return json.loads(found[2]), found[1] == _JSON_OF_FIELD
+        except ValueError:
+            return column, False
+    return column, False

@@ -1,0 +1,151 @@
+"""Decides from where a sink reads, and whether it may commit. The table is its only state.
+
+- [C320] One commit adds the data files and the position after them in each partition.
+- [C321] A sink commits only on top of the commit from whose positions it has read. The catalog
+  checks that the table still has the snapshot in which the sink found them.
+- [C322] The positions are those of the newest commit of a sink in the current snapshot's history.
+  A table property has a copy, which counts once that commit's snapshot has expired.
+- [C323] The subscription moves to positions only after they are committed.
+- [C324] A sink deletes only the files that it has never offered to the catalog.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from enum import Enum, auto
+from typing import Literal
+
+import msgspec
+from msgspec import Struct
+
+from woodpecker.errors import InvalidRequest
+
+PROPERTY = "woodpecker.progress"
+FORMAT = 1
+
+Payloads = Literal["binary", "text", "json", "registry", "function"]
+_ARGUMENTS: dict[Payloads, str] = {
+    "binary": "payload='binary'",
+    "text": "payload='text'",
+    "json": "payload='json'",
+    "registry": "a schema registry",
+    "function": "a decode function",
+}
+
+
+class Place(Struct, frozen=True, array_like=True):
+    """A partition's vcid and the five fields of a position in it. This is a stored format."""
+
+    vcid: int
+    seq: int
+    index: int
+    tick: int
+    low: int
+    term: int
+
+
+class Progress(Struct, frozen=True, kw_only=True):
+    """What a sink stores with each commit. This is a stored format.
+
+    Attributes:
+        payloads: how payloads become columns.
+        commit: a random token that names this commit.
+        sequence: the sequence number of its snapshot.
+        places: by partition, where to read on. It lacks the partitions that were never read.
+    """
+
+    format: int = FORMAT
+    channel: str
+    subscription: str
+    payloads: Payloads
+    commit: str = ""
+    sequence: int = 0
+    places: tuple[Place, ...] = ()
+
+
+class _Versioned(Struct):
+    format: int
+
+
+def encode(progress: Progress) -> str:
+    """Return the value of the property."""
+    return msgspec.json.encode(progress).decode()
+
+
+def decode(text: str) -> Progress:
+    """Parse the value of the property. Raises: InvalidRequest."""
+    try:
+        if msgspec.json.decode(text, type=_Versioned).format != FORMAT:
+            raise InvalidRequest("a newer version of Woodpecker has written it: upgrade this one")
+        return msgspec.json.decode(text, type=Progress)
+    except msgspec.DecodeError as error:
+        raise InvalidRequest(
+            f"its property {PROPERTY} is damaged ({error}): restore that, or use a new table"
+        ) from None
+
+
+def stored_progress(
+    history: Iterable[tuple[int, str | None]], in_property: str | None
+) -> Progress | None:
+    """Return the positions that match the table's rows, or None if no sink has committed [C322].
+
+    Args:
+        history: the sequence number of the current snapshot and of each ancestor that has not
+            expired, newest first, each with the progress in its summary.
+    Raises: InvalidRequest: the positions are unknown.
+    """
+    oldest = 0
+    for sequence, in_summary in history:
+        if in_summary is not None:
+            return decode(in_summary)
+        oldest = sequence
+    if in_property is None:
+        return None
+    progress = decode(in_property)
+    if oldest < progress.sequence:
+        raise InvalidRequest(
+            "it was rolled back to a snapshot whose positions are unknown: "
+            "return to a snapshot of the sink, or use a new table"
+        )
+    return progress
+
+
+def check_source(stored: Progress, wanted: Progress) -> None:
+    """Raise InvalidRequest unless a sink writes the same kind of rows as those before it."""
+    if stored.channel != wanted.channel:
+        raise InvalidRequest(
+            f"it holds the messages of channel {stored.channel!r}: use another table"
+        )
+    # A registry also decodes plain JSON, so a topic can move from JSON to Avro.
+    allowed = (stored.payloads, "registry") if stored.payloads == "json" else (stored.payloads,)
+    if wanted.payloads not in allowed:
+        raise InvalidRequest(
+            f"it was written with {_ARGUMENTS[stored.payloads]}, and not with "
+            f"{_ARGUMENTS[wanted.payloads]}: use the same again, or another table"
+        )
+
+
+class Verdict(Enum):
+    """What a sink does with the files that it wants to commit."""
+
+    TRY = auto()
+    # An earlier attempt has succeeded, although it seemed to fail.
+    DONE = auto()
+    START_OVER = auto()
+
+
+def verdict(base: Progress | None, commit: str, stored: Progress | None) -> Verdict:
+    """Judge a commit whose rows were read from the positions of ``base`` on [C321]."""
+    if stored is not None and stored.commit == commit:
+        return Verdict.DONE
+    return Verdict.TRY if _commit_of(stored) == _commit_of(base) else Verdict.START_OVER
+
+
+def _commit_of(progress: Progress | None) -> str | None:
+    return None if progress is None else progress.commit
+
+
+def same_partitions(places: Sequence[Place], ends: Sequence[Place]) -> int:
+    """Count the stored places, from partition 0 on, whose partitions the channel still has."""
+    pairs = enumerate(zip(places, ends, strict=False))
+    return next((at for at, (a, b) in pairs if a.vcid != b.vcid), min(len(places), len(ends)))

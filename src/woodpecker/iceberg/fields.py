@@ -1,0 +1,150 @@
+"""Decides which fields of payloads get a column, and of which type. A type never changes later."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pyarrow as pa
+
+from woodpecker.arrow.inference import DECIMAL_DIGITS
+from woodpecker.errors import InvalidRequest
+from woodpecker.iceberg.core.names import can_name
+
+JSON = pa.json_()
+MAX_COLUMNS = 1_000
+# An object with more fields probably has data as its keys, and must not use up the columns.
+MAX_OBJECT_FIELDS = 200
+MAX_DEPTH = 16
+
+_Adder = Callable[["pa.Field[Any]", int, int], "pa.DataType | None"]
+
+
+def extended(known: pa.Schema, found: pa.Schema) -> pa.Schema:
+    """Return ``known`` with those new fields of ``found`` that have a type and find room."""
+    room = MAX_COLUMNS - width(pa.struct(known))
+
+    def add(field: pa.Field[Any], depth: int, siblings: int) -> pa.DataType | None:
+        nonlocal room
+        if room <= 0 or not can_name(field.name) or (depth > 1 and siblings >= MAX_OBJECT_FIELDS):
+            return None
+        kind = _storable(field.type, depth)
+        if kind is not None:
+            kind = kind if width(kind) <= room else JSON
+            room -= width(kind)
+        return kind
+
+    return pa.schema(_merged(pa.struct(known), pa.struct(found), add, 1))
+
+
+def with_untyped(known: pa.Schema, found: pa.Schema) -> pa.Schema:
+    """Add the fields that have only been null or empty, so that a null in them is no misfit."""
+
+    def add(field: pa.Field[Any], depth: int, _siblings: int) -> pa.DataType | None:
+        return pa.null() if _storable(field.type, depth) is None else None
+
+    return pa.schema(_merged(pa.struct(known), pa.struct(found), add, 1))
+
+
+def width(kind: Any) -> int:  # noqa: ANN401  any Arrow type
+    """Count the columns of single values that a type needs."""
+    if pa.types.is_struct(kind):
+        return sum(width(field.type) for field in kind)
+    if pa.types.is_map(kind):
+        return 1 + width(kind.item_type)
+    return width(kind.value_type) if pa.types.is_list(kind) else 1
+
+
+def check_given(given: pa.Schema, known: pa.Schema) -> None:
+    """Raise InvalidRequest unless each field of a caller's schema can get the type that it has."""
+    wanted = dict(_leaves(pa.struct(given), ()))
+    stored = dict(_leaves(pa.struct(extended(known, given)), ()))
+    for path, kind in wanted.items():
+        name = ".".join(filter(None, path))
+        widened = _storable_value(kind)
+        if widened is None or pa.types.is_temporal(kind) != pa.types.is_temporal(widened):
+            raise InvalidRequest(
+                f"the schema gives the field {name!r} the type {kind}, which Iceberg or Spark "
+                "lacks: use string, or a timestamp in microseconds"
+            )
+        if path not in stored:
+            raise InvalidRequest(
+                f"the table has the field {name!r} in another shape than the schema, or has no "
+                "room for it: change the schema, or use another table"
+            )
+        if stored[path] not in (kind, widened):
+            raise InvalidRequest(
+                f"the field {name!r} has the type {stored[path]} in the table, and {kind} in the "
+                "schema: change the schema, rename the column, or use another table"
+            )
+
+
+def _leaves(kind: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], pa.DataType]]:  # noqa: ANN401  any Arrow type
+    if pa.types.is_struct(kind) and (len(kind) or not path):
+        for field in kind:
+            yield from _leaves(field.type, (*path, field.name))
+    elif pa.types.is_map(kind) and kind.key_type == pa.string():
+        yield from _leaves(kind.item_type, (*path, "", ""))
+    elif pa.types.is_list(kind):
+        yield from _leaves(kind.value_type, (*path, ""))
+    else:
+        yield path, kind
+
+
+def _merged(known: Any, found: Any, add: _Adder, depth: int) -> Any:  # noqa: ANN401  any Arrow type
+    """Return ``known`` with what ``add`` makes of each field that only ``found`` has."""
+    if pa.types.is_struct(known) and pa.types.is_struct(found):
+        fields = {field.name: field.type for field in known}
+        for field in found:
+            if field.name in fields:
+                fields[field.name] = _merged(fields[field.name], field.type, add, depth + 1)
+            elif (kind := add(field, depth, len(fields))) is not None:
+                fields[field.name] = kind
+        return pa.struct(fields)
+    if pa.types.is_map(known) and pa.types.is_map(found):
+        return pa.map_(pa.string(), _merged(known.item_type, found.item_type, add, depth + 1))
+    if pa.types.is_list(known) and pa.types.is_list(found):
+        return pa.list_(_merged(known.value_type, found.value_type, add, depth + 1))
+    return known
+
+
+def _storable(kind: Any, depth: int) -> pa.DataType | None:  # noqa: ANN401  any Arrow type
+    """Return the type of a new column, or None while the values have not shown theirs."""
+    if not pa.types.is_nested(kind):
+        return _storable_value(kind)
+    if depth >= MAX_DEPTH:
+        return JSON
+    if pa.types.is_struct(kind):
+        if len(kind) > MAX_OBJECT_FIELDS or not all(can_name(field.name) for field in kind):
+            return JSON
+        pairs = ((field.name, _storable(field.type, depth + 1)) for field in kind)
+        fields = [(name, inner) for name, inner in pairs if inner is not None]
+        return pa.struct(fields) if fields else None
+    item = _storable(kind.item_type if pa.types.is_map(kind) else kind.field(0).type, depth + 1)
+    if item is None:
+        return None
+    stored: pa.DataType = pa.map_(pa.string(), item) if pa.types.is_map(kind) else pa.list_(item)
+    return stored
+
+
+def _storable_value(kind: Any) -> pa.DataType | None:  # noqa: ANN401  any Arrow type
+    """Choose the widest type of each kind, so that Avro's promotions need no change of a column."""
+    if kind == pa.uint64():
+        return pa.decimal128(DECIMAL_DIGITS, 0)
+    if pa.types.is_timestamp(kind):
+        # Nanoseconds need version 3 of Iceberg's format, so their count is stored.
+        return pa.int64() if kind.unit == "ns" else pa.timestamp("us", "UTC" if kind.tz else None)
+    if pa.types.is_decimal(kind):
+        fits = 0 <= kind.scale <= kind.precision <= DECIMAL_DIGITS
+        return pa.decimal128(DECIMAL_DIGITS, kind.scale) if fits else JSON
+    choices: list[tuple[bool, pa.DataType]] = [
+        (pa.types.is_integer(kind), pa.int64()),
+        (pa.types.is_floating(kind), pa.float64()),
+        (pa.types.is_date(kind), pa.date32()),
+        (kind in (pa.bool_(), JSON), kind),
+        (kind in (pa.binary(), pa.large_binary(), pa.binary_view()), pa.binary()),
+        (kind in (pa.string(), pa.large_string(), pa.string_view()), pa.string()),
+        # Spark cannot open a table that has a time of day, and Iceberg has no durations.
+        (pa.types.is_time(kind) or pa.types.is_duration(kind), pa.string()),
+    ]
+    return next((stored for applies, stored in choices if applies), None)

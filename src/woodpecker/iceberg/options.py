@@ -1,0 +1,53 @@
+"""Checks the arguments of ``Channel.to_iceberg``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from woodpecker.arrow.payloads import Form
+from woodpecker.errors import InvalidRequest
+from woodpecker.iceberg import Appended
+from woodpecker.iceberg.core.progress import Payloads
+
+# A subscription holds its messages for seven days.
+MAX_COMMIT_AFTER_S = 86_400
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """Holds what a sink is asked to do. Raises: InvalidRequest."""
+
+    table: str
+    form: Form
+    commit_bytes: int
+    commit_after_s: float
+    once: bool
+    allow_gaps: bool
+    on_commit: Callable[[Appended], object] | None
+
+    def __post_init__(self) -> None:
+        parts = self.table.split(".") if isinstance(self.table, str) else []
+        if len(parts) < 2 or not all(
+            part and part == part.strip() and part.isprintable() and "/" not in part
+            for part in parts
+        ):
+            raise InvalidRequest(
+                f"table {self.table!r}: give its namespace and its name, such as 'shop.orders'"
+            )
+        if type(self.commit_bytes) is not int or self.commit_bytes < 1:
+            raise InvalidRequest(f"commit_bytes must be 1 or more, not {self.commit_bytes!r}")
+        seconds = self.commit_after_s
+        if type(seconds) not in (int, float) or not 0 < seconds <= MAX_COMMIT_AFTER_S:
+            raise InvalidRequest(
+                f"commit_after_s must be above 0 and at most {MAX_COMMIT_AFTER_S:,}, not {seconds!r}"
+            )
+        if self.on_commit is not None and not callable(self.on_commit):
+            raise InvalidRequest(f"on_commit={self.on_commit!r}: give a function")
+
+    @property
+    def payloads(self) -> Payloads:
+        """How payloads become columns."""
+        if self.form.schema_registry is not None:
+            return "registry"
+        return self.form.payload if self.form.decode is None else "function"

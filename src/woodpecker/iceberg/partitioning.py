@@ -1,0 +1,140 @@
+"""Reads a table's partitioning as Spark's SQL writes it, and sorts rows into its partitions."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyiceberg import transforms, types
+from pyiceberg.partitioning import (
+    PARTITION_FIELD_ID_START,
+    PartitionField,
+    PartitionSpec,
+    partition_record_value,
+)
+from pyiceberg.schema import Schema
+
+from woodpecker.errors import InvalidRequest
+
+_TERM = re.compile(
+    r"\s*(?:(?P<unit>year|month|day|hour)s?\s*\(\s*(?P<time>\w+)\s*\)"
+    r"|(?P<sized>bucket|truncate)\s*\(\s*(?P<size>[1-9][0-9]{0,8})\s*,\s*(?P<value>\w+)\s*\)"
+    r"|(?P<column>\w+))\s*",
+    re.IGNORECASE,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Term:
+    """One level of a partitioning. ``transform`` is written as in Iceberg's metadata."""
+
+    transform: str
+    column: str
+
+    def __str__(self) -> str:
+        name, _, size = self.transform.removesuffix("]").partition("[")
+        if name == "identity":
+            return self.column
+        return f"{name}({size}, {self.column})" if size else f"{name}({self.column})"
+
+
+DEFAULT = (Term("day", "time"),)
+
+
+def parse_terms(text: str) -> tuple[Term, ...]:
+    """Parse a text such as ``day(time), bucket(16, key)``. Raises: InvalidRequest."""
+    if text.strip().lower() == "none":
+        return ()
+    terms = []
+    for part in re.split(r",(?![^(]*\))", text):
+        found = _TERM.fullmatch(part)
+        if found is None:
+            raise InvalidRequest(
+                f"cannot partition by {part.strip()!r}: give none, or a list such as "
+                "'day(time), bucket(16, key)' of columns and of year, month, day, hour, bucket "
+                "and truncate"
+            )
+        if found["unit"]:
+            terms.append(Term(found["unit"].lower(), found["time"]))
+        elif found["sized"]:
+            terms.append(Term(f"{found['sized'].lower()}[{found['size']}]", found["value"]))
+        else:
+            terms.append(Term("identity", found["column"]))
+    if len({term.column for term in terms}) < len(terms):
+        raise InvalidRequest(f"cannot partition by {text!r}: name each column only once")
+    return tuple(terms)
+
+
+def terms_of(spec: PartitionSpec, schema: Schema) -> tuple[Term, ...]:
+    """Return the partitioning that a table has."""
+    return tuple(
+        Term(str(field.transform), schema.find_column_name(field.source_id) or field.name)
+        for field in spec.fields
+    )
+
+
+def new_spec(terms: tuple[Term, ...], schema: Schema) -> PartitionSpec:
+    """Return the partitioning of a new table. Raises: InvalidRequest."""
+    columns = {column.name: column for column in schema.fields}
+    fields = []
+    for number, term in enumerate(terms, PARTITION_FIELD_ID_START):
+        if term.column not in columns:
+            raise InvalidRequest(
+                f"cannot partition by {term}: the columns are {', '.join(columns)}. "
+                "To partition by a field of the payloads, give its type in the schema"
+            )
+        name = term.transform.partition("[")[0]
+        fields.append(
+            PartitionField(
+                source_id=columns[term.column].field_id,
+                field_id=number,
+                transform=transforms.parse_transform(term.transform),
+                name=term.column if name == "identity" else f"{term.column}_{name}",
+            )
+        )
+    return PartitionSpec(*fields)
+
+
+class Partitioner:
+    """Sorts rows by a table's partitioning. Raises: InvalidRequest: it is not supported."""
+
+    def __init__(self, spec: PartitionSpec, schema: Schema, stored: pa.Schema) -> None:
+        self._spec = spec
+        self._schema = schema
+        self._transforms = []
+        for field, term in zip(spec.fields, terms_of(spec, schema), strict=True):
+            kind = schema.find_type(term.column) if term.column in stored.names else None
+            if (
+                kind is None
+                or isinstance(kind, types.DoubleType)
+                or isinstance(field.transform, transforms.VoidTransform)
+                or not field.transform.can_transform(kind)
+            ):
+                raise InvalidRequest(
+                    f"cannot partition by {term}: choose a top-level column of single values "
+                    "other than floats, and for year, month, day or hour a time"
+                )
+            self._transforms.append((term.column, field.transform.pyarrow_transform(kind)))
+
+    def split(self, batch: pa.RecordBatch) -> Iterator[tuple[tuple[Any, ...], pa.RecordBatch]]:
+        """Yield the values of each partition in the batch, with its rows in their order."""
+        keys = [transform(batch.column(name)) for name, transform in self._transforms]
+        if all(len(pc.unique(key)) == 1 for key in keys):
+            yield self._values([key[0] for key in keys]), batch
+            return
+        names = [f"key_{number}" for number in range(len(keys))]
+        numbered = pa.table([*keys, pa.arange(0, len(batch))], names=[*names, "row"])  # type: ignore[attr-defined]  # the stubs lack it
+        groups: Any = numbered.group_by(names, use_threads=False).aggregate([("row", "list")])
+        for at in range(len(groups)):
+            values = self._values([groups[name][at] for name in names])
+            yield values, batch.take(groups["row_list"][at].values)
+
+    def _values(self, keys: list[Any]) -> tuple[Any, ...]:
+        # Iceberg stores times as counts, and Python's own types end with the year 9999.
+        values = [key.value if pa.types.is_temporal(key.type) else key.as_py() for key in keys]
+        pairs = zip(self._spec.fields, values, strict=True)
+        return tuple(partition_record_value(field, value, self._schema) for field, value in pairs)

@@ -1,0 +1,113 @@
+"""What the sink needs of a channel and of a table."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+import pyarrow as pa
+
+from woodpecker.arrow.rows import Rows
+from woodpecker.errors import OutOfRange
+from woodpecker.iceberg import Appended
+from woodpecker.iceberg.core.progress import Place, Progress
+
+
+class StartOver(Exception):
+    """The table has changed so that the sink must drop its rows, and read the positions again."""
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Holds rows: the columns that every message has, and those of its payload's fields."""
+
+    own: pa.RecordBatch
+    fields: pa.StructArray
+    misfits: int
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the rows take."""
+        return self.own.nbytes + self.fields.nbytes
+
+
+class Topic(Protocol):
+    """A whole channel. Each method may raise Unavailable, NotFound or InvalidRequest."""
+
+    @property
+    def name(self) -> str:
+        """The channel's name."""
+
+    @property
+    def fixed(self) -> pa.Schema:
+        """The columns that do not depend on the payloads."""
+
+    @property
+    def is_compacted(self) -> bool:
+        """Whether older values of a key may be removed before they are read."""
+
+    async def subscriptions(self, wanted: str) -> list[str]:
+        """List the subscriptions, after checking that the caller may use the ``wanted`` one."""
+
+    async def subscribe(self, subscription: str) -> None:
+        """Create the subscription in each partition that lacks it, at the earliest message."""
+
+    async def hold(self, subscription: str, places: Sequence[Place], *, may_rewind: bool) -> None:
+        """Move the subscription to these places, as far as they are still in the channel."""
+
+    async def first(self, subscription: str, partition: int) -> Place:
+        """Return where to begin in a partition. Reading reports what it has lost since it is held."""
+
+    async def ends(self) -> list[Place]:
+        """Return, for each partition that exists now, how far it can be read without waiting."""
+
+    def read(
+        self, partition: int, start: Place, end: Place
+    ) -> AsyncGenerator[tuple[Rows, Place], None]:
+        """Yield the committed messages, and with each batch the place after it.
+
+        Raises: OutOfRange: a trim or a restore has left a gap.
+        """
+
+    async def after_gap(self, partition: int, gap: OutOfRange) -> Place:
+        """Return the first place after a gap whose ``earliest`` is known."""
+
+
+class Table(Protocol):
+    """One use of a table. Each method may raise Unavailable, NotFound or InvalidRequest."""
+
+    @property
+    def fields(self) -> pa.Schema:
+        """The fields of payloads that have a column, under their names in the payloads."""
+
+    @property
+    def committed_ms(self) -> int:
+        """When the table last changed."""
+
+    async def open(self) -> Progress | None:
+        """Load the table or create it, and return the progress that it stores."""
+
+    async def refresh(self) -> Progress | None:
+        """Load the table again, and return the progress that it stores."""
+
+    async def add_fields(self, found: pa.Schema) -> None:
+        """Add columns for those of these fields that have none. Raises: Conflict: try again."""
+
+    async def write(self, batch: Batch) -> None:
+        """Add rows to the files of the next commit. A later call may raise its errors."""
+
+    async def finish(self) -> Appended:
+        """Complete the files of the next commit, and return their number and size."""
+
+    async def append(self, progress: Progress) -> None:
+        """Commit the files and ``progress``, unless there is a newer snapshot than was loaded.
+
+        Raises: Conflict, StartOver. After any error, the commit may have succeeded.
+        """
+
+    async def forget_files(self) -> None:
+        """Begin the next commit, because the last one has succeeded."""
+
+    async def close(self) -> None:
+        """Delete what no commit can refer to."""

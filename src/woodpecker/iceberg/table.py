@@ -1,0 +1,267 @@
+"""Creates, changes and commits to an Iceberg table through pyiceberg. Everything here blocks."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+import pyarrow as pa
+from pyiceberg import exceptions
+from pyiceberg.catalog import Catalog
+from pyiceberg.manifest import DataFile
+from pyiceberg.table import CommitTableResponse, Table, TableProperties
+from pyiceberg.table.snapshots import Snapshot, ancestors_of
+
+from woodpecker.errors import Conflict, InvalidRequest, WoodpeckerError
+from woodpecker.iceberg import Appended, partitioning
+from woodpecker.iceberg.catalogs import CatalogInput, find_catalog, translated
+from woodpecker.iceberg.core import progress as rules
+from woodpecker.iceberg.core.progress import PROPERTY, Progress
+from woodpecker.iceberg.fields import check_given, extended
+from woodpecker.iceberg.files import Files
+from woodpecker.iceberg.local_files import is_local, sync_local
+from woodpecker.iceberg.partitioning import Partitioner, Term
+from woodpecker.iceberg.ports import Batch, StartOver
+from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
+
+FORMAT_VERSION = 2
+# Without these, every commit would leave a metadata file, and add a manifest for queries to read.
+NEW_TABLE_PROPERTIES = {
+    TableProperties.FORMAT_VERSION: str(FORMAT_VERSION),
+    TableProperties.MANIFEST_MERGE_ENABLED: "true",
+    TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED: "true",
+}
+
+_log = logging.getLogger("woodpecker.iceberg")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wanted:
+    """Describes the table that a sink needs.
+
+    Attributes:
+        own: the columns that every message has.
+        given: the fields whose types the caller has chosen.
+        terms: the partitioning, or None to accept any.
+        source: the channel and the form of its payloads.
+    """
+
+    name: str
+    catalog: CatalogInput
+    own: pa.Schema
+    given: pa.Schema
+    terms: tuple[Term, ...] | None
+    source: Progress
+
+
+class _WithoutRetries:
+    """Stands in for a catalog, so that pyiceberg does not see a conflict.
+
+    It would repeat the commit on top of the newer snapshot, which may hold the same messages [C321].
+    """
+
+    def __init__(self, catalog: Catalog) -> None:
+        self._catalog = catalog
+
+    def __getattr__(self, name: str) -> object:
+        return getattr(self._catalog, name)
+
+    def commit_table(self, *arguments: Any, **options: Any) -> CommitTableResponse:  # noqa: ANN401  passed on
+        try:
+            response = self._catalog.commit_table(*arguments, **options)
+        except exceptions.CommitFailedException as error:
+            raise Conflict(f"other writers keep changing the table: {error}") from error
+        sync_local([response.metadata_location], response.metadata.location)
+        return response
+
+
+class BlockingTable:
+    """The blocking form of the port ``Table``, which documents the methods."""
+
+    layout: Layout
+    _catalog: Catalog
+    _table: Table
+
+    def __init__(self, wanted: Wanted, token: Callable[[], str]) -> None:
+        self._wanted = wanted
+        self._token = token
+        self._undo: list[Callable[[], None]] = []
+        self._files: Files | None = None
+        self._done: list[DataFile] = []
+        self._unoffered: list[str] = []
+        self._shape: tuple[object, ...] = ()
+        self._unfilled: tuple[str, ...] = ()
+
+    @property
+    def committed_ms(self) -> int:
+        return self._table.metadata.last_updated_ms
+
+    def open(self) -> Progress | None:
+        wanted = self._wanted
+        if isinstance(wanted.catalog, Catalog):
+            self._catalog = wanted.catalog
+        else:
+            self._catalog = find_catalog(wanted.catalog)
+            self._undo.append(self._catalog.close)
+        try:
+            table = self._catalog.load_table(wanted.name)
+        except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
+            table = self._create()
+        progress = self._use(table)
+        check_given(wanted.given, self.layout.fields)
+        terms = partitioning.terms_of(table.spec(), table.schema())
+        if wanted.terms not in (None, terms):
+            raise InvalidRequest(
+                f"it is partitioned by {', '.join(map(str, terms)) or 'none'}: leave out "
+                "partition_by, or change the table's partitioning with your query engine"
+            )
+        if progress is None and any(table.scan().plan_files()):
+            raise InvalidRequest(
+                "it has rows, but no positions that say which messages they are: "
+                "name a new or an empty table"
+            )
+        return progress
+
+    def _create(self) -> Table:
+        wanted, catalog = self._wanted, self._catalog
+        check_given(wanted.given, pa.schema([]))
+        schema = new_schema(wanted.own, extended(pa.schema([]), wanted.given))
+        terms = wanted.terms
+        spec = partitioning.new_spec(partitioning.DEFAULT if terms is None else terms, schema)
+        Partitioner(spec, schema, layout_of(schema, wanted.own).stored)
+        namespace = Catalog.namespace_from(wanted.name)
+        if not catalog.namespace_exists(namespace):
+            with suppress(exceptions.NamespaceAlreadyExistsError):
+                catalog.create_namespace(namespace)
+                self._undo.append(self._drop_empty_namespace)
+        try:
+            table = catalog.create_table(
+                wanted.name, schema, partition_spec=spec, properties=dict(NEW_TABLE_PROPERTIES)
+            )
+        except exceptions.TableAlreadyExistsError:
+            return catalog.load_table(wanted.name)
+        self._undo.append(self._drop_unused_table)
+        return table
+
+    def refresh(self) -> Progress | None:
+        return self._use(self._catalog.load_table(self._wanted.name))
+
+    def _use(self, table: Table) -> Progress | None:
+        if table.format_version != FORMAT_VERSION:
+            raise InvalidRequest(
+                f"it has version {table.format_version} of Iceberg's format, and the sink writes "
+                f"only version {FORMAT_VERSION}: name a new table"
+            )
+        history = (
+            (one.sequence_number or 0, one.summary[PROPERTY] if one.summary else None)
+            for one in ancestors_of(table.current_snapshot(), table.metadata)
+        )
+        progress = rules.stored_progress(history, table.properties.get(PROPERTY))
+        if progress is not None:
+            rules.check_source(progress, self._wanted.source)
+        metadata = table.metadata
+        shape = (metadata.table_uuid, metadata.default_spec_id, metadata.current_schema_id)
+        if shape != self._shape:
+            self._finish_files()
+            # pyiceberg lists all files of a commit under the table's current partitioning.
+            if self._done and shape[:2] != self._shape[:2]:
+                raise StartOver
+            self._shape, self.layout = shape, layout_of(table.schema(), self._wanted.own)
+            Partitioner(table.spec(), table.schema(), self.layout.stored)
+            self._warn_of_unfilled()
+        stand_in: Any = _WithoutRetries(self._catalog)
+        self._table, table.catalog = table, stand_in
+        return progress
+
+    def _warn_of_unfilled(self) -> None:
+        if self.layout.unfilled not in ((), self._unfilled):
+            _log.warning(
+                "table %s: the sink cannot fill columns of this type, so they stay null: %s",
+                self._wanted.name, ", ".join(self.layout.unfilled),
+            )  # fmt: skip
+        self._unfilled = self.layout.unfilled
+
+    def add_fields(self, found: pa.Schema) -> None:
+        self.refresh()
+        table, fields = self._table, extended(self.layout.fields, found)
+        if fields != self.layout.fields:
+            taken = [field.name for spec in table.specs().values() for field in spec.fields]
+            with table.update_schema() as update:
+                add_columns(update, table.schema(), self._wanted.own, fields, taken)
+            self.refresh()
+
+    def write(self, batch: Batch) -> None:
+        self._files = self._files or Files(self._table, self.layout, self._token)
+        self._files.write(batch)
+
+    def finish(self) -> Appended:
+        self._finish_files()
+        return Appended(
+            rows=sum(file.record_count for file in self._done),
+            files=len(self._done),
+            file_bytes=sum(file.file_size_in_bytes for file in self._done),
+        )
+
+    def _finish_files(self) -> None:
+        if self._files is not None:
+            self._done += self._files.finish()
+            self._unoffered += self._files.paths
+            self._files = None
+
+    def append(self, progress: Progress) -> None:
+        # From here on, a snapshot may refer to the files, whatever the catalog answers [C324].
+        self._unoffered = []
+        sequence = self._table.metadata.next_sequence_number()
+        stored = {PROPERTY: rules.encode(msgspec.structs.replace(progress, sequence=sequence))}
+        with self._table.transaction() as transaction:
+            with transaction.update_snapshot(stored).merge_append() as snapshot:
+                for file in self._done:
+                    snapshot.append_data_file(file)
+            transaction.set_properties(stored)
+            self._sync_new_files(transaction.table_metadata.current_snapshot())
+
+    def _sync_new_files(self, snapshot: Snapshot | None) -> None:
+        location = self._table.location()
+        if snapshot is not None and is_local(location):
+            manifests = snapshot.manifests(self._table.io)
+            paths = [
+                *(file.file_path for file in self._done),
+                *(
+                    one.manifest_path
+                    for one in manifests
+                    if one.sequence_number == snapshot.sequence_number
+                ),
+                snapshot.manifest_list,
+            ]
+            sync_local(paths, location)
+
+    def forget_files(self) -> None:
+        self._done = []
+        self._undo = [undo for undo in self._undo if undo == self._catalog.close]
+
+    def close(self) -> None:
+        if self._files is not None:
+            self._files.abandon()
+            self._unoffered += self._files.paths
+        # What cannot be removed now does no harm, and must not hide the reason for closing.
+        with suppress(WoodpeckerError), translated(self._wanted.name):
+            for path in self._unoffered:
+                with suppress(FileNotFoundError):
+                    self._table.io.delete(path)
+        for undo in reversed(self._undo):
+            with suppress(WoodpeckerError), translated(self._wanted.name):
+                undo()
+
+    def _drop_unused_table(self) -> None:
+        """Undo the creation of a table to which the sink turned out to be unable to commit."""
+        if not self._catalog.load_table(self._wanted.name).snapshots():
+            self._catalog.drop_table(self._wanted.name)
+
+    def _drop_empty_namespace(self) -> None:
+        namespace = Catalog.namespace_from(self._wanted.name)
+        if not self._catalog.list_tables(namespace):
+            self._catalog.drop_namespace(namespace)

@@ -1,0 +1,112 @@
+"""Runs a table's blocking calls in a thread, so that files are written while messages are read."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TypeVar
+
+import pyarrow as pa
+
+from woodpecker.errors import Unavailable
+from woodpecker.iceberg import Appended
+from woodpecker.iceberg.catalogs import translated
+from woodpecker.iceberg.core.progress import Progress
+from woodpecker.iceberg.files import BUFFER_BYTES
+from woodpecker.iceberg.ports import Batch
+from woodpecker.iceberg.table import BlockingTable, Wanted
+from woodpecker.runtime.threads import Lane, Threads
+
+T = TypeVar("T")
+
+# pyiceberg sets no time limit on its requests to a catalog.
+CATALOG_TIMEOUT_S = 60.0
+FILES_TIMEOUT_S = 900.0
+CLOSE_TIMEOUT_S = 10.0
+
+
+class ThreadedTable:
+    """The ``Table`` that pyiceberg provides. Its calls run one after the other, in their order."""
+
+    def __init__(self, wanted: Wanted, token: Callable[[], str]) -> None:
+        self._name = wanted.name
+        self._table = BlockingTable(wanted, token)
+        self._threads = Threads("woodpecker-iceberg", 1)
+        self._lane = Lane(self._threads)
+        self._writes: deque[tuple[asyncio.Future[None], int]] = deque()
+        self._stuck: Unavailable | None = None
+
+    @property
+    def fields(self) -> pa.Schema:
+        return self._table.layout.fields
+
+    @property
+    def committed_ms(self) -> int:
+        return self._table.committed_ms
+
+    async def open(self) -> Progress | None:
+        return await self._call(self._table.open, CATALOG_TIMEOUT_S)
+
+    async def refresh(self) -> Progress | None:
+        return await self._call(self._table.refresh, CATALOG_TIMEOUT_S)
+
+    async def add_fields(self, found: pa.Schema) -> None:
+        await self._call(partial(self._table.add_fields, found), FILES_TIMEOUT_S)
+
+    async def write(self, batch: Batch) -> None:
+        self._writes.append((self._start(partial(self._table.write, batch)), batch.size_bytes))
+        await self._wait_for_writes(BUFFER_BYTES)
+
+    async def finish(self) -> Appended:
+        return await self._call(self._table.finish, FILES_TIMEOUT_S)
+
+    async def append(self, progress: Progress) -> None:
+        await self._call(partial(self._table.append, progress), FILES_TIMEOUT_S)
+
+    async def forget_files(self) -> None:
+        await self._call(self._table.forget_files, CATALOG_TIMEOUT_S)
+
+    async def close(self) -> None:
+        while self._writes:
+            write, _ = self._writes.popleft()
+            # This marks the error of a finished write as seen.
+            if not write.cancel() and not write.cancelled():
+                write.exception()
+        closing = self._start(self._table.close)
+        self._lane.put(self._threads.stop)
+        with suppress(Unavailable):
+            await self._result(closing, CLOSE_TIMEOUT_S)
+
+    def _start(self, work: Callable[[], T]) -> asyncio.Future[T]:
+        def run() -> T:
+            with translated(self._name):
+                return work()
+
+        return self._lane.start(run)
+
+    async def _call(self, work: Callable[[], T], timeout_s: float) -> T:
+        await self._wait_for_writes(0)
+        if self._stuck is not None:
+            raise self._stuck
+        return await self._result(self._start(work), timeout_s)
+
+    async def _wait_for_writes(self, most_bytes: int) -> None:
+        """Wait until few enough rows are queued. A failed write stays, and fails every later call."""
+        writes = self._writes
+        while writes and (writes[0][0].done() or sum(size for _, size in writes) >= most_bytes):
+            await self._result(asyncio.shield(writes[0][0]), FILES_TIMEOUT_S)
+            writes.popleft()
+
+    async def _result(self, result: asyncio.Future[T], timeout_s: float) -> T:
+        try:
+            async with asyncio.timeout(0 if self._stuck else timeout_s):
+                return await result
+        except TimeoutError:
+            self._stuck = self._stuck or Unavailable(
+                f"table {self._name}: its catalog or its storage has not answered for "
+                f"{timeout_s:g} s. Check their addresses in the catalog's configuration"
+            )
+            raise self._stuck from None

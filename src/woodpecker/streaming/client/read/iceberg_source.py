@@ -1,0 +1,162 @@
+"""Presents a channel to the Iceberg sink: its messages by position, and a subscription to move."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import suppress
+
+from woodpecker.arrow.rows import BATCH_BYTES, BATCH_ROWS, Rows
+from woodpecker.errors import Fenced, NotFound, OutOfRange, Unavailable, WoodpeckerError
+from woodpecker.iceberg.core.progress import Place
+from woodpecker.runtime.retry import with_retries
+from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.client.connection.lanes import Lanes
+from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.layout import REFRESHES_AT_ONCE, Layout
+from woodpecker.streaming.client.policy import compaction_of
+from woodpecker.streaming.client.read.arrow_source import ChannelSource, Gathered
+from woodpecker.streaming.client.read.consumer import Asked, Delivery
+from woodpecker.streaming.client.read.deliveries import Deliveries
+from woodpecker.streaming.client.read.places import parse_start, start_at, stop_at
+from woodpecker.streaming.client.subscriptions.admin import RESET_TRIES, SubscriptionAdmin
+from woodpecker.streaming.client.subscriptions.partition import EARLIEST
+from woodpecker.streaming.core.values import ANYTHING, Position
+from woodpecker.streaming.requests import Channel as ChannelInfo
+
+
+class ChannelTopic:
+    """The ``Topic`` of a sink, which documents the methods.
+
+    It never attaches to the subscription, so two sinks do not fence each other.
+    """
+
+    fixed = ChannelSource.fixed
+
+    def __init__(self, env: Environment, lanes: Lanes, layout: Layout) -> None:
+        self.name = layout.first.name
+        self.is_compacted = compaction_of(layout.first) is not None
+        self._env = env
+        self._lanes = lanes
+        self._layout = layout
+
+    async def subscriptions(self, wanted: str) -> list[str]:
+        admin = self._admin(self._layout.first)
+        with suppress(NotFound):
+            await admin.state(wanted)
+        return [state.cursor for state in await admin.states()]
+
+    async def subscribe(self, subscription: str) -> None:
+        async def create(info: ChannelInfo) -> None:
+            await self._admin(info).state(subscription, create=True)
+
+        first, *others = known = await self._layout.current()
+        # Partition 0 comes last, because added partitions inherit from it [C150].
+        await in_pool(create, others, REFRESHES_AT_ONCE)
+        await create(first)
+        count = len(known)
+        while added := await self._layout.added_beyond(count, subscription):
+            await in_pool(create, added, REFRESHES_AT_ONCE)
+            count += len(added)
+
+    async def hold(self, subscription: str, places: Sequence[Place], *, may_rewind: bool) -> None:
+        async def move(partition: int) -> None:
+            admin = self._admin(self._layout.partitions[partition])
+            wanted = _position(places[partition])
+
+            async def attempt() -> None:
+                state = await admin.state(subscription, create=True)
+                if wanted > state.done or (may_rewind and wanted < state.done):
+                    await admin.commit(state, wanted, reset=wanted < state.done)
+
+            # The next read reports the gap, if the place is no longer in the channel.
+            with suppress(OutOfRange, Fenced):
+                await with_retries(self._env.runtime, attempt, Fenced, tries=RESET_TRIES)
+
+        await in_pool(move, range(len(places)), REFRESHES_AT_ONCE)
+
+    async def first(self, subscription: str, partition: int) -> Place:
+        info = self._layout.partitions[partition]
+        admin = self._admin(info)
+        state = await admin.state(subscription, create=True)
+        earliest = await admin.first_from(EARLIEST)
+        if state.done <= earliest:
+            return _place(info, state.done)
+        # The table was rolled back, or someone else has moved the subscription.
+        with suppress(OutOfRange, Fenced):
+            await admin.commit(state, earliest, reset=True)
+        return _place(info, earliest)
+
+    async def ends(self) -> list[Place]:
+        async def end(info: ChannelInfo) -> Place:
+            point = await self._layout.read_point(info)
+            return _place(info, point.stable or point.position)
+
+        return await in_pool(end, await self._layout.catch_up(), REFRESHES_AT_ONCE)
+
+    async def read(
+        self, partition: int, start: Place, end: Place
+    ) -> AsyncGenerator[tuple[Rows, Place], None]:
+        info = self._layout.partitions[partition]
+        reached, stop = _position(start), _position(end)
+        # Under another term, the same position may lie beyond a restore, which only a read tells.
+        if (reached, reached.term) == (stop, stop.term):
+            return
+        asked = Asked(
+            vcid=info.vcid,
+            channel=info.name,
+            start=start_at(reached),
+            stop=stop_at(stop),
+            where=ANYTHING,
+            ticks=False,
+            frames=True,
+        )
+        deliveries = Deliveries(self._lanes.consume(info.pchannel, has_end=True), asked, None)
+        gathered = Gathered(partition)
+        try:
+            while (delivery := deliveries.poll() or await self._next(deliveries)) is not None:
+                if delivery.frame is not None:
+                    gathered.add(delivery.frame)
+                    reached = delivery.place
+                if len(gathered) >= BATCH_ROWS or gathered.size_bytes >= BATCH_BYTES:
+                    rows, gathered = gathered.rows(), Gathered(partition)
+                    # This sends the credit, so the server reads on while the rows are converted.
+                    await self._env.runtime.sleep_ms(0)
+                    yield rows, _place(info, reached)
+        except WoodpeckerError:
+            yield gathered.rows(), _place(info, reached)
+            raise
+        finally:
+            deliveries.close()
+        yield gathered.rows(), _place(info, max(stop, reached))
+
+    async def _next(self, deliveries: Deliveries) -> Delivery | None:
+        """Wait for a limited time, because a consumer would wait for a leader forever."""
+        try:
+            async with asyncio.timeout(self._layout.timeout_s):
+                return await deliveries.next()
+        except TimeoutError:
+            raise Unavailable(
+                f"channel {self.name!r} has delivered nothing for {self._layout.timeout_s:g} s: "
+                "check the service with `woodpecker status`"
+            ) from None
+
+    async def after_gap(self, partition: int, gap: OutOfRange) -> Place:
+        info = self._layout.partitions[partition]
+        admin = self._admin(info)
+        try:
+            return _place(info, await admin.first_from(parse_start(gap.earliest or 0)))
+        except OutOfRange:
+            # Retention has passed that seq meanwhile.
+            return _place(info, await admin.first_from(EARLIEST))
+
+    def _admin(self, info: ChannelInfo) -> SubscriptionAdmin:
+        return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)
+
+
+def _place(info: ChannelInfo, at: Position) -> Place:
+    return Place(info.vcid, at.seq, at.index, at.tick, at.low, at.term)
+
+
+def _position(place: Place) -> Position:
+    return Position(place.seq, place.index, place.tick, place.low, place.term)

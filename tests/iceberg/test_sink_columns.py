@@ -1,0 +1,234 @@
+"""How messages become rows, and how the table's columns follow the payloads."""
+
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+
+import msgspec
+import pytest
+from pyiceberg import types
+from tests.unit.kafka.service_kit import batch
+from tests.unit.schemas.kit import UNKNOWN, logical, record, serving
+
+import woodpecker as wp
+from woodpecker.iceberg import fields, files
+
+
+def types_of(shop):
+    columns = shop.table.schema().fields
+    return {one.name: str(one.field_type) for one in columns[13:]}
+
+
+async def test_rows_have_the_columns_of_to_arrow(shop):
+    await shop.service.connect().produce("orders", batch(b"a", None))
+    await shop.send(wp.Message(b"\xff", key="k", type="paid", properties={"h": "1"}))
+    await shop.copy(payload="binary")
+    expected = (await shop.channel.to_arrow().read_all()).to_pylist()
+    assert shop.rows() == [row | {"error": None, "raw_payload": None} for row in expected]
+    assert [str(field.transform) for field in shop.table.spec().fields] == ["day"]
+
+
+async def test_text_that_is_not_utf8_keeps_its_bytes(shop):
+    await shop.send(b"fine", b"\xff")
+    assert (await shop.copy(payload="text")).misfits == 1
+    fine, broken = shop.rows("payload", "raw_payload", "error")
+    assert (fine["payload"], broken["raw_payload"]) == ("fine", b"\xff")
+    assert "not UTF-8" in broken["error"]
+
+
+async def test_a_kafka_time_in_microseconds_does_not_stop_the_sink(shop):
+    kafka = shop.service.connect()
+    await kafka.alter("orders", {"message.timestamp.after.max.ms": str(2**63 - 1)})
+    await kafka.produce("orders", batch(b"{}", time_ms=1_700_000_000 * 10**6))
+    await shop.copy()
+    [row] = shop.rows()
+    assert row["kafka_time"] is None and "1700000000000000" in row["error"]
+
+
+async def test_new_fields_add_columns_at_every_depth(shop):
+    await shop.send({"id": 1, "user": {"name": "Ada"}, "items": [{"sku": "a"}]})
+    await shop.copy()
+    await shop.send({"id": 2, "user": {"age": 36}, "items": [{"count": 2}], "paid": True})
+    assert (await shop.copy()).misfits == 0
+    assert shop.rows("user", "items", "paid") == [
+        {
+            "user": {"name": "Ada", "age": None},
+            "items": [{"sku": "a", "count": None}],
+            "paid": None,
+        },
+        {"user": {"name": None, "age": 36}, "items": [{"sku": None, "count": 2}], "paid": True},
+    ]
+
+
+@pytest.mark.parametrize(
+    ("payload", "reason"),
+    [
+        (b'{"id": 2, "total": 1.5}', "'total' is 1.5"),
+        (b'{"id": 2, "total": "7"}', "'total' is \"7\""),
+        (b'{"id": 2, "total": 9223372036854775808}', "'total' is 9223372036854775808"),
+        (b'{"id": 2, "state": 5}', "'state' is 5"),
+        (b'{"id": 2, "state": "\\ud800"}', "not valid UTF-8"),
+        (b'{"id": 2, "state": "a", "state": "b"}', "occurs twice"),
+        (b'{"id": 2, "price": 0.12345678901234567890123}', "'price' is 0.1234"),
+        (b'{"id": 2, "tags": []}', "has no type yet"),
+    ],
+)
+async def test_a_value_that_does_not_fit_keeps_its_payload_and_the_reason(shop, payload, reason):
+    await shop.send({"id": 1, "total": 1, "state": "CA", "price": 0.5})
+    await shop.copy()
+    await shop.send(payload)
+    assert (await shop.copy()).misfits == 1
+    first, second = shop.rows()
+    assert (first["error"], first["raw_payload"]) == (None, None)
+    assert (second["id"], second["raw_payload"]) == (2, payload)
+    assert reason in second["error"]
+
+
+async def test_payloads_without_any_field_become_rows(shop):
+    await shop.send(b"[1]", b"{", b"{}", wp.Message.tombstone("k"))
+    await shop.copy()
+    assert [row["raw_payload"] for row in shop.rows()] == [b"[1]", b"{", None, None]
+
+
+async def test_a_field_gets_its_type_from_its_first_value_and_not_from_null(shop):
+    await shop.send({"id": 1, "coupon": None, "user": {"name": "Ada", "age": None}})
+    assert (await shop.copy()).misfits == 0
+    await shop.send({"coupon": 10, "user": {"age": 36}})
+    assert (await shop.copy()).misfits == 0
+    assert shop.rows()[1]["coupon"] == 10 and shop.rows()[1]["user"]["age"] == 36
+
+
+async def test_names_are_distinct_for_every_engine_and_stay_with_their_fields(shop):
+    names = ["ETag", "etag", "a.b", "", "1st", "key", "Error", "_deleted", "time_day", "a b", "a_b"]
+    first = {name: number for number, name in enumerate(names)}
+    await shop.send(first | {"a": {"b": 20, "B": 21}, "list": [{"element": 22}]})
+    await shop.copy()
+    await shop.send(
+        dict(reversed(first.items())) | {"a": {"B": 21, "b": 20}, "list": [{"element": 22}]}
+    )
+    assert (await shop.copy()).misfits == 0
+    columns = ["ETag", "etag_2", "a_b", "_", "_1st", "payload_key", "payload_Error"]
+    columns += ["payload__deleted", "time_day_2", "a_b_2", "a_b_3"]
+    expected = {name: number for number, name in enumerate(columns)}
+    expected |= {"a": {"b": 20, "B_2": 21}, "list": [{"element_2": 22}]}
+    assert list(types_of(shop)) == list(expected)
+    assert shop.rows(*expected) == [expected, expected]
+
+
+async def test_objects_with_data_as_keys_do_not_use_up_the_columns(shop, monkeypatch):
+    monkeypatch.setattr(fields, "MAX_OBJECT_FIELDS", 3)
+    monkeypatch.setattr(fields, "MAX_COLUMNS", 5)
+    await shop.send({"many": dict.fromkeys("abcd", 1), "few": {"a": 1}})
+    await shop.copy()
+    await shop.send({"few": dict.fromkeys("abcd", 1)}, {"x": 1}, {"y": 1})
+    await shop.copy()
+    rows = shop.rows()
+    assert rows[0]["many"] == '{"a":1,"b":1,"c":1,"d":1}'
+    assert [row["raw_payload"] is not None for row in rows] == [False, True, False, True]
+
+
+async def test_a_schema_chooses_types_and_allows_partitioning_by_fields(shop):
+    schema = {"total": "decimal128(10, 2)", "at": "timestamp[ms, tz=UTC]", "state": "string"}
+    order = {"total": 12, "at": "2026-01-31T12:00:00Z", "state": "CA", "more": 1}
+    await shop.send(order, order | {"state": "x" * 300}, {"at": "2026-01-31T12:00:00.0000001Z"})
+    added = await shop.copy(schema=schema, partition_by="month(at), state")
+    assert (added.files, added.misfits) == (3, 1)
+    [row] = shop.table.scan("state = 'CA'").to_arrow().to_pylist()
+    assert (row["total"], row["at"]) == (Decimal(12), datetime(2026, 1, 31, 12, tzinfo=UTC))
+    assert row["more"] == 1
+    await shop.send(order)
+    assert (await shop.copy(schema=schema, partition_by="months(at),state")).misfits == 0
+
+
+async def test_more_partitions_than_open_files_lose_no_row(shop, monkeypatch):
+    monkeypatch.setattr(files, "BUFFER_BYTES", 10_000)
+    await shop.send(*(wp.Message(b'{"n": %d}' % n, key=str(n)) for n in range(200)))
+    await shop.copy(partition_by="bucket(12, key), hour(time)")
+    assert shop.numbers() == list(range(200))
+    assert len(shop.table.scan("n = 7").to_arrow()) == 1
+
+
+async def test_queries_find_values_that_are_too_long_or_odd_for_bounds(shop, monkeypatch):
+    monkeypatch.setattr(files, "BUFFER_BYTES", 1)
+    monkeypatch.setattr("woodpecker.iceberg.conversion.BATCH_CELLS", 14)
+    await shop.send({"note": "a"}, {"note": "z" * 5_000})
+    assert (await shop.copy(schema={"note": "string"})).files == 1
+    assert len(shop.table.scan("note > 'b'").to_arrow()) == 1
+    await shop.send({"note": "\ud7ff" * 20})
+    await shop.copy()
+    assert len(shop.table.scan("note > 'b'").to_arrow()) == 2
+
+
+async def test_renaming_a_column_gives_its_field_a_new_type(shop, caplog):
+    await shop.send({"total": 1})
+    await shop.copy()
+    with shop.table.update_schema() as update:
+        update.rename_column("total", "whole_total").add_column("id", types.UUIDType())
+    await shop.send({"total": 1.5, "id": "7"})
+    assert (await shop.copy()).misfits == 0
+    assert shop.rows("whole_total", "total", "id_2") == [
+        {"whole_total": 1, "total": None, "id_2": None},
+        {"whole_total": None, "total": 1.5, "id_2": "7"},
+    ]
+    assert "stay null: id" in caplog.text
+
+
+async def test_a_function_decodes_other_formats(shop):
+    await shop.send(msgspec.msgpack.encode({"data": b"\xff", "n": 1}), b"\xc1")
+    await shop.copy(payload="binary", decode=msgspec.msgpack.decode)
+    assert shop.rows("data", "raw_payload") == [
+        {"data": b"\xff", "raw_payload": None},
+        {"data": None, "raw_payload": b"\xc1"},
+    ]
+
+
+async def test_avro_has_its_declared_types_and_names_its_records(shop):
+    declared = {
+        "count": "int",
+        "note": ["null", "string"],
+        "day": logical("int", "date"),
+        "clock": logical("int", "time-millis"),
+        "nanos": logical("long", "timestamp-nanos"),
+        "until": logical("long", "timestamp-millis"),
+        "total": logical("bytes", "decimal", precision=6, scale=2),
+        "either": ["string", "long"],
+        "stock": {"type": "map", "values": record("Stock", value="int")},
+    }
+    value = {
+        "count": 1, "note": None, "day": date(2026, 1, 31), "clock": time(12), "nanos": 5,
+        "until": 0, "total": Decimal("1.50"), "either": 5, "stock": {"a": {"value": 2}},
+    }  # fmt: skip
+    with serving() as registry:
+        never = registry.avro(record("Refunded", **declared), value | {"until": 2**63 - 1})
+        key = registry.avro("long", 7)
+        paid = wp.Message(registry.avro(record("Paid", **declared), value), key=key)
+        await shop.send(paid, never, UNKNOWN)
+        await shop.copy(schema_registry=registry.url)
+    paid, refunded, unknown = shop.rows()
+    expected = value | {"clock": "12:00:00", "either": "5", "stock": [("a", {"value_2": 2})]}
+    expected |= {"until": datetime(1970, 1, 1, tzinfo=UTC), "decoded_key": "7", "error": None}
+    assert {name: paid[name] for name in expected} == expected
+    assert (paid["_record_name"], refunded["_record_name"]) == ("shop.Paid", "shop.Refunded")
+    assert (refunded["count"], refunded["raw_payload"]) == (1, never)
+    assert unknown["raw_payload"] == UNKNOWN
+
+
+async def test_a_table_of_json_continues_with_avro_but_not_the_reverse(shop):
+    await shop.send({"id": 1})
+    await shop.copy()
+    with serving() as registry:
+        await shop.send(registry.avro(record("Order", id="int"), {"id": 2}), {"id": 3})
+        await shop.copy(schema_registry=registry.url)
+    assert shop.rows("id") == [{"id": 1}, {"id": 2}, {"id": 3}]
+    with pytest.raises(wp.InvalidRequest, match="was written with a schema registry"):
+        await shop.copy()
+
+
+async def test_messages_wait_for_a_registry_that_is_down(shop):
+    with serving() as registry:
+        await shop.send(registry.avro(record("Order", n="int"), {"n": 0}))
+        registry.status = 503
+        async with shop.copying(schema_registry=registry.url) as task:
+            await shop.wait_for(lambda: len(registry.requests) > 1)
+            registry.status = 200
+            await shop.caught_up(task)
+    assert shop.rows("n", "error") == [{"n": 0, "error": None}]
