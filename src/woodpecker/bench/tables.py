@@ -187,26 +187,34 @@ def _messy_order(number: int) -> dict[str, object]:
     return order
 
 
-def _record(number: int) -> Record:
-    order = _order(number)
-    return Record(number, 1_700_000_000_000 + number, b"%d" % number, msgspec.json.encode(order))
+def order_records(first: int) -> list[Record]:
+    """Return the records of one batch, with the orders from ``first`` on."""
+    return [
+        Record(at, 1_700_000_000_000 + number, b"%d" % number, msgspec.json.encode(_order(number)))
+        for at, number in enumerate(range(first, first + RECORDS_PER_BATCH))
+    ]
+
+
+async def send_batch(client: kafka_client.KafkaClient, data: bytes, partition: int = 0) -> None:
+    """Write a record batch to the topic. Raises: Unavailable."""
+    part = records_api.ProducePartition(index=partition, records=data)
+    topic = records_api.ProduceTopic(name=TOPIC, partition_data=[part])
+    request = records_api.ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=[topic])
+    answer = (await client.ask(request)).responses[0].partition_responses[0]
+    if answer.error_code:
+        raise Unavailable(f"the server refused a batch with error {answer.error_code}")
 
 
 async def _produce(
     address: str, channel: Channel, volume_bytes: int
 ) -> tuple[Position, Position, Position, int]:
     """Send batches. Return the ends of the timed part, of a tenth and of all, and the bytes sent."""
-    data = pack(list(map(_record, range(RECORDS_PER_BATCH))), base_offset=0)
-    part = records_api.ProducePartition(index=0, records=data)
-    topic = records_api.ProduceTopic(name=TOPIC, partition_data=[part])
-    request = records_api.ProduceRequest(acks=-1, timeout_ms=30_000, topic_data=[topic])
+    data = pack(order_records(0), base_offset=0)
     count = max(10, volume_bytes // len(data))
     ends = dict.fromkeys((min(count, KAFKA_BATCHES), count // 10, count), Position(0))
     async with kafka_client.KafkaClient(HOST, int(address.rpartition(":")[2])) as client:
         for sent in range(1, count + 1):
-            answer = (await client.ask(request)).responses[0].partition_responses[0]
-            if answer.error_code:
-                raise Unavailable(f"the server refused a batch with error {answer.error_code}")
+            await send_batch(client, data)
             if sent in ends:
                 ends[sent] = await channel.read_point()
     return ends[min(count, KAFKA_BATCHES)], ends[count // 10], ends[count], count * len(data)

@@ -44,6 +44,7 @@ PARTS = (
     "compaction",
     "catch_up",
     "tables",
+    "iceberg",
     "freeing",
     "bill",
     "subscribers",
