@@ -141,6 +141,7 @@ async def test_a_schema_chooses_types_and_allows_partitioning_by_fields(shop):
 
 async def test_more_partitions_than_open_files_lose_no_row(shop, monkeypatch):
     monkeypatch.setattr(files, "BUFFER_BYTES", 10_000)
+    monkeypatch.setattr(files, "MAX_OPEN_FILES", 4)
     await shop.send(*(wp.Message(b'{"n": %d}' % n, key=str(n)) for n in range(200)))
     await shop.copy(partition_by="bucket(12, key), hour(time)")
     assert shop.numbers() == list(range(200))

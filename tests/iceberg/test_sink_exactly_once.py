@@ -292,9 +292,13 @@ async def test_only_committed_transactions_become_rows(shop, monkeypatch):
     assert shop.numbers() == [0, 1, 2]
 
 
-async def test_a_cancelled_sink_removes_its_unfinished_files(shop, monkeypatch):
+async def test_a_cancelled_sink_removes_its_uncommitted_files(shop, monkeypatch):
     monkeypatch.setattr("woodpecker.iceberg.files.BUFFER_BYTES", 1)
     monkeypatch.setattr(sink, "BATCH_BYTES", 1)
+    await shop.copy()
+    shop.table.transaction().set_properties(
+        {"write.target-file-size-bytes": "1"}
+    ).commit_transaction()
     await shop.send_numbers(1)
     async with shop.copying(commit_after_s=5) as task:
         await shop.caught_up(task)

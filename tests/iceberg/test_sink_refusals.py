@@ -88,6 +88,15 @@ async def test_storage_that_refuses_the_first_commit_of_a_new_table(shop, monkey
     await assert_refused(shop, wp.InvalidRequest, "permission denied")
 
 
+async def test_a_full_temporary_directory(shop, monkeypatch):
+    await shop.copy(schema={"n": "int64"})
+    with monkeypatch.context() as patch:
+        patch.setattr("tempfile.TemporaryFile", lambda: open("/dev/full", "w+b"))  # noqa: SIM115  the sink closes it
+        await assert_refused(shop, wp.InvalidRequest, "No space left.*TMPDIR")
+    await shop.copy()
+    shop.assert_complete()
+
+
 async def test_a_table_with_another_schema(shop):
     shop.catalog.create_namespace("shop")
     shop.catalog.create_table(TABLE, pa.schema({"id": pa.int64(), "partition": pa.string()}))

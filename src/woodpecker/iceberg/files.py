@@ -1,32 +1,36 @@
 """Writes rows to the Parquet files of a table, with a bounded amount of memory.
 
-pyiceberg's own ``append`` needs all rows of a commit in memory if the table is partitioned.
+pyiceberg's own ``append`` needs all rows of a commit in memory if the table is partitioned. Each
+open upload would need a buffer too, so a file is built on the local disk and then copied.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import IO, Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from pyiceberg.io import OutputStream
 from pyiceberg.io import pyarrow as parquet
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.partitioning import PartitionFieldValue, PartitionKey
 from pyiceberg.table import Table, TableProperties
 from pyiceberg.typedef import Record
 
+from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.partitioning import Partitioner
 from woodpecker.iceberg.ports import Batch
 from woodpecker.iceberg.schema import Layout
 
 # Rows wait in memory until there are this many bytes, so that row groups are large.
 BUFFER_BYTES = 32 << 20
-# Each upload to a bucket has a buffer of its own.
-MAX_OPEN_FILES = 8
+MAX_OPEN_FILES = 100
+# pyarrow uploads in the background without a limit, so the copy waits after this many bytes.
+UPLOAD_BYTES = 30 << 20
+CHUNK_BYTES = 1 << 20
 MAX_DIRECTORY_CHARS = 200
 # Even a batch of one row takes about this much memory for each column.
 _ARRAY_BYTES = 256
@@ -43,8 +47,7 @@ class _Buffer:
 
 @dataclass(frozen=True, slots=True)
 class _OpenFile:
-    path: str
-    stream: OutputStream
+    scratch: IO[bytes]
     writer: pq.ParquetWriter
     footers: list[pq.FileMetaData]
 
@@ -53,17 +56,26 @@ class Files:
     """Writes files for one schema and one partitioning. Its methods block.
 
     Attributes:
-        paths: every file that was begun.
+        paths: every file that was begun in the table's storage.
     """
 
     def __init__(self, table: Table, layout: Layout, token: Callable[[], str]) -> None:
         self.paths: list[str] = []
         self._io = table.io
+        if type(self._io) is parquet.PyArrowFileIO:
+            # The flush of a buffered stream would not wait for the uploads.
+            self._io = parquet.PyArrowFileIO({**self._io.properties, parquet.BUFFER_SIZE: "0"})
         self._metadata = table.metadata
         self._locations = table.location_provider()
         self._layout = layout
         self._token = token
         self._partitioner = Partitioner(table.spec(), table.schema(), layout.stored)
+        self._target_bytes = int(
+            table.properties.get(
+                TableProperties.WRITE_TARGET_FILE_SIZE_BYTES,
+                TableProperties.WRITE_TARGET_FILE_SIZE_BYTES_DEFAULT,
+            )
+        )
         self._buffers: dict[_Key, _Buffer] = {}
         self._buffered_bytes = 0
         # The file that was written to last comes last.
@@ -87,14 +99,15 @@ class Files:
         for key in dict.fromkeys([*self._open, *self._buffers]):
             if key in self._buffers:
                 self._flush(key)
-            self._close(key)
+            if key in self._open:
+                self._close(key)
         return self._done
 
     def abandon(self) -> None:
         """Close the open files, whatever state they are in."""
         while self._open:
             _, file = self._open.popitem()
-            for close in (file.writer.close, file.stream.close):
+            for close in (file.writer.close, file.scratch.close):
                 with suppress(OSError, pa.ArrowException):
                     close()
 
@@ -102,25 +115,16 @@ class Files:
         buffer = self._buffers.pop(key)
         self._buffered_bytes -= buffer.size_bytes
         rows = pa.Table.from_batches(buffer.batches)
-        file = self._open.pop(key) if key in self._open else self._begin(key, rows)
-        self._open[key] = file
-        file.writer.write_table(rows)
-
-    def _begin(self, key: _Key, rows: pa.Table) -> _OpenFile:
-        if len(self._open) >= MAX_OPEN_FILES:
+        if key not in self._open and len(self._open) >= MAX_OPEN_FILES:
             self._close(next(iter(self._open)))
-        spec, schema = self._metadata.spec(), self._metadata.schema()
-        values = [PartitionFieldValue(*pair) for pair in zip(spec.fields, key, strict=True)]
-        directory: PartitionKey | None = PartitionKey(values, spec, schema)
-        # Readers take a file's partition from the manifest, so its path need not name it.
-        try:
-            if not 0 < len(spec.partition_to_path(Record(*key), schema)) <= MAX_DIRECTORY_CHARS:
-                directory = None
-        except (OverflowError, ValueError):
-            directory = None
-        path = self._locations.new_data_location(f"{self._token()}.parquet", directory)
-        self.paths.append(path)
-        stream: Any = self._io.new_output(path).create(overwrite=True)
+        with _on_local_disk():
+            file = self._open.pop(key) if key in self._open else self._begin()
+            self._open[key] = file
+            file.writer.write_table(rows)
+        if file.scratch.tell() >= self._target_bytes:
+            self._close(key)
+
+    def _begin(self) -> _OpenFile:
         footers: list[pq.FileMetaData] = []
         properties = self._metadata.properties
         codec = properties.get(TableProperties.PARQUET_COMPRESSION, "zstd").lower()
@@ -132,19 +136,47 @@ class Files:
             "store_schema": False,
             "metadata_collector": footers,
         }
-        return _OpenFile(path, stream, pq.ParquetWriter(stream, rows.schema, **options), footers)
+        # The file has no name, so a sink that is killed leaves nothing behind.
+        scratch: Any = tempfile.TemporaryFile()  # noqa: SIM115  _close or abandon closes it
+        return _OpenFile(
+            scratch, pq.ParquetWriter(scratch, self._layout.stored, **options), footers
+        )
+
+    def _new_path(self, key: _Key) -> str:
+        spec, schema = self._metadata.spec(), self._metadata.schema()
+        values = [PartitionFieldValue(*pair) for pair in zip(spec.fields, key, strict=True)]
+        directory: PartitionKey | None = PartitionKey(values, spec, schema)
+        # Readers take a file's partition from the manifest, so its path need not name it.
+        try:
+            if not 0 < len(spec.partition_to_path(Record(*key), schema)) <= MAX_DIRECTORY_CHARS:
+                directory = None
+        except (OverflowError, ValueError):
+            directory = None
+        return self._locations.new_data_location(f"{self._token()}.parquet", directory)
+
+    def _upload(self, scratch: IO[bytes], path: str) -> None:
+        self.paths.append(path)
+        stream: Any = self._io.new_output(path).create(overwrite=True)
+        with stream:
+            while chunk := scratch.read(CHUNK_BYTES):
+                stream.write(chunk)
+                if not scratch.tell() % UPLOAD_BYTES:
+                    stream.flush()
 
     def _close(self, key: _Key) -> None:
-        file = self._open[key]
-        file.writer.close()
-        file.stream.close()
-        del self._open[key]
+        file, path = self._open[key], self._new_path(key)
+        with _on_local_disk():
+            file.writer.close()
+            size_bytes = file.scratch.tell()
+            file.scratch.seek(0)
+        self._upload(file.scratch, path)
+        self._open.pop(key).scratch.close()
         data_file = DataFile.from_args(
             content=DataFileContent.DATA,
-            file_path=file.path,
+            file_path=path,
             file_format=FileFormat.PARQUET,
             partition=Record(*key),
-            file_size_in_bytes=len(self._io.new_input(file.path)),
+            file_size_in_bytes=size_bytes,
             **self._statistics(file.footers[0]),
         )
         data_file.spec_id = self._metadata.default_spec_id
@@ -167,6 +199,17 @@ class Files:
         except (OverflowError, ValueError):
             # pyiceberg cannot express every bound, such as a time after the year 9999.
             return collect(set(plan))
+
+
+@contextmanager
+def _on_local_disk() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise InvalidRequest(
+            f"its next file cannot be built on the local disk ({error}): make room in the "
+            "temporary directory, name another in TMPDIR, or lower commit_bytes"
+        ) from error
 
 
 def _columns_without_bounds(footer: pq.FileMetaData) -> set[str]:

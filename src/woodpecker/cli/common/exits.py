@@ -49,6 +49,7 @@ WORDS = {
     "payload='binary'": "--payload binary",
     "allow_gaps=True": "--allow-gaps",
     "partition_by": "--partition-by",
+    "commit_bytes": "--commit-bytes",
     "commit_after_s": "--commit-after",
     "read_only=True": "WOODPECKER_READ_ONLY=true",
 }
