@@ -1,5 +1,6 @@
 """How messages become rows, and how the table's columns follow the payloads."""
 
+import json
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
@@ -10,7 +11,7 @@ from tests.unit.kafka.service_kit import batch
 from tests.unit.schemas.kit import UNKNOWN, logical, record, serving
 
 import woodpecker as wp
-from woodpecker.iceberg import fields, files
+from woodpecker.iceberg import cells, fields, files
 
 
 def types_of(shop):
@@ -233,3 +234,168 @@ async def test_messages_wait_for_a_registry_that_is_down(shop):
             registry.status = 200
             await shop.caught_up(task)
     assert shop.rows("n", "error") == [{"n": 0, "error": None}]
+
+
+async def test_spark_can_tell_turkish_names_apart(shop):
+    await shop.send({"İl": 1, "il": 2})
+    await shop.copy()
+    assert list(types_of(shop)) == ["İl", "il_2"]
+
+
+async def test_only_types_that_the_user_chose_convert_other_values(shop):
+    declared = {
+        "data": "bytes",
+        "total": logical("bytes", "decimal", precision=6, scale=2),
+        "day": logical("int", "date"),
+        "at": logical("long", "timestamp-millis"),
+        "price": "double",
+    }
+    noon = datetime(2026, 1, 31, 12, tzinfo=UTC)
+    value = {"data": b"", "total": Decimal(1), "day": noon.date(), "at": noon, "price": 0.5}
+    others = [{"data": "aGk="}, {"total": "1.50"}, {"day": 20260131}, {"at": "2026-01-31T12:00Z"}]
+    local = record("Local", at=logical("long", "local-timestamp-millis"))
+    exact = record("Exact", price=logical("bytes", "decimal", precision=17, scale=3))
+    with serving() as registry:
+        await shop.send(registry.avro(record("Order", **declared), value))
+        await shop.copy(schema_registry=registry.url)
+        await shop.send(
+            *others,
+            registry.avro(local, {"at": 0}),
+            registry.avro(exact, {"price": Decimal("12345678901234.567")}),
+        )
+        assert (await shop.copy(schema_registry=registry.url)).misfits == 6
+        await shop.send(others[3])
+        await shop.copy(schema_registry=registry.url, schema={"at": "timestamp[us, tz=UTC]"})
+    assert shop.rows(*value)[1:7] == [dict.fromkeys(value)] * 6
+    assert shop.rows("at", "error")[7] == {"at": noon, "error": None}
+
+
+async def test_json_keeps_converting_to_chosen_types_but_not_to_inferred_ones(shop):
+    await shop.send({"ids": [{"n": 2**63}]})
+    await shop.copy(schema={"day": "date32"})
+    await shop.send({"ids": [{"n": "7"}], "day": None})
+    assert (await shop.copy()).misfits == 1
+    for payload in ({"ids": [{"n": 7}]}, {"ids": [{"n": -7}], "day": "2026-01-31"}):
+        await shop.send(payload)
+        assert (await shop.copy()).misfits == 0
+    assert [row["ids"][0]["n"] for row in shop.rows()] == [2**63, None, 7, -7]
+
+
+async def test_values_that_do_not_fit_hide_no_new_field(shop):
+    await shop.send({"user": {"name": "Ada"}})
+    await shop.copy(schema={"stock": "map<string, struct<count: int64>>"})
+    await shop.send({"user": 1}, {"user": 2}, {"user": {"age": 36}, "stock": {"a": {"shelf": 4}}})
+    assert (await shop.copy()).misfits == 2
+    assert shop.rows("user", "stock")[3] == {
+        "user": {"name": None, "age": 36},
+        "stock": [("a", {"count": None, "shelf": 4})],
+    }
+
+
+async def test_arrays_of_wide_objects_take_bounded_memory(shop, monkeypatch):
+    sizes, write = [], files.Files.write
+
+    def measured(self, batch):
+        sizes.append(batch.fields.nbytes)
+        write(self, batch)
+
+    await shop.send({"n": 0, "items": [{f"f{n}": n for n in range(50)}]})
+    await shop.copy()
+    monkeypatch.setattr(cells, "MAX_ITEM_CELLS", 10_000)
+    monkeypatch.setattr(files.Files, "write", measured)
+    lists = [[{}] * 60, [None] * 60] * 5 + [[{}] * 1_000, [{}]]
+    await shop.send(*({"n": n, "items": items} for n, items in enumerate(lists, 1)))
+    assert (await shop.copy()).misfits == 1
+    assert max(sizes) < 10_000 * 9 and shop.numbers() == list(range(13))
+    assert "'items' is too large" in shop.rows()[11]["error"]
+
+
+@pytest.mark.parametrize(
+    "payload", [rb'{"\ud800": 1}', rb'{"map": {"\ud800": 1}}', rb'"\ud800"', b"5000"]
+)
+async def test_nothing_that_a_function_returns_or_raises_stops_the_sink(shop, payload):
+    def decode(payload):
+        if isinstance(value := json.loads(payload), str):
+            raise TypeError(value)
+        return {"n": 10**value} if isinstance(value, int) else value
+
+    await shop.send(payload, {"n": 1})
+    await shop.copy(payload="binary", decode=decode, schema={"n": "int", "map": "map<string, int>"})
+    assert shop.rows("n", "raw_payload") == [
+        {"n": None, "raw_payload": payload},
+        {"n": 1, "raw_payload": None},
+    ]
+
+
+async def test_a_user_may_add_columns_to_a_table_of_whole_payloads(shop):
+    await shop.copy(payload="text")
+    with shop.table.update_schema() as update:
+        update.add_column("note", types.StringType())
+    await shop.send(b"a")
+    await shop.copy(payload="text")
+    assert shop.rows("payload", "note") == [{"payload": "a", "note": None}]
+
+
+async def test_a_user_may_change_columns_while_the_sink_runs(shop):
+    await shop.copy()
+    with shop.table.update_schema() as update:
+        update.add_column("small", types.IntegerType())
+    first = {"small": 1, "user-id": 1, "total": 1, "user": {"a": 1, "b": 2}}
+    await shop.send(first)
+    async with shop.copying() as task:
+        await shop.caught_up(task)
+        with shop.table.update_schema() as update:
+            update.update_column("small", types.LongType(), doc="Counted by hand")
+            update.update_column("user_id", doc='The field "user-id", from the login')
+            update.move_first("user").move_first("user.b")
+        with shop.table.update_schema() as update:
+            update.rename_column("user_id", "who is it").rename_column("total", "old total")
+        await shop.send(first | {"small": 2**40, "new": 1})
+        await shop.caught_up(task)
+    row = shop.rows()[1]
+    assert (row["small"], row["who is it"], row["user"]) == (2**40, 1, first["user"])
+    assert (row["total"], row["old total"], row["error"]) == (1, None, None)
+
+
+async def test_a_dropped_avro_column_returns_with_its_declared_type(shop):
+    schema = record("Order", stock={"type": "map", "values": "int"})
+    with serving() as registry:
+        payload = registry.avro(schema, {"stock": {"a": 1}})
+        async with shop.copying(schema_registry=registry.url) as task:
+            for step in range(3):
+                await shop.send(payload)
+                await shop.caught_up(task)
+                if step == 0:
+                    shop.table.update_schema().delete_column("stock").commit()
+    assert shop.rows()[2]["stock"] == [("a", 1)]
+
+
+async def test_any_value_has_a_partition(shop):
+    sized, times = (
+        ["{}", "bucket(4, {})", "truncate(10, {})"],
+        ["{}", "year({})", "month({})", "day({})"],
+    )
+    cases = [
+        ("int64", [-(2**63), 2**63 - 1], sized),
+        ("string", ["", "../\0é😀" * 90], sized),
+        ("binary", ["", "é/" * 9], sized),
+        ("bool", [True, False], ["{}"]),
+        ("decimal(38, 0)", [1 - 10**38, 10**38 - 1], sized[:2]),
+        ("date", ["0001-01-01", "9999-12-31"], times),
+        ("timestamp[us, tz=UTC]", ["0001-01-01T00:00Z", "9999-12-31T23:59Z"], [*times, "hour({})"]),
+    ]
+    each = [(kind, values, term) for kind, values, terms in cases for term in terms]
+    columns = {f"v{number}": one for number, one in enumerate(each)}
+    await shop.send(*({name: one[1][at] for name, one in columns.items()} for at in (0, 1)), {})
+    # A partition would have the name of this column.
+    schema = {name: kind for name, (kind, _, _) in columns.items()} | {"v1_bucket": "bool"}
+    terms = ", ".join(term.format(name) for name, (_, _, term) in columns.items())
+    added = await shop.copy(schema=schema, partition_by=terms)
+    assert (added.files, added.misfits) == (3, 0)
+    assert len(shop.table.scan("v0 is not null").to_arrow()) == 2
+
+
+async def test_a_time_that_its_zone_moves_beyond_the_year_9999_does_not_fit(shop):
+    await shop.send({"until": "9999-12-31T23:59:59-05:00"})
+    added = await shop.copy(schema={"until": "timestamp[us, tz=UTC]"}, partition_by="day(until)")
+    assert (added.rows, added.misfits) == (1, 1)

@@ -36,6 +36,8 @@ async def assert_refused(shop, error, text, **options):
         ({"payload": "avro"}, "schema_registry"),
         ({"payload": "text", "schema": {"a": "string"}}, "needs payload='json'"),
         ({"schema": {"at": "timestamp[ns]"}}, "'at' the type timestamp"),
+        ({"schema": {"n": "decimal256(50, 2)"}}, "'n' the type decimal256"),
+        ({"schema": {"n": "decimal(9, 2)"}, "partition_by": "truncate(5, n)"}, "use bucket"),
         ({"partition_by": "week(time)"}, "cannot partition by 'week"),
         ({"partition_by": "state"}, "give its type in the schema"),
         ({"partition_by": "day(key)"}, r"cannot partition by day\(key\)"),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from itertools import accumulate, chain, repeat
 from typing import Any, Protocol
@@ -27,6 +27,8 @@ class Options:
 
     With ``may_omit_names``, the schema need not have the fields that hold the names of records.
     With ``is_exact``, a value that would become text or lose precision does not fit.
+    ``is_strict`` takes the path and type of a column, and says whether that refuses values of other
+    types, such as a string for a date.
     """
 
     notices: Notices
@@ -34,6 +36,7 @@ class Options:
     ignore_unknown: bool
     may_omit_names: bool = False
     is_exact: bool = False
+    is_strict: Callable[[str, pa.DataType], bool] | None = None
 
 
 class _Builder(Protocol):
@@ -72,7 +75,12 @@ def _builder(kind: pa.DataType, path: str, options: Options) -> _Builder:
     elif isinstance(kind, pa.ListType):
         return _ListBuilder(kind, path, options)
     return ScalarBuilder(
-        kind, path, options.notices, is_given=options.is_given, is_exact=options.is_exact
+        kind,
+        path,
+        options.notices,
+        is_given=options.is_given,
+        is_exact=options.is_exact,
+        is_strict=options.is_strict is not None and options.is_strict(path, kind),
     )
 
 

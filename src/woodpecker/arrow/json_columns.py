@@ -17,7 +17,7 @@ from woodpecker.arrow import OnUnknownField
 from woodpecker.arrow.decoding import NOT_JSON
 from woodpecker.arrow.floats import MAX_EXACT_INTEGER, may_be_rounded
 from woodpecker.arrow.rows import Column
-from woodpecker.arrow.times import DAYS
+from woodpecker.arrow.times import DAYS, MICROSECONDS
 
 MAX_SKIPPED_BATCHES = 16
 
@@ -33,8 +33,14 @@ class JsonParser:
     """Parses the batches in which every payload matches the schema exactly."""
 
     def __init__(
-        self, schema: pa.Schema, unknown_fields: OnUnknownField, *, is_given: bool = False
+        self,
+        schema: pa.Schema,
+        unknown_fields: OnUnknownField,
+        *,
+        is_given: bool = False,
+        is_exact: bool = False,
     ) -> None:
+        self._is_exact = is_exact
         self._is_given = is_given
         self._options = arrow_json.ParseOptions(
             explicit_schema=schema, unexpected_field_behavior=unknown_fields
@@ -81,7 +87,9 @@ class JsonParser:
         has_floats = any(pa.types.is_floating(leaf.type) for leaf in leaves)
         if has_floats and not self._is_given and may_be_rounded(data):
             return None
-        return columns if all(map(_is_in_range, leaves)) else None
+        return (
+            columns if all(_is_in_range(leaf, is_exact=self._is_exact) for leaf in leaves) else None
+        )
 
 
 def _are_in_braces(texts: pa.StringArray) -> bool:
@@ -100,12 +108,14 @@ def _leaves(column: Column) -> list[Column]:
     return _leaves(column.values) if isinstance(column, pa.ListArray) else [column]
 
 
-def _is_in_range(column: Column) -> bool:
+def _is_in_range(column: Column, *, is_exact: bool) -> bool:
     """Return false if Arrow may have rounded an integer, or taken 20260131 for a count of days."""
     if pa.types.is_floating(column.type):
         allowed = range(1 - MAX_EXACT_INTEGER, MAX_EXACT_INTEGER)
     elif pa.types.is_date32(column.type):
         allowed, column = DAYS, column.view(pa.int32())
+    elif is_exact and pa.types.is_timestamp(column.type):
+        allowed, column = MICROSECONDS, column.view(pa.int64())
     else:
         return True
     ends: Any = pc.min_max(column).as_py()

@@ -42,7 +42,7 @@ def malformed(reasons: dict[int, str]) -> Misfits:
     return [(row, Misfit(Cause.MALFORMED, reason)) for row, reason in reasons.items()]
 
 
-def wrong_value(path: str, value: object, kind: pa.DataType) -> Misfit:
+def wrong_value(path: str, value: object, kind: pa.DataType, *, is_strict: bool = False) -> Misfit:
     """Explain why a column of type ``kind`` cannot hold ``value``."""
     if isinstance(value, OutOfRangeTime):
         reason = f"the field {path!r} is {value.number}, which is a time outside {value.limits}"
@@ -51,6 +51,8 @@ def wrong_value(path: str, value: object, kind: pa.DataType) -> Misfit:
         shown = repr(value) if isinstance(value, float) else _encode(value).decode()
     except UnicodeError:
         return Misfit(Cause.MALFORMED, f"the field {path!r} is not valid UTF-8")
+    except ValueError:
+        return Misfit(Cause.MALFORMED, f"the field {path!r} has a number with too many digits")
     except RecursionError:
         return Misfit(Cause.MALFORMED, f"the field {path!r} is nested too deeply")
     except TypeError:
@@ -61,5 +63,8 @@ def wrong_value(path: str, value: object, kind: pa.DataType) -> Misfit:
     if pa.types.is_null(kind):
         return Misfit(Cause.UNTYPED_FIELD, f"the field {path!r} is {shown}, but has no type yet")
     name = str(kind).partition("<")[0]
-    problem = f"needs {expected_form(kind)}" if pa.types.is_temporal(kind) else "cannot hold that"
+    problem = "cannot hold that"
+    if pa.types.is_temporal(kind):
+        problem = "converts other types only if the schema option names the field"
+        problem = problem if is_strict else f"needs {expected_form(kind)}"
     return Misfit(Cause.WRONG_TYPE, f"the field {path!r} is {shown}, but its type {name} {problem}")

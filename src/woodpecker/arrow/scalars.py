@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import time, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Context, Decimal, Inexact, InvalidOperation
 from types import NoneType
 from typing import Any
@@ -36,7 +36,14 @@ class ScalarBuilder:
     """Builds the column of one field. Numbers are rounded only to a type that the caller gave."""
 
     def __init__(
-        self, kind: pa.DataType, path: str, notices: Notices, *, is_given: bool, is_exact: bool
+        self,
+        kind: pa.DataType,
+        path: str,
+        notices: Notices,
+        *,
+        is_given: bool,
+        is_exact: bool,
+        is_strict: bool,
     ) -> None:
         """Raises: InvalidRequest: no value can be converted to this type."""
         self._kind: Any = kind
@@ -44,12 +51,16 @@ class ScalarBuilder:
         self._notices = notices
         self._is_given = is_given
         self._is_exact = is_exact
+        self._is_strict = is_strict
         # Arrow takes values of the types in ``_plain`` as they are.
         self._plain, self._convert = self._conversion()
         self._integers = range(0)
         if pa.types.is_integer(kind) or pa.types.is_temporal(kind):
             lowest = 0 if pa.types.is_unsigned_integer(kind) else -(1 << kind.bit_width - 1)
             self._integers = range(lowest, lowest + (1 << kind.bit_width))
+        if is_exact and isinstance(kind, pa.TimestampType) and kind.unit == "us":
+            # A zone can move the last hours of the year 9999 beyond what Python can read back.
+            self._integers = times.MICROSECONDS
 
     def build(self, values: list[Any]) -> tuple[Column, Misfits]:
         """Return the column, in which the values that do not fit are null."""
@@ -62,7 +73,8 @@ class ScalarBuilder:
                 converted.append(None if value is None else self._convert(value))
             except _REFUSED:
                 converted.append(None)
-                misfits.append((row, wrong_value(self._path, value, self._kind)))
+                misfit = wrong_value(self._path, value, self._kind, is_strict=self._is_strict)
+                misfits.append((row, misfit))
         return pa.array(converted, self._kind), misfits
 
     def _convert_all(self, values: list[Any]) -> list[Any]:
@@ -84,7 +96,7 @@ class ScalarBuilder:
         kind = self._kind
         conversions: list[tuple[bool, tuple[type, ...], Callable[[Any], object]]] = [
             (kind in _STRINGS, (str,), self._text),
-            (kind in _BINARIES, (str, bytes), _binary),
+            (kind in _BINARIES, (bytes,) if self._is_strict else (str, bytes), self._binary),
             (isinstance(kind, pa.JsonType), (), json_text),
             (pa.types.is_boolean(kind), (bool,), _boolean),
             (pa.types.is_integer(kind), (int,), self._integer),
@@ -118,8 +130,17 @@ class ScalarBuilder:
                 self._path, "is kept as text, although not all its values are strings"
             )
 
+    def _binary(self, value: object) -> object:
+        if isinstance(value, str) and not self._is_strict:
+            return value.encode()
+        return value if isinstance(value, bytes) else _refuse(value)
+
+    def _number(self, value: object) -> Decimal:
+        # A float prints as the shortest number that is close to it, which may be another integer.
+        return Decimal(value) if self._is_strict and type(value) is float else _exact(value)
+
     def _integer(self, value: object) -> int:
-        number = value if type(value) is int else _exact(value)
+        number = value if type(value) is int else self._number(value)
         if not self._integers.start <= number < self._integers.stop or number != int(number):
             raise ValueError
         return int(number)
@@ -128,6 +149,8 @@ class ScalarBuilder:
         if type(value) not in _NUMBERS:
             raise ValueError
         number = float(value)
+        if self._is_strict and type(value) is Decimal and _exact(number) != value:
+            raise ValueError
         if is_rounded(value):
             if not self._is_given or math.isinf(number):
                 raise ValueError
@@ -144,13 +167,19 @@ class ScalarBuilder:
         return number
 
     def _decimal(self, value: object) -> Decimal:
-        number = Decimal(value) if isinstance(value, str) else _exact(value)
+        number = (
+            Decimal(value)
+            if isinstance(value, str) and not self._is_strict
+            else self._number(value)
+        )
         if not number.is_finite():
             raise ValueError
         exactly = Context(prec=self._kind.precision, traps=[Inexact, InvalidOperation])
         return exactly.quantize(number, Decimal((0, (1,), -self._kind.scale)))
 
     def _temporal(self, value: object) -> int:
+        if self._is_strict and not _is_time_of(value, self._kind):
+            raise ValueError
         if isinstance(value, Raw | float):
             value = _exact(value)
         count, rest_ns = times.count_of(value, self._kind)
@@ -186,10 +215,11 @@ def _exact(value: object) -> Decimal:
     return Decimal(bytes(value).decode() if isinstance(value, Raw) else str(value))
 
 
-def _binary(value: object) -> object:
-    if isinstance(value, str):
-        return value.encode()
-    return value if isinstance(value, bytes) else _refuse(value)
+def _is_time_of(value: object, kind: pa.DataType) -> bool:
+    """Return whether a column of dates or timestamps holds this value without interpreting it."""
+    if isinstance(kind, pa.TimestampType):
+        return isinstance(value, datetime) and (value.tzinfo is None) == (kind.tz is None)
+    return type(value) is date
 
 
 def _boolean(value: object) -> object:

@@ -11,15 +11,25 @@ import pyarrow.compute as pc
 from woodpecker.arrow.avro_columns import declared_fields
 from woodpecker.arrow.builders import Options, PayloadBuilder
 from woodpecker.arrow.decoding import Decoded, JsonDecoder
-from woodpecker.arrow.inference import Fields, Inference
+from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.json_columns import JsonParser
 from woodpecker.arrow.misfits import Cause, Misfits, malformed
 from woodpecker.arrow.notices import Notices
 from woodpecker.arrow.payloads import ERROR, Form, as_text, error_column
 from woodpecker.arrow.registry import DECODED_KEY, RegistryDecoder
 from woodpecker.arrow.rows import BATCH_CELLS, TIME, Column, Rows
+from woodpecker.arrow.scalars import json_text
 from woodpecker.arrow.times import DAYS
-from woodpecker.iceberg.fields import extended, width, with_untyped
+from woodpecker.iceberg import cells
+from woodpecker.iceberg.fields import (
+    LARGE_INTEGER,
+    discovered,
+    extended,
+    paths_of,
+    width,
+    with_untyped,
+    with_values,
+)
 from woodpecker.iceberg.ports import Batch, Table
 from woodpecker.schemas.avro import AvroSchema
 
@@ -49,45 +59,57 @@ class Conversion:
         self,
         form: Form,
         own: pa.Schema,
+        given: pa.Schema,
         table: Table,
         add_fields: Callable[[pa.Schema], Awaitable[None]],
     ) -> None:
         self._form = form
         self._own = own
+        self._given = paths_of(given)
         self._table = table
         self._add_fields = add_fields
         self._decoder = form.decoder(names_records=True)
         self._options = Options(
-            notices=Notices("iceberg"), is_given=False, ignore_unknown=False, is_exact=True
+            notices=Notices("iceberg"),
+            is_given=False,
+            ignore_unknown=False,
+            is_exact=True,
+            is_strict=self._is_strict,
         )
         self._declared: set[AvroSchema] = set()
         self._found = self._fields = _NO_FIELDS
         self._builder = PayloadBuilder(Fields(_NO_FIELDS), self._options)
         self._parser: JsonParser | None = None
+        self._widest_item = 0
 
     async def batches(self, rows: Rows) -> AsyncGenerator[Batch, None]:
         """Yield one row for each message. Raises: Unavailable: of the registry or the catalog."""
+        self._follow_table()
         if not self._form.has_fields:
             is_text = self._form.payload == "text"
             columns, misfits = as_text(rows.payloads) if is_text else ([rows.payloads], [])
-            yield self._batch(rows, columns, [], misfits)
+            # A user may have added columns to the table.
+            nulls: list[Any] = [pa.nulls(len(rows), field.type) for field in self._fields]
+            yield self._batch(rows, columns, nulls, misfits)
             return
         if isinstance(self._decoder, RegistryDecoder):
             rows = await self._decoder.with_decoded_keys(rows)
         else:
             no_keys = pa.nulls(len(rows), DECODED_KEY.type)
             rows = Rows(rows.fixed.append_column(DECODED_KEY, no_keys), rows.payloads)
-        self._follow_table()
         while rows:
             part = rows.head(self._most_rows())
-            if self._parser is not None and (parsed := self._parser.parse(part.payloads)):
+            if parsed := self._parse(part.payloads):
+                part = part.head(len(parsed[0]))
                 yield self._batch(part, [], parsed, [])
             else:
                 decoded = await self._decode(part.payloads.to_pylist())
-                columns, misfits = await self._build(decoded)
+                try:
+                    columns, misfits = await self._build(decoded)
+                except UnicodeEncodeError:
+                    columns, misfits = await self._build(_only_unicode(decoded))
                 part = part.head(len(columns[0])) if columns else part
-                unread = [one for one in malformed(decoded.reasons) if one[0] < len(part)]
-                yield self._batch(part, [], columns, unread + misfits)
+                yield self._batch(part, [], columns, _unread(decoded, len(part)) + misfits)
             rows = Rows(rows.fixed.slice(len(part)), rows.payloads.slice(len(part)))
 
     def forget_failures(self) -> None:
@@ -97,6 +119,26 @@ class Conversion:
 
     def _most_rows(self) -> int:
         return BATCH_CELLS // (len(self._own) + width(pa.struct(self._fields)))
+
+    def _is_strict(self, path: str, kind: pa.DataType) -> bool:
+        """Return false if the user has chosen this column's type, and so expects conversions."""
+        # Of the types that convert, JSON alone leads to only one, so a user has chosen the others.
+        is_chosen = isinstance(self._decoder, JsonDecoder) and kind != LARGE_INTEGER
+        return not (is_chosen or path in self._given)
+
+    def _parsed_type(self, path: str, kind: pa.DataType) -> pa.DataType:
+        # Arrow's parser would accept strings for a decimal.
+        return pa.uint64() if kind == LARGE_INTEGER and self._is_strict(path, kind) else kind
+
+    def _parse(self, payloads: Column) -> list[Column] | None:
+        """Build the columns for the first payloads at once, if all of those are regular JSON."""
+        if self._parser is None or not (count := cells.parsable(payloads, self._widest_item)):
+            return None
+        columns: Any = self._parser.parse(payloads.slice(0, count))
+        if columns is None:
+            return None
+        pairs = zip(columns, self._fields.types, strict=True)
+        return [column if column.type == kind else column.cast(kind) for column, kind in pairs]
 
     async def _decode(self, payloads: list[bytes | None]) -> Decoded:
         decoded = await self._decoder.decode(payloads)
@@ -110,16 +152,20 @@ class Conversion:
 
     async def _build(self, decoded: Decoded) -> tuple[list[Column], Misfits]:
         """Build the columns for all values, or for fewer if the table has just become wider."""
-        columns, misfits = self._builder.build(decoded.values[: self._most_rows()])
-        if not any(misfit.cause in _NEEDS_COLUMN for _, misfit in misfits):
-            return columns, misfits
-        inference = Inference(by_majority=True)
-        inference.add(decoded.values)
-        before, self._found = self._fields, inference.open_fields()
-        await self._grow(self._found)
-        if self._fields == before:
-            return columns, misfits
-        return self._builder.build(decoded.values[: self._most_rows()])
+        columns, misfits = self._build_known(decoded)
+        # Adding columns reloads the table, which may show that a user has removed others.
+        while any(misfit.cause in _NEEDS_COLUMN for _, misfit in misfits):
+            before, self._found = self._fields, discovered(self._table.fields, decoded.values)
+            await self._grow(self._found)
+            if self._fields == before:
+                break
+            columns, misfits = self._build_known(decoded)
+        return columns, misfits
+
+    def _build_known(self, decoded: Decoded) -> tuple[list[Column], Misfits]:
+        values, too_large = cells.buildable(decoded.values[: self._most_rows()], self._fields)
+        columns, misfits = self._builder.build(values)
+        return columns, too_large + misfits
 
     async def _grow(self, found: pa.Schema) -> None:
         if extended(self._table.fields, found) != self._table.fields:
@@ -131,8 +177,12 @@ class Conversion:
         if fields != self._fields:
             self._fields = fields
             self._builder = PayloadBuilder(Fields(fields), self._options)
-            is_json = isinstance(self._decoder, JsonDecoder)
-            self._parser = JsonParser(fields, "error") if is_json else None
+            # A user may have dropped a column, which must come back with its declared type.
+            self._declared.clear()
+            if isinstance(self._decoder, JsonDecoder):
+                parsed = with_values(pa.struct(fields), self._parsed_type)
+                self._parser = JsonParser(pa.schema(parsed), "error", is_exact=True)
+                self._widest_item = cells.widest_item(parsed)
 
     def _batch(
         self, rows: Rows, payload: list[Column], fields: list[Column], misfits: Misfits
@@ -151,6 +201,25 @@ class Conversion:
         kind = pa.struct(self._fields)
         structs: Any = pa.Array.from_buffers(kind, count, no_nulls, children=fields)
         return Batch(own, structs, count - errors.null_count)
+
+
+def _only_unicode(decoded: Decoded) -> Decoded:
+    """Give up on the payloads with lone surrogates, which a function may return even in names."""
+    for row, value in enumerate(decoded.values):
+        try:
+            json_text(value)
+        except (ValueError, RecursionError) as error:
+            decoded.values[row] = None
+            decoded.reasons[row] = f"its decoded value cannot be stored: {error}"
+    return decoded
+
+
+def _unread(decoded: Decoded, count: int) -> Misfits:
+    """Return why some of the first payloads were not decoded. A function's error may quote them."""
+    reasons = ((row, reason) for row, reason in decoded.reasons.items() if row < count)
+    return malformed(
+        {row: text.encode(errors="backslashreplace").decode() for row, text in reasons}
+    )
 
 
 def _kafka_times(times: Column) -> tuple[Column, Misfits]:

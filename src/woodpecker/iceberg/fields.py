@@ -3,21 +3,87 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import chain
 from typing import Any
 
 import pyarrow as pa
 
-from woodpecker.arrow.inference import DECIMAL_DIGITS
+from woodpecker.arrow.inference import DECIMAL_DIGITS, Inference
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core.names import can_name
 
 JSON = pa.json_()
+LARGE_INTEGER = pa.decimal128(DECIMAL_DIGITS, 0)
 MAX_COLUMNS = 1_000
 # An object with more fields probably has data as its keys, and must not use up the columns.
 MAX_OBJECT_FIELDS = 200
 MAX_DEPTH = 16
 
 _Adder = Callable[["pa.Field[Any]", int, int], "pa.DataType | None"]
+
+
+def discovered(known: pa.Schema, payloads: list[Any]) -> pa.Schema:
+    """Infer the fields of decoded payloads that ``known`` lacks, at every depth.
+
+    The values of known columns have no vote, so those that do not fit cannot hide a new field.
+    """
+    return pa.schema(_discovered(pa.struct(known), payloads))
+
+
+def _discovered(known: Any, values: list[Any]) -> Any:  # noqa: ANN401  any nested type
+    if pa.types.is_struct(known):
+        names, objects = set(known.names), objects_in(values)
+        inference = Inference(by_majority=True)
+        news = (one for one in objects if not names.issuperset(one))
+        inference.add([{name: one[name] for name in one if name not in names} for one in news])
+        inner = [
+            field.with_type(_discovered(field.type, [one.get(field.name) for one in objects]))
+            for field in known
+            if pa.types.is_nested(field.type)
+        ]
+        return pa.struct([*inner, *inference.open_fields()])
+    if not pa.types.is_nested(item := item_type(known)):
+        return _with_item(known, pa.null())
+    return _with_item(known, _discovered(item, items_in(values, known)))
+
+
+def objects_in(values: list[Any]) -> list[dict[str, Any]]:
+    """Return those decoded values that a struct or a map can hold."""
+    return [value for value in values if type(value) is dict]
+
+
+def items_in(values: list[Any], kind: pa.DataType) -> list[Any]:
+    """Return the items of those decoded values that a list or a map of this type can hold."""
+    if pa.types.is_map(kind):
+        return list(chain.from_iterable(map(dict.values, objects_in(values))))
+    return list(chain.from_iterable(one for one in values if type(one) in (list, tuple)))
+
+
+def item_type(kind: Any) -> Any:  # noqa: ANN401  any list or map
+    """Return the type of a list's items, or of a map's values."""
+    return kind.item_type if pa.types.is_map(kind) else kind.field(0).type
+
+
+def _with_item(kind: pa.DataType, item: pa.DataType) -> pa.DataType:
+    container: pa.DataType = pa.map_(pa.string(), item) if pa.types.is_map(kind) else pa.list_(item)
+    return container
+
+
+def with_values(kind: Any, change: Callable[[str, Any], Any], path: str | None = None) -> Any:  # noqa: ANN401  any Arrow type
+    """Return a type in which ``change`` has replaced the type of each column of single values."""
+    if pa.types.is_struct(kind):
+        prefix = "" if path is None else f"{path}."
+        return pa.struct(
+            {one.name: with_values(one.type, change, prefix + one.name) for one in kind}
+        )
+    if pa.types.is_nested(kind):
+        return _with_item(kind, with_values(item_type(kind), change, path))
+    return change(path or "", kind)
+
+
+def paths_of(fields: pa.Schema) -> frozenset[str]:
+    """Return the path of each column of single values, such as ``items.price``."""
+    return frozenset(".".join(filter(None, path)) for path, _ in _leaves(pa.struct(fields), ()))
 
 
 def extended(known: pa.Schema, found: pa.Schema) -> pa.Schema:
@@ -62,10 +128,14 @@ def check_given(given: pa.Schema, known: pa.Schema) -> None:
     for path, kind in wanted.items():
         name = ".".join(filter(None, path))
         widened = _storable_value(kind)
-        if widened is None or pa.types.is_temporal(kind) != pa.types.is_temporal(widened):
+        if (
+            widened is None
+            or pa.types.is_temporal(kind) != pa.types.is_temporal(widened)
+            or (pa.types.is_decimal(kind) and widened == JSON)
+        ):
             raise InvalidRequest(
                 f"the schema gives the field {name!r} the type {kind}, which Iceberg or Spark "
-                "lacks: use string, or a timestamp in microseconds"
+                "lacks: use string, a timestamp in microseconds, or a decimal of up to 38 digits"
             )
         if path not in stored:
             raise InvalidRequest(
@@ -120,17 +190,14 @@ def _storable(kind: Any, depth: int) -> pa.DataType | None:  # noqa: ANN401  any
         pairs = ((field.name, _storable(field.type, depth + 1)) for field in kind)
         fields = [(name, inner) for name, inner in pairs if inner is not None]
         return pa.struct(fields) if fields else None
-    item = _storable(kind.item_type if pa.types.is_map(kind) else kind.field(0).type, depth + 1)
-    if item is None:
-        return None
-    stored: pa.DataType = pa.map_(pa.string(), item) if pa.types.is_map(kind) else pa.list_(item)
-    return stored
+    item = _storable(item_type(kind), depth + 1)
+    return None if item is None else _with_item(kind, item)
 
 
 def _storable_value(kind: Any) -> pa.DataType | None:  # noqa: ANN401  any Arrow type
     """Choose the widest type of each kind, so that Avro's promotions need no change of a column."""
     if kind == pa.uint64():
-        return pa.decimal128(DECIMAL_DIGITS, 0)
+        return LARGE_INTEGER
     if pa.types.is_timestamp(kind):
         # Nanoseconds need version 3 of Iceberg's format, so their count is stored.
         return pa.int64() if kind.unit == "ns" else pa.timestamp("us", "UTC" if kind.tz else None)

@@ -19,6 +19,7 @@ from pyiceberg.partitioning import (
 from pyiceberg.schema import Schema
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.iceberg.core.names import column_name
 
 _TERM = re.compile(
     r"\s*(?:(?P<unit>year|month|day|hour)s?\s*\(\s*(?P<time>\w+)\s*\)"
@@ -80,20 +81,23 @@ def terms_of(spec: PartitionSpec, schema: Schema) -> tuple[Term, ...]:
 def new_spec(terms: tuple[Term, ...], schema: Schema) -> PartitionSpec:
     """Return the partitioning of a new table. Raises: InvalidRequest."""
     columns = {column.name: column for column in schema.fields}
-    fields = []
+    fields: list[PartitionField] = []
     for number, term in enumerate(terms, PARTITION_FIELD_ID_START):
         if term.column not in columns:
             raise InvalidRequest(
                 f"cannot partition by {term}: the columns are {', '.join(columns)}. "
                 "To partition by a field of the payloads, give its type in the schema"
             )
-        name = term.transform.partition("[")[0]
+        name = term.column
+        if term.transform != "identity":
+            taken = [*columns, *(field.name for field in fields)]
+            name = column_name(f"{name}_{term.transform.partition('[')[0]}", taken)
         fields.append(
             PartitionField(
                 source_id=columns[term.column].field_id,
                 field_id=number,
                 transform=transforms.parse_transform(term.transform),
-                name=term.column if name == "identity" else f"{term.column}_{name}",
+                name=name,
             )
         )
     return PartitionSpec(*fields)
@@ -117,6 +121,11 @@ class Partitioner:
                 raise InvalidRequest(
                     f"cannot partition by {term}: choose a top-level column of single values "
                     "other than floats, and for year, month, day or hour a time"
+                )
+            if isinstance(kind, types.DecimalType) and term.transform.startswith("truncate"):
+                raise InvalidRequest(
+                    f"cannot partition by {term}, because truncating the lowest decimals gives "
+                    "more digits than their type has: use bucket"
                 )
             self._transforms.append((term.column, field.transform.pyarrow_transform(kind)))
 

@@ -82,7 +82,7 @@ def layout_of(schema: Schema, own: pa.Schema) -> Layout:
             raise InvalidRequest(
                 f"the sink needs the column {wanted.name!r} of type "
                 f"{_iceberg_type(wanted.type, count(1))}, but the table has {has}: "
-                "name a new table, which the sink then creates"
+                "if the column was changed, undo that, or else name a new table"
             )
         stored.append(found[1])
     others = [column for column in schema.fields if column.name not in _reserved(own)]

@@ -109,7 +109,8 @@ class _Attempt:
         self._sink = sink
         self._runtime, self._topic, self._options = sink.runtime, sink.topic, sink.options
         self._table = table
-        self._conversion = Conversion(sink.options.form, sink.own, table, self._add_fields)
+        form = sink.options.form
+        self._conversion = Conversion(form, sink.own, sink.given, table, self._add_fields)
         self._places: list[Place] = []
         # Small reads wait for each other, so that new fields are inferred from many payloads.
         self._waiting: list[Rows] = []

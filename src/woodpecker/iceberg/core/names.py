@@ -40,7 +40,8 @@ def column_name(field: str, taken: Iterable[str], reserved: Iterable[str] = ()) 
 
 
 def _folded(name: str) -> str:
-    return name.upper().casefold()
+    # Java, and therefore Spark, also takes this Turkish letter for an i.
+    return name.replace("İ", "i").upper().casefold()
 
 
 def comment_for(field: str, column: str, *, is_json: bool) -> str | None:
