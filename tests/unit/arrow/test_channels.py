@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import UTC, datetime, timedelta
+from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
@@ -17,6 +18,7 @@ from woodpecker.codec.kafka_columns import unpack_columns
 from woodpecker.codec.kafka_compression import CODECS, compressing, crc32c
 from woodpecker.codec.kafka_records import HEAD, Record, pack, with_append_time
 from woodpecker.errors import Corrupt
+from woodpecker.streaming.node.read import outgoing_batches
 from woodpecker.streaming.unpacking import indexed
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -99,6 +101,21 @@ async def test_native_and_kafka_batches_in_all_partitions():
         await assert_same(channel, wp.Tick(messages[4].tick))
         with pytest.raises(wp.InvalidRequest, match="partitions"):
             channel.to_arrow(1)
+
+
+@on_virtual_time
+async def test_the_server_unpacks_only_the_batch_in_which_a_read_ends():
+    """Unpacking would hold up the leader's other clients for as long as a table is read."""
+    async with a_topic() as (_, client, channel, _):
+        for _ in range(3):
+            await client.produce("t", PLAIN)
+        messages = [message async for message in channel.consume(end="tail")]
+        with patch.object(outgoing_batches, "indexed", wraps=indexed) as unpacked:
+            assert len(await payloads(channel.to_arrow())) == 12
+            assert len(await payloads(channel.to_arrow(end=wp.Tick(messages[-1].tick)))) == 8
+            assert unpacked.call_count == 0
+            assert len(await payloads(channel.to_arrow(end=messages[-1].position))) == 11
+            assert unpacked.call_count == 1
 
 
 @on_virtual_time

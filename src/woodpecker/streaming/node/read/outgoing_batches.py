@@ -128,7 +128,8 @@ def outgoing_of(
 
     Raises: Corrupt.
     """
-    if unpacks and where == ANYTHING and stop.form is EndForm.NEVER and not delivery.skip:
+    is_whole = not delivery.skip and _precedes(delivery.seq, delivery.tick, stop)
+    if unpacks and is_whole and where == ANYTHING:
         packed = _packed(delivery)
         if packed is not None:
             return packed
@@ -143,7 +144,7 @@ def outgoing_of_entry(
 ) -> OutgoingBatch | None:
     """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on."""
     is_whole = (entry.seq, 0) >= (start.seq, start.index)
-    is_unfiltered = is_whole and where == ANYTHING and stop.form is EndForm.NEVER
+    is_unfiltered = is_whole and where == ANYTHING and _precedes(entry.seq, entry.tick, stop)
     # Older clients number the records of a batch by counting, which is wrong after compaction.
     if unpacks and is_unfiltered and entry.kind == KAFKA and entry.messages == entry.span:
         messages = Messages(payloads=entry.payloads)
@@ -215,6 +216,16 @@ def _selected(whole: OutgoingBatch, skip: int, where: Where, stop: Stop) -> Outg
         cost_bytes=cost_of(picked),
         offset=whole.offset_at(chosen[0]),
     )
+
+
+def _precedes(seq: int, tick: int, stop: Stop) -> bool:
+    """Return whether all records of a Kafka batch, which share a seq and a tick, precede an end."""
+    match stop.form:
+        case EndForm.POSITION:
+            return seq < stop.value
+        case EndForm.TICK:
+            return tick < stop.value
+    return stop.form is EndForm.NEVER
 
 
 def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
