@@ -367,7 +367,7 @@ async def test_a_dropped_avro_column_returns_with_its_declared_type(shop):
                 await shop.caught_up(task)
                 if step == 0:
                     shop.table.update_schema().delete_column("stock").commit()
-    assert shop.rows()[2]["stock"] == [("a", 1)]
+    assert [row["stock"] for row in shop.rows()] == [None, [("a", 1)], [("a", 1)]]
 
 
 async def test_any_value_has_a_partition(shop):

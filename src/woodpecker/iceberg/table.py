@@ -170,6 +170,9 @@ class BlockingTable:
             # pyiceberg lists all files of a commit under the table's current partitioning.
             if self._done and shape[:2] != self._shape[:2]:
                 raise StartOver
+            # The values that were written to a column after it was dropped would be lost.
+            if self._done and not self._table.schema().field_ids <= table.schema().field_ids:
+                raise StartOver
             self._shape, self.layout = shape, layout_of(table.schema(), self._wanted.own)
             Partitioner(table.spec(), table.schema(), self.layout.stored)
             self._warn_of_unfilled()
