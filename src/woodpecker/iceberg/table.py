@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 from pyiceberg import exceptions
-from pyiceberg.catalog import Catalog
+from pyiceberg.catalog import Catalog, MetastoreCatalog
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import CommitTableResponse, Table, TableProperties
 from pyiceberg.table.snapshots import Snapshot, ancestors_of
@@ -29,12 +29,6 @@ from woodpecker.iceberg.ports import Batch, StartOver
 from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
 
 FORMAT_VERSION = 2
-# Without these, every commit would leave a metadata file, and add a manifest for queries to read.
-NEW_TABLE_PROPERTIES = {
-    TableProperties.FORMAT_VERSION: str(FORMAT_VERSION),
-    TableProperties.MANIFEST_MERGE_ENABLED: "true",
-    TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED: "true",
-}
 
 _log = logging.getLogger("woodpecker.iceberg")
 
@@ -140,7 +134,7 @@ class BlockingTable:
                 self._undo.append(self._drop_empty_namespace)
         try:
             table = catalog.create_table(
-                wanted.name, schema, partition_spec=spec, properties=dict(NEW_TABLE_PROPERTIES)
+                wanted.name, schema, partition_spec=spec, properties=_new_properties(catalog)
             )
         except exceptions.TableAlreadyExistsError:
             return catalog.load_table(wanted.name)
@@ -268,3 +262,15 @@ class BlockingTable:
         namespace = Catalog.namespace_from(self._wanted.name)
         if not self._catalog.list_tables(namespace):
             self._catalog.drop_namespace(namespace)
+
+
+def _new_properties(catalog: Catalog) -> dict[str, str]:
+    """Keep each commit from leaving one more manifest for queries to read, and a metadata file."""
+    properties = {
+        TableProperties.FORMAT_VERSION: str(FORMAT_VERSION),
+        TableProperties.MANIFEST_MERGE_ENABLED: "true",
+    }
+    # A REST catalog would delete the file itself, and pyiceberg would then warn that it is missing.
+    if isinstance(catalog, MetastoreCatalog):
+        properties[TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED] = "true"
+    return properties
