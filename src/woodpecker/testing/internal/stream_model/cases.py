@@ -16,6 +16,7 @@ from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
 from woodpecker.testing.internal.stream_model.restores.cases import RESTORES
+from woodpecker.testing.internal.stream_model.sinks import SINKS
 from woodpecker.testing.internal.stream_model.splits.cases import SPLITS
 from woodpecker.testing.internal.stream_model.starts import STARTS
 from woodpecker.testing.internal.stream_model.subscriptions import SUBSCRIPTIONS
@@ -44,4 +45,5 @@ PARTS = (
     QUEUES,
     MIRRORS,
     SPLITS,
+    SINKS,
 )
