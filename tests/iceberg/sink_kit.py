@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from pyiceberg.catalog.sql import SqlCatalog
+from pyiceberg.utils.config import Config
 from tests.unit.kafka.service_kit import service_on
 
 import woodpecker as wp
@@ -32,6 +33,13 @@ class Catalog(SqlCatalog):
 def catalog_in(directory):
     uri = f"sqlite:///{directory}/catalog.db"
     return Catalog("lake", uri=uri, warehouse=f"file://{directory}/warehouse")
+
+
+def name_the_catalog(monkeypatch, directory, file="catalog.db"):
+    """Let this process find a catalog as ``lake``. pyiceberg reads its settings only on import."""
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__URI", f"sqlite:///{directory}/{file}")
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__WAREHOUSE", f"file://{directory}/warehouse")
+    monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())
 
 
 class Shop:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -41,6 +42,8 @@ PARTITIONS_AT_ONCE = 8
 IDLE_COMMIT_MS = 86_400_000
 
 _PASSING = (Unavailable, OutcomeUnknown, Conflict)
+# What surrounds the reason in the channel's error is meant for consumers.
+_CONSUMER_WORDS = re.compile(r"^(consuming: )?(channel '[^']*': )?|(; |: con(tinue|nect) ).*")
 _log = logging.getLogger("woodpecker.iceberg")
 
 
@@ -253,12 +256,12 @@ class _Attempt:
         # Retention may have removed only what another sink has committed meanwhile.
         if verdict(self._base, "", await self._table.refresh()) is Verdict.START_OVER:
             raise StartOver
-        # The server's advice is for consumers.
-        reason = str(error).partition("; ")[0].removeprefix(f"channel {self._topic.name!r}: ")
-        problem = f"in partition {partition}, {reason.partition(': continue')[0]}"
+        reason = _CONSUMER_WORDS.sub("", str(error))
+        problem = f"in partition {partition}, {reason}"
         if error.earliest is None or error.earliest < 0:
             raise OutOfRange(
-                f"table {self._options.table} cannot be continued: {problem}. Name a new table"
+                f"table {self._options.table} cannot be continued: {problem}. "
+                "Roll the table back to a snapshot that this service has filled, or name a new table"
             )
         self._pass_gap(problem, error.earliest)
         self._places[partition] = await self._topic.after_gap(partition, error)

@@ -63,7 +63,7 @@ _PRINTING = ("read", "consume", "subscribe")
 _SERVERS = ("up", "node serve", "coordinator serve")
 _OF_THE_SERVICE = (
     "channel", "produce", "consume", "subscribe", "subscription", "broadcast", "assignment", "txn",
-    "cluster status", "mirror status", "mirror promote", "mirror revert",
+    "cluster status", "mirror status", "mirror promote", "mirror revert", "iceberg",
 )  # fmt: skip
 
 RULES = (

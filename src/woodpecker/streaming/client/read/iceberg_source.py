@@ -21,6 +21,7 @@ from woodpecker.streaming.client.read.deliveries import Deliveries
 from woodpecker.streaming.client.read.places import parse_start, start_at, stop_at
 from woodpecker.streaming.client.subscriptions.admin import RESET_TRIES, SubscriptionAdmin
 from woodpecker.streaming.client.subscriptions.partition import EARLIEST
+from woodpecker.streaming.core.backup.history import of_later_copy
 from woodpecker.streaming.core.values import ANYTHING, Position
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
@@ -44,6 +45,10 @@ class ChannelTopic:
         admin = self._admin(self._layout.first)
         with suppress(NotFound):
             await admin.state(wanted)
+        # A sink asks this after it has opened the table, which may have positions in a partition
+        # that is not announced here yet. It would take that for the work of a restore.
+        self._layout.doubt()
+        await self._layout.current()
         return [state.cursor for state in await admin.states()]
 
     async def subscribe(self, subscription: str) -> None:
@@ -61,8 +66,13 @@ class ChannelTopic:
 
     async def hold(self, subscription: str, places: Sequence[Place], *, may_rewind: bool) -> None:
         async def move(partition: int) -> None:
-            admin = self._admin(self._layout.partitions[partition])
-            wanted = _position(places[partition])
+            info, wanted = self._layout.partitions[partition], _position(places[partition])
+            admin = self._admin(info)
+            if may_rewind:
+                # The table may have positions of another copy of the store, which a read reports.
+                end = (await self._layout.read_point(info)).position
+                if wanted > end or of_later_copy(wanted.term, end.term):
+                    return
 
             async def attempt() -> None:
                 state = await admin.state(subscription, create=True)
