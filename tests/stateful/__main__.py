@@ -42,7 +42,8 @@ def main():
         failure = run(parse(options.replay))
         print(failure or "The service agrees with the reference.")
         return failure is not None
-    logging.disable()
+    # This hides the warnings, except from the reader that checks them.
+    logging.getLogger().addHandler(logging.NullHandler())
     # Each run ends with a garbage collection, which need not visit the imported modules.
     gc.freeze()
     return search(options.first, options.minutes)

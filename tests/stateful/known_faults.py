@@ -66,7 +66,7 @@ def main(release):
     gc.freeze()
     missing = dict(FAULTS[release])
     for seed in range(MAX_SEEDS):
-        steps = draw(seed, new_features=release != "27bd2caa")
+        steps = draw(seed, new_features=release != "27bd2caa", sinks=False)
         # This only saves time, because a seed without a fault's steps cannot shrink to them.
         if not any(_has(steps, pattern) for _, pattern in missing.values()):
             continue

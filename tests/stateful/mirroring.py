@@ -28,7 +28,7 @@ def _copier(trial):
     return _kit().Copier(trial.client, NAME)
 
 
-async def _with_crash(trial, work, after_ms):
+async def with_crash(trial, work, after_ms):
     call = asyncio.ensure_future(work)
     if after_ms:
         trial.was_interrupted = True
@@ -87,7 +87,7 @@ class Copy(Step):
             require_equal(state.is_mirrored, reference.is_mirrored, "the state of the mirror")
 
         copies = asyncio.gather(*(copy() for _ in range(self.copiers)))
-        await _with_crash(trial, copies, self.crash_after_ms)
+        await with_crash(trial, copies, self.crash_after_ms)
         for unit in units if reference.is_mirrored else ():
             reference.append(partition, unit, trial.now_s, as_unit=True)
 
@@ -143,7 +143,7 @@ class Promote(Step):
 
     async def run(self, trial):
         ends = [one.end for one in trial.reference.partitions]
-        await _with_crash(trial, _copier(trial).promote(ends), self.crash_after_ms)
+        await with_crash(trial, _copier(trial).promote(ends), self.crash_after_ms)
         for partition in trial.reference.partitions if trial.reference.is_mirrored else ():
             partition.promoted_at = partition.end
         trial.reference.is_mirrored = False
@@ -161,7 +161,7 @@ class Revert(Step):
         is_unwritten = all(one.end == one.promoted_at for one in reference.partitions)
         expected = reference.is_mirrored or is_unwritten
         with suppress(Conflict):
-            await _with_crash(trial, copier.revert(), self.crash_after_ms)
+            await with_crash(trial, copier.revert(), self.crash_after_ms)
         # Retention was in force up to now.
         reference.mark_removable(trial.now_s)
         reference.is_mirrored = expected

@@ -7,6 +7,7 @@ sees against those marks. From then on, every other reader must see exactly the 
 
 from __future__ import annotations
 
+import itertools
 import math
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -170,9 +171,18 @@ class Policy(NamedTuple):
 
 
 class Channel:
-    """One channel, from its creation to its deletion. A backup is a deep copy."""
+    """One channel, from its creation to its deletion. A backup is a deep copy.
+
+    Attributes:
+        number: tells it from other channels of its name.
+        table_commits: the commits of Iceberg sinks whose positions belong to its history.
+    """
+
+    _numbers = itertools.count()
 
     def __init__(self, partitions, policy):
+        self.number = next(self._numbers)
+        self.table_commits = set()
         self.policy = policy
         self.partitions = []
         self.subscriptions = {}

@@ -19,6 +19,7 @@ from tests.stateful.mirroring import with_mirror
 from tests.stateful.reading import READERS, Read
 from tests.stateful.reference import Disagreement
 from tests.stateful.sending import KafkaTransaction, Send
+from tests.stateful.sinking import with_sinks
 from tests.stateful.splitting import with_splits
 from tests.stateful.step import KINDS
 from tests.stateful.subscribing import ALL, SUBSCRIPTIONS, Take
@@ -43,14 +44,14 @@ class Failure:
         return f'{self.details}\n  python -m tests.stateful --replay "{steps}"'
 
 
-def draw(seed, *, new_features=True):
+def draw(seed, *, new_features=True, sinks=True):
     """Return the steps of a seed.
 
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
     In every fourth seed the channel begins as a mirror, every third one splits logs, and every
     fifth one makes a backup under load or protects it. Every seventh one mixes modes. All that is
-    left out if ``new_features`` is false.
+    left out if ``new_features`` is false. With ``sinks``, two seeds in nine fill an Iceberg table.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -78,6 +79,8 @@ def draw(seed, *, new_features=True):
         middle = with_busy_backup(middle, rng)
     if new_features and seed % 5 == 4:
         middle.insert(0, Protect)
+    if sinks and seed % 9 in (1, 6):
+        middle = with_sinks(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)

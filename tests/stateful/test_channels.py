@@ -92,6 +92,33 @@ def test_a_backup_under_load_is_one_moment(split):
     assert coverage["backups in the middle of a relay"] == 1
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("steps", "gaps"),
+    [
+        ("Send(); TrimAll(); Send(); Sink(sinks=2)", 1),
+        ("AddPartition(); Send(partition=-1); DeleteRecords(partition=-1); Sink()", 1),
+        ("BackUp(); Send(); Sink(); Restore(); Send(count=6); Sink(cancel_after_ms=45)", 1),
+        ("BackUp(); Send(); Sink(); Restore(); Send(count=6); Sink(roll_back=1)", 0),
+        ("SetAge(seconds=20); Send(); Wait(seconds=30); Sink(); Wait(seconds=30); Sink()", 0),
+        ("SetCompaction(); Send(count=6); Wait(seconds=30); Sink(loses_answers=True)", 0),
+        (
+            (
+                "KeepSinking(sinks=2); KafkaTransaction(then='stay open'); Send(); Split(); "
+                "KafkaTransaction(then='abort'); AddPartition(); Restart(); Send(partition=-1); "
+                "Restore(); Sink()"
+            ),
+            0,
+        ),
+    ],
+)
+def test_a_sink_stops_only_at_a_gap(steps, gaps):
+    coverage = Counter()
+    start = "Setup(members=2, eager_archive=True); Send(); Sink()"
+    assert run(parse(f"{start}; {steps}; Read(reader='lags')"), coverage) is None
+    assert coverage["sinks out of range"] == gaps
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

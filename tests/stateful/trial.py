@@ -56,6 +56,7 @@ class Trial:
         producer: the producer of the whole channel that keeps running, or None.
         transaction: the open native transaction, or None.
         backup: the directory of the newest backup, and the reference at that time.
+        table: the Iceberg table that sinks fill, or None.
         moments: when each step began. Steps that need a time choose among these.
         was_interrupted: whether a member died during the current step.
         commits_due_s: when the running consumers will have stored their acknowledgements.
@@ -65,6 +66,7 @@ class Trial:
         self.directory, self.coverage = directory, coverage
         self.setup = self.cluster = self.client = self.kafka = None
         self.reference = self.old_handle = self.producer = self.transaction = self.backup = None
+        self.table = None
         self.running, self.bookmarks, self.moments = {}, {}, []
         self.was_interrupted, self.commits_due_s = False, 0.0
         self._numbers = itertools.count()

@@ -1,0 +1,107 @@
+"""An Iceberg table in memory, for sinks that run on virtual time and without pyiceberg."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+
+import pyarrow as pa
+from tests.stateful.reference import Row
+
+from woodpecker.arrow.payloads import Form
+from woodpecker.errors import Conflict, OutcomeUnknown
+from woodpecker.iceberg import Appended
+from woodpecker.iceberg.conversion import own_columns
+from woodpecker.iceberg.core import progress as rules
+from woodpecker.iceberg.options import Options
+from woodpecker.iceberg.sink import Sink
+from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
+
+TABLE = "lake.orders"
+REQUEST_S = 0.003
+COMMIT_AFTER_S = 5
+NO_FIELDS = pa.schema([])
+
+
+@dataclass
+class Snapshot:
+    """One commit, with the rows that it has added."""
+
+    progress: rules.Progress
+    rows: list[Row] = field(default_factory=list)
+
+
+class Lake:
+    """The catalog, with one table. ``snapshots`` is its history, oldest first."""
+
+    def __init__(self):
+        self.snapshots = []
+        self.in_property = None
+        self.loses_answers = False
+
+    async def copy(self, channel, *, once=True, allow_gaps=False, commit_bytes=1 << 20):
+        """Do what ``Channel.to_iceberg`` does."""
+        form = Form(
+            payload="binary",
+            schema=None,
+            errors="raise",
+            unknown_fields="error",
+            infer_rows=None,
+            decode=None,
+        )
+        options = Options(
+            table=TABLE,
+            form=form,
+            commit_bytes=commit_bytes,
+            commit_after_s=COMMIT_AFTER_S,
+            once=once,
+            allow_gaps=allow_gaps,
+            on_commit=None,
+        )
+        topic = ChannelTopic(channel._env, channel._lanes, channel._layout)
+        own, runtime = own_columns(topic.fixed, form), channel._env.runtime
+        sink = Sink(runtime, topic, lambda: MemoryTable(self, runtime), own, NO_FIELDS, options)
+        return await sink.run()
+
+
+class MemoryTable:
+    """The port ``Table``, for payloads without fields."""
+
+    fields = NO_FIELDS
+
+    def __init__(self, lake, runtime):
+        self.committed_ms = runtime.now_us() // 1000
+        self._lake = lake
+        self._loaded, self._rows = [], []
+
+    async def refresh(self):
+        await asyncio.sleep(REQUEST_S)
+        self._loaded = list(self._lake.snapshots)
+        history = ((0, rules.encode(one.progress)) for one in reversed(self._loaded))
+        return rules.stored_progress(history, self._lake.in_property)
+
+    open = refresh
+
+    async def write(self, batch):
+        rows = batch.own.select(["partition", "offset", "key", "payload"]).to_pylist()
+        self._rows += [Row(*one.values()) for one in rows]
+
+    async def finish(self):
+        return Appended(rows=len(self._rows))
+
+    async def append(self, progress):
+        lake = self._lake
+        await asyncio.sleep(REQUEST_S)
+        if lake.snapshots[-1:] != self._loaded[-1:]:
+            raise Conflict("the table has a newer snapshot")
+        lake.snapshots.append(Snapshot(progress, list(self._rows)))
+        lake.in_property = rules.encode(progress)
+        await asyncio.sleep(REQUEST_S)
+        if lake.loses_answers:
+            raise OutcomeUnknown("the catalog's answer was lost")
+
+    async def forget_files(self):
+        self._rows = []
+
+    async def close(self):
+        pass
