@@ -11,7 +11,16 @@ from tests.processes import clean_env
 pytest.register_assert_rewrite(
     *(
         f"tests.day.{name}"
-        for name in ("access", "clients", "positions", "scenario", "services", "stores", "topics")
+        for name in (
+            "access",
+            "clients",
+            "lake",
+            "positions",
+            "scenario",
+            "services",
+            "stores",
+            "topics",
+        )
     )
 )
 

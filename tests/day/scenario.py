@@ -8,6 +8,7 @@ import time
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
+from tests.day import lake
 from tests.day.clients.base import STEPS, Login, Reason, refused
 from tests.day.clients.cli import CliClient
 from tests.day.feature import Feature
@@ -47,6 +48,7 @@ def live(day):
 
 
 def start(day):
+    lake.configure(day)
     for feature in day.features:
         feature.prepare(day)
     day.service = day.new_service("original")
@@ -86,6 +88,7 @@ def read_on_through_a_disturbance(day):
     day.produce(TOPIC)
     day.read(WAVE)
     day.check_messages_and_lags()
+    lake.copy_to_the_table(day)
 
 
 def reset(day):
@@ -140,6 +143,7 @@ def back_up_and_restore(day):
     for position in day.positions:
         position.read(day.client, len(position.unread))
     day.check_messages_and_lags()
+    lake.copy_to_the_table(day)
 
 
 def send_dead_letters_back(day):
@@ -169,6 +173,8 @@ def delete(day):
     day.sent[TOPIC], day.positions = [], []
     day.produce(TOPIC, count=len(KEYS))
     day.check_messages_and_lags()
+    with refused(Reason.DENIED):
+        lake.run_sink(day)
     day.service.stop()
 
 
@@ -201,6 +207,7 @@ class Day:
         self.is_restored = False
         self.keys = KEYS
         self.sent = {TOPIC: [], NEIGHBOUR: []}
+        self.in_table = []
         self.positions = [Subscription(), Group(), Queue()]
         self._numbers = itertools.count()
 
@@ -282,4 +289,5 @@ class Day:
         self.check_what_the_operator_sees()
         exported = CliClient(self.service, self.user).table(TOPIC)
         assert by_key(exported) == by_key(self.sent[TOPIC])
+        lake.copy_to_the_table(self)
         self.check_messages_and_lags()
