@@ -150,7 +150,7 @@ class Avro:
     def __init__(self, random, register):
         self._random, self._register = random, register
         self._count = 0
-        self._versions = []
+        self._versions, self._with_names = [], set()
         for _ in range(random.randint(1, 3)):
             self._add(self._record(2))
 
@@ -207,7 +207,7 @@ class Avro:
         """Register a version in which a field is new, gone, promoted or of another type."""
         random = self._random
         schema = deepcopy(random.choice(self._versions)[1])
-        fields = random.choice(list(_definitions(schema)))["fields"]
+        fields = random.choice(list(_records(_types(schema)).values()))["fields"]
         field = random.choice(fields)
         unused = [name for name in AVRO_NAMES if all(name != one["name"] for one in fields)]
         match random.randrange(5):
@@ -222,19 +222,24 @@ class Avro:
     def message(self):
         """Return a payload and its value, which is None if it is damaged."""
         head, schema = self._random.choice(self._versions[-4:])
-        data, value = self._write(schema, {one["name"]: one for one in _definitions(schema)})
+        unions = [_records(one) for one in _types(schema) if isinstance(one, list)]
+        self._with_names = {name for records in unions if len(records) > 1 for name in records}
+        data, value = self._write(schema, _records(_types(schema)))
         if self._random.random() < 0.03:
             return head + data + b"\0", None
         return head + data, {"_record_name": schema["name"]} | value
+
+    def lookalike(self):
+        """Return JSON with one of Avro's fields, whose value a lenient reader might convert."""
+        field = self._random.choice(self._random.choice(self._versions)[1]["fields"])
+        value = {field["name"]: self._random.choice([*STRINGS, 7, 20_260_131, 1_700_000_000])}
+        return json.dumps(value).encode(), value
 
     def _write(self, kind, records, depth=0):
         random = self._random
         if isinstance(kind, list):
             at = 0 if depth > 6 else random.randrange(len(kind))
             data, value = self._write(kind[at], records, depth + 1)
-            names = [one.get("name") if isinstance(one, dict) else one for one in kind]
-            if names[at] in records and sum(name in records for name in names) > 1:
-                value = {"_record_name": names[at]} | value
             return _long(at) + data, value
         if isinstance(kind, str):
             kind = records.get(kind, {"type": kind})
@@ -243,7 +248,8 @@ class Avro:
                 one["name"]: self._write(one["type"], records, depth) for one in kind["fields"]
             }
             data = b"".join(data for data, _ in parts.values())
-            return data, {name: value for name, (_, value) in parts.items()}
+            named = {"_record_name": kind["name"]} if kind["name"] in self._with_names else {}
+            return data, named | {name: value for name, (_, value) in parts.items()}
         if kind["type"] not in ("array", "map"):
             return _write_single(random, kind)
         keys = random.sample([*AVRO_NAMES, "", "a.b"], random.randrange(3))
@@ -255,16 +261,19 @@ class Avro:
         return data, dict(zip(keys, values, strict=True)) if "values" in kind else values
 
 
-def _definitions(kind):
-    """Yield the records that a type defines."""
-    if isinstance(kind, list):
-        for branch in kind:
-            yield from _definitions(branch)
-    elif isinstance(kind, dict):
-        if kind["type"] == "record":
-            yield kind
+def _types(kind):
+    """Yield a type and all types inside it."""
+    yield kind
+    inner = kind if isinstance(kind, list) else []
+    if isinstance(kind, dict):
         inner = [field["type"] for field in kind.get("fields", ())]
-        yield from _definitions([*inner, kind.get("items"), kind.get("values")])
+        inner += [kind[name] for name in ("items", "values") if name in kind]
+    for one in inner:
+        yield from _types(one)
+
+
+def _records(kinds):
+    return {one["name"]: one for one in kinds if isinstance(one, dict) and "fields" in one}
 
 
 def _write_single(random, kind):

@@ -399,3 +399,21 @@ async def test_a_time_that_its_zone_moves_beyond_the_year_9999_does_not_fit(shop
     await shop.send({"until": "9999-12-31T23:59:59-05:00"})
     added = await shop.copy(schema={"until": "timestamp[us, tz=UTC]"}, partition_by="day(until)")
     assert (added.rows, added.misfits) == (1, 1)
+
+
+async def test_names_that_differ_after_a_nul_get_their_own_columns(shop):
+    await shop.send({"a\0b": 1, "a\0c": 2})
+    await shop.copy()
+    assert shop.rows("a_b", "a_c", "error") == [{"a_b": 1, "a_c": 2, "error": None}]
+
+
+@pytest.mark.parametrize("depth", [70, 325])
+async def test_a_deep_avro_schema_ends_in_json_text(shop, depth):
+    schema = '"int"'
+    for level in range(depth):
+        schema = json.dumps(record(f"Level{level}", a="?")).replace('"?"', schema)
+    with serving() as registry:
+        await shop.send(registry.add({"schema": schema})["id"].to_bytes(5) + b"\x0e")
+        await shop.copy(schema_registry=registry.url)
+    [row] = shop.rows("a", "error")
+    assert row["error"] is None and '{"a":7}' in str(row["a"])

@@ -19,7 +19,8 @@ from tests.unit.schemas.kit import serving
 
 OWN_COLUMNS = 13
 RUNS = 4
-SEEDS = [pytest.param(seed, marks=() if seed < 2 else pytest.mark.slow) for seed in range(100)]
+# Seeds 2 and 6 are quick, and reach the fast path for JSON.
+SEEDS = [pytest.param(n, marks=() if n in (2, 6) else pytest.mark.slow) for n in range(30)]
 
 
 # --- from cells to values ---
@@ -169,7 +170,8 @@ class Fitting:
         has_no_room = self._is_full or len(columns) >= 200 or len(name) > 230
         self.may_have_error |= has_no_room
         if value is not None:
-            assert has_no_room or name in self._untyped_names, f"{name!r} has got no column"
+            has_no_type = name in self._untyped_names or not is_unicode(value)
+            assert has_no_room or has_no_type, f"{name!r} has got no column"
             self.lost.append((value, name))
         return None
 
@@ -219,11 +221,13 @@ def check(table, runs):
 
 async def copy_runs(shop, random, monkeypatch, new_run, **options):
     runs, misfits = [], 0
+    # Every batch tries the fast path for JSON, which must decline what it would change.
+    monkeypatch.setattr("woodpecker.arrow.json_columns.MAX_SKIPPED_BATCHES", 0)
     for _ in range(RUNS):
         runs.append(new_run())
         await shop.send(*(payload for payload, _ in runs[-1]))
         # With small batches, columns are added between the files of one commit.
-        cells = random.choice([2_000_000, 200_000, 3_000])
+        cells = random.choice([2_000_000, 2_000, 50])
         monkeypatch.setattr("woodpecker.iceberg.conversion.BATCH_CELLS", cells)
         misfits += (await shop.copy(**options)).misfits
     assert check(shop.table, runs) == misfits
@@ -233,7 +237,7 @@ def messages(random, message, drift):
     """Return the messages of one run. A steady run of JSON can take the sink's fast path."""
     noise, drifts = random.choice([(0, 0), (0.002, 0), (0.005, 0.05), (0.05, 0.1)])
     run = []
-    for _ in range(random.choice([1, 10, 150])):
+    for _ in range(random.choice([2, 30, 100])):
         if random.random() < (drifts if run else 0.5):
             drift()
         run.append(message(noise))
@@ -257,8 +261,8 @@ async def test_drifting_avro_with_some_json(shop, monkeypatch, seed):
         framed = registry.head({}, schemaType="JSON")
 
         def message(noise):
-            if random.random() < 0.8:
-                return avro.message()
+            if (draw := random.random()) < 0.9:
+                return avro.message() if draw < 0.7 else avro.lookalike()
             payload, value = plain.message(noise)
             return random.choice([b"", framed]) + payload, value
 

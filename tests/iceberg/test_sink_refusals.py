@@ -30,6 +30,8 @@ async def assert_refused(shop, error, text, **options):
     [
         ({"table": "orders"}, "its namespace and its name"),
         ({"table": "shop/../x.orders"}, "its namespace and its name"),
+        ({"table": "shop.orders#2"}, "without quotes"),
+        ({"table": "`shop`.`orders`"}, "without quotes"),
         ({"catalog": 5}, "give its name"),
         ({"commit_bytes": 0}, "commit_bytes"),
         ({"commit_after_s": float("nan")}, "commit_after_s"),

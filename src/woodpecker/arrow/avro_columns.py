@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from woodpecker.arrow.misfits import Cause, Misfit, Misfits, wrong_value
 from woodpecker.arrow.rows import Column
+from woodpecker.arrow.schemas import as_schema
 from woodpecker.schemas.avro import AvroSchema, inner_types, to_text
 from woodpecker.schemas.avro_types import NAME_TYPE, RECORDS, AvroType, OutOfRangeTime, logical_type
 
@@ -117,7 +118,7 @@ def declared_fields(schemas: Sequence[AvroSchema]) -> pa.Schema:
     """
     roots = [(one, _as_record(kind)) for one in schemas for kind in one.branches(one.named_root)]
     kind = _merge(roots, frozenset(), _Plan(pa.json_())).kind
-    return pa.schema(kind if isinstance(kind, pa.StructType) else [])
+    return as_schema(kind) if isinstance(kind, pa.StructType) else pa.schema([])
 
 
 def _as_record(kind: dict[str, Any]) -> dict[str, Any]:

@@ -35,6 +35,12 @@ def schema_of(given: SchemaInput) -> pa.Schema:
     return schema
 
 
+def as_schema(kind: pa.StructType) -> pa.Schema:
+    """Return the fields of a struct as a schema."""
+    # ``pa.schema(kind)`` uses Arrow's C interface, which ends names at a NUL and allows 64 levels.
+    return pa.schema(list(kind))
+
+
 def _with_parsed_type(field: object) -> object:
     match field:
         case (name, str(kind), *more):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
@@ -19,6 +20,7 @@ from woodpecker.arrow.payloads import ERROR, Form, as_text, error_column
 from woodpecker.arrow.registry import DECODED_KEY, RegistryDecoder
 from woodpecker.arrow.rows import BATCH_CELLS, TIME, Column, Rows
 from woodpecker.arrow.scalars import json_text
+from woodpecker.arrow.schemas import as_schema
 from woodpecker.arrow.times import DAYS
 from woodpecker.iceberg import cells
 from woodpecker.iceberg.fields import (
@@ -118,7 +120,7 @@ class Conversion:
             self._decoder.forget_failures()
 
     def _most_rows(self) -> int:
-        return BATCH_CELLS // (len(self._own) + width(pa.struct(self._fields)))
+        return max(1, BATCH_CELLS // (len(self._own) + width(pa.struct(self._fields))))
 
     def _is_strict(self, path: str, kind: pa.DataType) -> bool:
         """Return false if the user has chosen this column's type, and so expects conversions."""
@@ -145,8 +147,10 @@ class Conversion:
         if isinstance(self._decoder, RegistryDecoder):
             schemas = self._decoder.avro_schemas(payloads)
             if not self._declared.issuperset(schemas):
-                # Avro's schema tells a field's type better than its values do.
-                await self._grow(declared_fields(schemas))
+                # Avro's schema tells a field's type better than its values do, unless it is
+                # hundreds of levels deep.
+                with suppress(RecursionError):
+                    await self._grow(declared_fields(schemas))
                 self._declared.update(schemas)
         return decoded
 
@@ -181,7 +185,7 @@ class Conversion:
             self._declared.clear()
             if isinstance(self._decoder, JsonDecoder):
                 parsed = with_values(pa.struct(fields), self._parsed_type)
-                self._parser = JsonParser(pa.schema(parsed), "error", is_exact=True)
+                self._parser = JsonParser(as_schema(parsed), "error", is_exact=True)
                 self._widest_item = cells.widest_item(parsed)
 
     def _batch(

@@ -9,6 +9,7 @@ from typing import Any
 import pyarrow as pa
 
 from woodpecker.arrow.inference import DECIMAL_DIGITS, Inference
+from woodpecker.arrow.schemas import as_schema
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core.names import can_name
 
@@ -27,7 +28,7 @@ def discovered(known: pa.Schema, payloads: list[Any]) -> pa.Schema:
 
     The values of known columns have no vote, so those that do not fit cannot hide a new field.
     """
-    return pa.schema(_discovered(pa.struct(known), payloads))
+    return as_schema(_discovered(pa.struct(known), payloads))
 
 
 def _discovered(known: Any, values: list[Any]) -> Any:  # noqa: ANN401  any nested type
@@ -100,7 +101,7 @@ def extended(known: pa.Schema, found: pa.Schema) -> pa.Schema:
             room -= width(kind)
         return kind
 
-    return pa.schema(_merged(pa.struct(known), pa.struct(found), add, 1))
+    return as_schema(_merged(pa.struct(known), pa.struct(found), add, 1))
 
 
 def with_untyped(known: pa.Schema, found: pa.Schema) -> pa.Schema:
@@ -109,7 +110,7 @@ def with_untyped(known: pa.Schema, found: pa.Schema) -> pa.Schema:
     def add(field: pa.Field[Any], depth: int, _siblings: int) -> pa.DataType | None:
         return pa.null() if _storable(field.type, depth) is None else None
 
-    return pa.schema(_merged(pa.struct(known), pa.struct(found), add, 1))
+    return as_schema(_merged(pa.struct(known), pa.struct(found), add, 1))
 
 
 def width(kind: Any) -> int:  # noqa: ANN401  any Arrow type

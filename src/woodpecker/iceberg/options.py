@@ -12,6 +12,8 @@ from woodpecker.iceberg.core.progress import Payloads
 
 # A subscription holds its messages for seven days.
 MAX_COMMIT_AFTER_S = 86_400
+# A name becomes part of the URLs of the table's files. SQL's quotes would become part of the name.
+_NOT_IN_NAMES = frozenset("/?#`'\"")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,11 +31,12 @@ class Options:
     def __post_init__(self) -> None:
         parts = self.table.split(".") if isinstance(self.table, str) else []
         if len(parts) < 2 or not all(
-            part and part == part.strip() and part.isprintable() and "/" not in part
+            part and part == part.strip() and part.isprintable() and _NOT_IN_NAMES.isdisjoint(part)
             for part in parts
         ):
             raise InvalidRequest(
-                f"table {self.table!r}: give its namespace and its name, such as 'shop.orders'"
+                f"table {self.table!r}: give its namespace and its name, such as 'shop.orders', "
+                "without quotes, '/', '?' or '#'"
             )
         if type(self.commit_bytes) is not int or self.commit_bytes < 1:
             raise InvalidRequest(f"commit_bytes must be 1 or more, not {self.commit_bytes!r}")
