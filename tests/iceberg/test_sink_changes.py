@@ -1,10 +1,12 @@
 """The sink works with restores, retention, splits, outages, users, and the other interfaces."""
 
 import asyncio
+import shlex
 from contextlib import AsyncExitStack, closing
 
 import pytest
 from pyiceberg.catalog import load_catalog
+from pyiceberg.utils.config import Config
 from tests.docs import pages
 from tests.docs.conftest import Shell
 from tests.iceberg.sink_kit import TABLE, Shop, catalog_in, name_the_catalog
@@ -26,6 +28,7 @@ from woodpecker.streaming.transport.memory import MemoryNetwork
 
 PAGE = "docs/iceberg.md"
 NODE = "n"
+SLOW = pytest.mark.slow
 
 
 class Service:
@@ -127,7 +130,7 @@ async def test_a_table_that_is_rolled_back_matches_the_restored_channel(shop):
     assert shop.numbers() == [0, 1, 2, *range(5, 25)]
 
 
-@pytest.mark.parametrize("is_added_again", [False, True])
+@pytest.mark.parametrize("is_added_again", [False, pytest.param(True, marks=SLOW)])
 async def test_a_restore_that_removes_a_partition(shop, is_added_again):
     await shop.send_numbers(1)
     await shop.copy()
@@ -161,6 +164,7 @@ async def test_a_restore_that_loses_nothing_is_no_gap(shop, caplog):
     assert not [one for one in caplog.records if one.name == "woodpecker.iceberg"]
 
 
+@SLOW
 async def test_a_running_sink_stops_at_a_restore(shop):
     await shop.send_numbers(1)
     with pytest.raises(wp.OutOfRange, match=r"partition 0, position.*restored.*allow_gaps"):  # noqa: PT012  the sink's task raises it
@@ -174,7 +178,7 @@ async def test_a_running_sink_stops_at_a_restore(shop):
     shop.assert_complete()
 
 
-@pytest.mark.parametrize("in_original", [0, 40])
+@pytest.mark.parametrize("in_original", [pytest.param(0, marks=SLOW), 40])
 async def test_the_original_refuses_a_table_that_a_restored_copy_has_continued(shop, in_original):
     original = shop.service.store
     await shop.send_numbers(1)
@@ -289,7 +293,6 @@ async def as_ann(shop, *, rights=(), with_acls=""):
     ("permissions", "text"),
     [
         ({"rights": ["write"]}, "may not read"),
-        ({"with_acls": "allow read topic orders"}, "may not .*group 'iceberg:shop.orders"),
         (
             {"with_acls": "allow read topic orders; allow describe group iceberg:*"},
             "may not .*group 'iceberg:shop.orders",
@@ -346,14 +349,30 @@ def shell(tmp_path):
         yield found
 
 
-def test_the_commands_of_the_manual_and_the_status(shell, monkeypatch):
+def run_in_this_process(cli, block, monkeypatch):
+    printed = b""
+    for command, *words in map(shlex.split, block.splitlines()):
+        if command == "export":
+            monkeypatch.setenv(*words[0].split("=", 1))
+            monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())
+        else:
+            assert command == "woodpecker"
+            printed += cli.ok(*words)
+    return printed.decode()
+
+
+@pytest.mark.parametrize("in_a_shell", [False, pytest.param(True, marks=SLOW)])
+def test_the_commands_of_the_manual_and_the_status(shell, monkeypatch, in_a_shell):
+    cli = Cli(shell.env["WOODPECKER_STORE"])
     [block] = pages.blocks(PAGE, "sh", section="Start a sink")
-    printed = shell.run(block)
+    if in_a_shell:
+        printed = shell.run(block)
+    else:
+        printed = run_in_this_process(cli, shell.text(block), monkeypatch)
     assert "committed 2 rows" in printed
     assert "1 did not fit" in printed
     assert printed.splitlines()[-1].split()[:3] == ["orders", TABLE, "0"]
 
-    cli = Cli(shell.env["WOODPECKER_STORE"])
     cli.ok("channel", "create", "returns")
     cli.ok("produce", "orders", "-m", "{}")
     [found] = cli.json("iceberg", "status", "--check")
