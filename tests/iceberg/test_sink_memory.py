@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from tests.iceberg.lakes import sql_lake
-from tests.processes import clean_env
+from tests.processes import clean_env, running_async
 
 import woodpecker as wp
 from woodpecker.bench import kafka
@@ -54,13 +54,12 @@ async def test_the_peak_stays_below_512_mib(seaweed, tmp_path, make, megabytes, 
                 sent_bytes += sum(len(message.payload) for message in messages)
         words = ["iceberg", "run", "orders", "--catalog=lake", "--table=shop.orders", "--once"]
         env = clean_env() | lake.env | {"WOODPECKER_STORE": str(tmp_path / "store")}
-        sink = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "woodpecker", *words, *options, env=env
-        )
         peak_mb = 0
-        while sink.returncode is None:
-            peak_mb = max(peak_mb, peak_rss_mb(sink.pid))
-            await asyncio.sleep(0.02)
+        argv = [sys.executable, "-m", "woodpecker", *words, *options]
+        async with running_async(argv, env=env, stdout=None) as sink:
+            while sink.returncode is None:
+                peak_mb = max(peak_mb, peak_rss_mb(sink.pid))
+                await asyncio.sleep(0.02)
         summary = lake.load("shop.orders").current_snapshot().summary
     assert (sink.returncode, summary["total-records"]) == (0, str(count))
     print(f"peak: {peak_mb * 1e6 / 2**20:.0f} MiB")  # noqa: T201  shown with pytest -s
