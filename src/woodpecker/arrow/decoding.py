@@ -79,6 +79,9 @@ class JsonDecoder:
 
 def _is_complete(text: bytes, value: object) -> bool:
     """Return whether ``value`` has every field of ``text``. msgspec drops repeated ones silently."""
+    # Encoding spells such a colon out, which could make up for that of a dropped field.
+    if b"\\u003a" in text or b"\\u003A" in text:
+        return False
     try:
         return _count_colons(msgspec.json.encode(value)) == _count_colons(text)
     except RecursionError:

@@ -22,6 +22,8 @@ _OUTLINE = bytes.maketrans(b"123456789.E", b"0000000000e")
 _UNUSUAL_NUMBERS = (
     *(rf"[1-9]\d{{{more}}}\.\d{{{FLOAT_DIGITS - more}}}" for more in range(FLOAT_DIGITS)),
     rf"0\.0*[1-9]\d{{{FLOAT_DIGITS}}}",
+    # Enough further zeros make a number too small for float64.
+    r"0\.0{20}",
     rf"\d{{{FLOAT_DIGITS + 1},}}[.eE]",
     r"[\d.]+[eE][-+]?\d{3}",
 )

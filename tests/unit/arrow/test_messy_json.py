@@ -72,6 +72,13 @@ def test_a_warning_is_repeated_for_only_a_few_fields(read, caplog):
     assert caplog.text.count("Further such fields") == 1
 
 
+@pytest.mark.parametrize("colon", ["\\u003a", "\\u003A"])
+def test_an_escaped_colon_does_not_hide_a_repeated_field(read, colon):
+    found = read(f'{{"a": 1, "a": "{colon}"}}', f'{{"a": "{colon}"}}', errors="null")
+    assert found["a"] == [None, ":"]
+    assert "twice" in found["error"][0]
+
+
 def test_an_odd_value_costs_only_its_own_cell(read):
     usual = '{"id": 1, "o": {"n": [1], "s": "a"}}'
     odd = '{"id": 2, "o": {"n": [2, "n/a"], "s": "\\ud83d"}, "new": 1}'
@@ -164,6 +171,7 @@ def test_a_given_type_that_loses_digits_causes_a_warning(read, caplog):
         (0.5, 10**30 + 1, str(10**30 + 1)),
         (2**64 - 1, -1, Decimal(-1)),
         (0.5, "1e-400", "1e-400"),
+        pytest.param(0.5, f"0.{1:0400}", f"0.{1:0400}", id="400 zeros"),
     ],
 )
 def test_a_late_number_is_never_rounded(stream_of, small_sample, usual, late, expected):
