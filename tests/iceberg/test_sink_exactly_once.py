@@ -158,6 +158,22 @@ async def test_rows_return_after_a_rollback(shop):
     shop.assert_complete()
 
 
+async def test_a_rollback_to_before_an_added_partition_reports_what_that_has_lost(shop):
+    await shop.send_numbers(1)
+    await shop.copy()
+    earlier = shop.table.current_snapshot().snapshot_id
+    await shop.client.alter_channel("orders", partitions=3)
+    await shop.send_numbers(2, 2)
+    await shop.copy()
+    await shop.channel.trim("latest")
+    shop.table.manage_snapshots().rollback_to_snapshot(earlier).commit()
+    with pytest.raises(wp.OutOfRange, match="partition 2"):
+        await shop.copy()
+    await shop.send_numbers(1, 2)
+    await shop.copy(allow_gaps=True)
+    assert shop.numbers() == [0, 3]
+
+
 async def test_a_rollback_to_unknown_positions_stops_the_sink(shop):
     await shop.send_numbers(3)
     await shop.copy()
@@ -285,7 +301,7 @@ async def test_only_committed_transactions_become_rows(shop, monkeypatch):
         await kafka.write(3, b'{"n": -2}')
         await kafka.abort(3)
     # A day later, the positions pass the aborted message, so its expiry is no gap.
-    monkeypatch.setattr(sink, "IDLE_COMMIT_MS", 0)
+    monkeypatch.setattr(sink, "IDLE_COMMIT_US", 0)
     await shop.copy()
     await shop.channel.trim("latest")
     await shop.copy()

@@ -62,7 +62,8 @@ def _is_fault(failure, rule, pattern):
 
 
 def main(release):
-    logging.disable()
+    # This hides the warnings, except from the reader that checks them.
+    logging.getLogger().addHandler(logging.NullHandler())
     gc.freeze()
     missing = dict(FAULTS[release])
     for seed in range(MAX_SEEDS):

@@ -60,7 +60,7 @@ class Lake:
         )
         topic = ChannelTopic(channel._env, channel._lanes, channel._layout)
         own, runtime = own_columns(topic.fixed, form), channel._env.runtime
-        sink = Sink(runtime, topic, lambda: MemoryTable(self, runtime), own, NO_FIELDS, options)
+        sink = Sink(runtime, topic, lambda: MemoryTable(self), own, NO_FIELDS, options)
         return await sink.run()
 
 
@@ -69,8 +69,7 @@ class MemoryTable:
 
     fields = NO_FIELDS
 
-    def __init__(self, lake, runtime):
-        self.committed_ms = runtime.now_us() // 1000
+    def __init__(self, lake):
         self._lake = lake
         self._loaded, self._rows = [], []
 

@@ -70,9 +70,9 @@ class Table:
             self.earlier, self.contents = earlier, earlier[-1]
             del self.lake.snapshots[self.contents.snapshots :]
             self._trial.coverage["tables rolled back"] += 1
-            # In a partition without a position, a sink begins with what the channel still has.
-            count = len(self.progress.places)
-            self.excuse(one for one in self.missed() if one.partition >= count)
+            # A table without any position begins with what the channel still has.
+            if not self.progress.places:
+                self.excuse(self.missed())
 
     def excuse(self, entries):
         excused = self.contents.excused.union(map(_identity, entries))

@@ -56,8 +56,12 @@ class Topic(Protocol):
     async def hold(self, subscription: str, places: Sequence[Place], *, may_rewind: bool) -> None:
         """Move the subscription to these places, as far as they are still in the channel."""
 
-    async def first(self, subscription: str, partition: int) -> Place:
-        """Return where to begin in a partition. Reading reports what it has lost since it is held."""
+    async def first(self, subscription: str, partition: int, *, is_added: bool) -> Place:
+        """Return where to begin in a partition that has no place yet.
+
+        Reading from there reports what the partition has lost since it is held, or all that it has
+        ever lost if it was added after the table's first rows.
+        """
 
     async def ends(self) -> list[Place]:
         """Return, for each partition that exists now, how far it can be read without waiting."""
@@ -80,10 +84,6 @@ class Table(Protocol):
     @property
     def fields(self) -> pa.Schema:
         """The fields of payloads that have a column, under their names in the payloads."""
-
-    @property
-    def committed_ms(self) -> int:
-        """When the table last changed."""
 
     async def open(self) -> Progress | None:
         """Load the table or create it, and return the progress that it stores."""

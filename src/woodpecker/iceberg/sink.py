@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 
 import msgspec
 import pyarrow as pa
@@ -39,7 +40,7 @@ MAX_POLL_MS = 10_000.0
 MAX_WAITING_READS = 256
 PARTITIONS_AT_ONCE = 8
 # Positions can pass aborted messages without a row. They are stored before those expire.
-IDLE_COMMIT_MS = 86_400_000
+IDLE_COMMIT_US = 86_400_000_000
 
 _PASSING = (Unavailable, OutcomeUnknown, Conflict)
 # What surrounds the reason in the channel's error is meant for consumers.
@@ -132,7 +133,7 @@ class _Attempt:
             if (
                 self._is_due()
                 or (self._due_ms is not None and (is_first or options.once))
-                or self._is_idle_for_long()
+                or self._has_old_places()
             ):
                 await self._commit()
             if options.once:
@@ -218,7 +219,9 @@ class _Attempt:
             if self._options.once:
                 self._sink.until = ends
             self._places += await in_pool(
-                lambda partition: self._topic.first(self._base.subscription, partition),
+                partial(
+                    self._topic.first, self._base.subscription, is_added=bool(self._base.places)
+                ),
                 range(len(self._places), len(ends)),
                 PARTITIONS_AT_ONCE,
             )
@@ -299,10 +302,12 @@ class _Attempt:
         is_full = self._read_bytes >= self._options.commit_bytes
         return is_full or self._runtime.monotonic_ms() >= self._due_ms
 
-    def _is_idle_for_long(self) -> bool:
-        idle_ms = self._runtime.now_us() // 1000 - self._table.committed_ms
-        has_moved = tuple(self._places) != self._base.places
-        return self._due_ms is None and has_moved and idle_ms >= IDLE_COMMIT_MS
+    def _has_old_places(self) -> bool:
+        old_us = self._runtime.now_us() - IDLE_COMMIT_US
+        stored = self._base.places
+        moved = [old for old, new in zip(stored, self._places, strict=False) if new.seq > old.seq]
+        is_due = 0 < len(stored) < len(self._places) or any(old.tick <= old_us for old in moved)
+        return self._due_ms is None and is_due
 
     async def _commit(self) -> None:
         await self._write()

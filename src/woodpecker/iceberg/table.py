@@ -90,10 +90,6 @@ class BlockingTable:
         self._shape: tuple[object, ...] = ()
         self._unfilled: tuple[str, ...] = ()
 
-    @property
-    def committed_ms(self) -> int:
-        return self._table.metadata.last_updated_ms
-
     def open(self) -> Progress | None:
         wanted = self._wanted
         if isinstance(wanted.catalog, Catalog):

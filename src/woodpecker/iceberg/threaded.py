@@ -43,10 +43,6 @@ class ThreadedTable:
     def fields(self) -> pa.Schema:
         return self._table.layout.fields
 
-    @property
-    def committed_ms(self) -> int:
-        return self._table.committed_ms
-
     async def open(self) -> Progress | None:
         return await self._call(self._table.open, CATALOG_TIMEOUT_S)
 

@@ -46,6 +46,7 @@ class Asked:
     ticks: bool
     channel: str = ""  # the partition's name, for warnings
     frames: bool = False  # deliver stored messages as they came, without an object for each
+    warns: bool = True  # log that a start at a tick may have missed messages
 
 
 def share_of(wanted_bytes: int, granted_bytes: int, count: int, limit_bytes: int) -> int:
@@ -64,6 +65,7 @@ class Consumer:
         next: all below it has come here; where to subscribe again. None: nothing is known yet.
         tail: the newest position known of the channel's end.
         is_on: subscribed on the present stream. has_started: and the owner has said where it begins.
+        may_have_gap: messages from the tick at which it starts may have been removed.
         error: why it has ended. is_over: the end bound is reached, or there is an error.
     """
 
@@ -73,7 +75,7 @@ class Consumer:
         self.next: Position | None = None
         self.tail: Position | None = None
         self.is_on = self.has_started = False
-        self.is_over = False
+        self.is_over = self.may_have_gap = False
         self.error: WoodpeckerError | None = None
         self.attempt = 0  # refusals since it began last
         self.wakeup = Wakeup()  # of whoever iterates
@@ -115,7 +117,8 @@ class Consumer:
         self.tail = frame.tail
         if self._stop.form is EndForm.TAIL:  # the tail as it was the first time
             self._stop = stop_at(frame.tail)
-        if frame.may_have_gap:
+        self.may_have_gap |= frame.may_have_gap
+        if frame.may_have_gap and self._asked.warns:
             _log.warning(
                 "channel %r: messages from tick %d on may have expired or been trimmed, so reading "
                 "starts at seq %d; resume at a position to get OutOfRange for a gap",

@@ -22,7 +22,7 @@ from woodpecker.streaming.client.read.places import parse_start, start_at, stop_
 from woodpecker.streaming.client.subscriptions.admin import RESET_TRIES, SubscriptionAdmin
 from woodpecker.streaming.client.subscriptions.partition import EARLIEST
 from woodpecker.streaming.core.backup.history import of_later_copy
-from woodpecker.streaming.core.values import ANYTHING, Position
+from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import Channel as ChannelInfo
 
 
@@ -85,17 +85,33 @@ class ChannelTopic:
 
         await in_pool(move, range(len(places)), REFRESHES_AT_ONCE)
 
-    async def first(self, subscription: str, partition: int) -> Place:
+    async def first(self, subscription: str, partition: int, *, is_added: bool) -> Place:
         info = self._layout.partitions[partition]
         admin = self._admin(info)
         state = await admin.state(subscription, create=True)
         earliest = await admin.first_from(EARLIEST)
+        # After a rollback, the subscription has passed messages that the table needs again.
+        if is_added and await self._has_lost_messages(info):
+            return _place(info, Position(0))
         if state.done <= earliest:
             return _place(info, state.done)
         # The table was rolled back, or someone else has moved the subscription.
         with suppress(OutOfRange, Fenced):
             await admin.commit(state, earliest, reset=True)
         return _place(info, earliest)
+
+    async def _has_lost_messages(self, info: ChannelInfo) -> bool:
+        start = Start(form=StartForm.TICK, value=1)
+        stop = stop_at(Position(0))
+        asked = Asked(
+            vcid=info.vcid, start=start, stop=stop, where=ANYTHING, ticks=False, warns=False
+        )
+        deliveries = Deliveries(self._lanes.consume(info.pchannel, has_end=True), asked, None)
+        try:
+            await self._next(deliveries)
+            return deliveries.consumer.may_have_gap
+        finally:
+            deliveries.close()
 
     async def ends(self) -> list[Place]:
         async def end(info: ChannelInfo) -> Place:
