@@ -17,9 +17,13 @@ from woodpecker.arrow.rows import Column
 
 
 class Aliases:
-    """Adds the second names to the batches of one table. They share their fields' memory."""
+    """Adds the second names to the batches of one table. They share their fields' memory.
 
-    def __init__(self, schema: pa.Schema, notices: Notices) -> None:
+    A schema that ``is_given`` by the caller stays as it is, and only causes a warning.
+    """
+
+    def __init__(self, schema: pa.Schema, notices: Notices, *, is_given: bool = False) -> None:
+        self._is_given = is_given
         self._notices = notices
         self.schema = pa.schema(self._field(field, field.name) for field in schema)
 
@@ -42,12 +46,14 @@ class Aliases:
             return field
         inner = [self._field(one, f"{path}.{one.name}") for one in kind]
         for alias, (at, first) in _aliases(kind).items():
+            advice = f"Select it as {f'{path}.{alias}'!r} there"
             self._notices.warn(
                 f"{path}.{inner[at].name}",
                 f"differs from {f'{path}.{first}'!r} only in case, so in DuckDB both names select "
-                f"that field. Select it as {f'{path}.{alias}'!r} there",
+                f"that field. {'Without a schema, it gets a second name' if self._is_given else advice}",
             )
-            inner.append(inner[at].with_name(alias))
+            if not self._is_given:
+                inner.append(inner[at].with_name(alias))
         return field.with_type(pa.struct(inner))
 
 

@@ -19,6 +19,7 @@ from woodpecker.arrow.scalars import ScalarBuilder
 from woodpecker.schemas.avro_types import RECORD_NAME
 
 OTHER_FIELDS = "other_fields"
+_NAME_OMITTED = "is left out. Add it to the schema as a string to tell the types of records apart"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,10 +114,7 @@ class _Objects:
         names = set[str]().union(*objects) - self.names
         if self._options.may_omit_names and RECORD_NAME in names:
             names.remove(RECORD_NAME)
-            self._options.notices.warn(
-                self._prefix + RECORD_NAME,
-                "is left out. Add it to the schema as a string to tell the types of records apart",
-            )
+            self._options.notices.warn(self._prefix + RECORD_NAME, _NAME_OMITTED)
         unknown = {
             name: Misfit(
                 Cause.UNKNOWN_FIELD, f"the field {self._prefix + name!r} is not in the schema"
@@ -194,8 +192,12 @@ class _MapBuilder(_NestedBuilder):
     def __init__(self, kind: pa.MapType[Any, Any], path: str, options: Options) -> None:
         super().__init__(kind, path)
         self._items = _builder(kind.item_type, path, options)
+        self._options = options
 
     def _build(self, values: list[Any]) -> tuple[Column, Misfits]:
+        if self._options.may_omit_names and any(RECORD_NAME in one for one in values):
+            self._options.notices.warn(f"{self._path}.{RECORD_NAME}", _NAME_OMITTED)
+            values = [{key: one[key] for key in one if key != RECORD_NAME} for one in values]
         offsets, items, misfits = _flattened(list(map(dict.values, values)), self._items)
         keys = pa.array(list(chain.from_iterable(values)), pa.string())
         maps: Any = pa.MapArray

@@ -85,9 +85,14 @@ class Form:
         return self.payload == "json" or self.decode is not None or self.schema_registry is not None
 
     @property
+    def has_fixed_fields(self) -> bool:
+        """Whether the caller has chosen the fields, or the payloads that they come from."""
+        return self.schema is not None or self.infer_rows is not None
+
+    @property
     def may_infer_from_all(self) -> bool:
         """Whether the caller has left it to the table what to do if its sample is too small."""
-        return self.schema is None and self.infer_rows is None and self.errors == "raise"
+        return not self.has_fixed_fields and self.errors == "raise"
 
     def decoder(self, *, names_records: bool = False) -> Decoder:
         """Return the decoder for payloads that have fields. A table asks for it once."""
@@ -115,7 +120,7 @@ class Converter:
                 notices=notices,
                 is_given=form.schema is not None,
                 ignore_unknown=form.unknown_fields == "ignore",
-                may_omit_names=form.schema is not None and isinstance(decoder, RegistryDecoder),
+                may_omit_names=isinstance(decoder, RegistryDecoder) and form.has_fixed_fields,
             )
             declared = decoder.columns if isinstance(decoder, RegistryDecoder) else None
             self._builder = declared or PayloadBuilder(fields, options)

@@ -108,7 +108,9 @@ class ArrowStream:
         if fields is not None and isinstance(decoder, RegistryDecoder):
             decoder = decoder.for_fields(fields)
         self._converter = Converter(self._source, form, fields, decoder, self._notices)
-        self._aliases = Aliases(self._converter.schema, self._notices)
+        self._aliases = Aliases(
+            self._converter.schema, self._notices, is_given=self._given is not None
+        )
 
     @property
     def schema(self) -> pa.Schema:

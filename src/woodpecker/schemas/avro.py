@@ -19,6 +19,7 @@ from woodpecker.schemas.avro_types import (
     add_readers,
     after_parsing,
     before_parsing,
+    logical_type,
     name_field,
     stored_number,
     with_name,
@@ -77,9 +78,9 @@ class AvroSchema:
             parsed | {"fields": [{"name": "value", "type": root}]}
             for root in (self.root, self.named_root)
         )
-        self._is_bytes = self.root == "bytes" or (
-            isinstance(self.root, dict) and self.root["type"] == "bytes"
-        )
+        # A decimal without its length cannot be told from one with it, so the standard holds.
+        root = self.root if isinstance(self.root, dict) else {"type": self.root}
+        self._is_bytes = root["type"] == "bytes" and logical_type(root) != "decimal"
         # A deeply nested value would overflow the compiled reader's stack and end the process.
         reader = import_module("fastavro._read_py") if self._is_recursive() else fastavro
         self._read = reader.schemaless_reader

@@ -68,6 +68,18 @@ async def test_what_plays_no_part_in_reading_does_not_refuse_a_schema(registry):
     assert (await table_of(registry, message)).select(list(value)).to_pylist() == [value]
 
 
+async def test_a_bare_decimal_has_its_length(registry):
+    schema = logical("bytes", "decimal", precision=10, scale=2)
+    assert await decoded(registry.url, written(registry, schema, "bytes", b"\x04\xd2")) == b"12.34"
+
+
+async def test_a_given_schema_gains_no_second_names(registry, caplog):
+    schema = {"h": "struct<ETag: string, etag: string>"}
+    table = await table_of(registry, b'{"h": {"ETag": "a", "etag": "b"}}', schema=schema)
+    assert table["h"].to_pylist() == [{"ETag": "a", "etag": "b"}]
+    assert "only in case" in caplog.text
+
+
 async def test_the_schema_bytes_has_no_length(registry):
     values = [b"\x06abc", b"%PDF-1.7", b"", bytes(64), bytes(20_000)]
     messages = [registry.avro("bytes", value) for value in values]

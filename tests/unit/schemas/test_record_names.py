@@ -41,6 +41,16 @@ def events(request, registry):
     return [registry.head(schema) + b"\x0e" for schema in (PAID, REFUNDED)]
 
 
+async def test_calls_from_before_records_had_names_still_work(registry, caplog):
+    paid, refunded = (registry.head(schema) + b"\x0e" for schema in (PAID, REFUNDED))
+    table = await table_of(registry, paid, paid, refunded, infer_rows=2)
+    assert table["id"].to_pylist() == [7, 7, 7]
+    event = registry.head(record("Event", what=[PAID, REFUNDED])) + SECOND
+    table = await table_of(registry, event, schema={"what": "map<string, int64>"})
+    assert table["what"].to_pylist() == [[("id", 7)]]
+    assert caplog.text.count("is left out") == 2
+
+
 async def test_json_names_each_of_several_records(registry, events):
     assert await as_json(registry, *events) == ROWS
 
