@@ -205,7 +205,12 @@ class ConsumeReady:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subscribe:
-    """Client: a consumer of one vchannel. ``ticks``: also send signals of time. ``unpacks``: ``Data`` may be packed."""
+    """Client: a consumer of one vchannel. ``ticks``: also send signals of time.
+
+    Attributes:
+        unpacks: ``Data`` may be packed, if the consumer has no end.
+        unpacks_lazily: that holds with an end too, because frames are unpacked one at a time.
+    """
 
     consumer: int  # chosen by the client, unique on this stream
     vcid: int
@@ -215,6 +220,7 @@ class Subscribe:
     credit_bytes: int = 4 << 20
     ticks: bool = False
     unpacks: bool = False
+    unpacks_lazily: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -116,6 +116,9 @@ async def test_the_server_unpacks_only_the_batch_in_which_a_read_ends():
             assert unpacked.call_count == 0
             assert len(await payloads(channel.to_arrow(end=messages[-1].position))) == 11
             assert unpacked.call_count == 1
+            # A consumer unpacks on arrival, so packed batches would fill its memory.
+            assert len([message async for message in channel.consume(end="tail")]) == 12
+            assert unpacked.call_count == 4
 
 
 @on_virtual_time

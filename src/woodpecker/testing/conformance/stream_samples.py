@@ -131,6 +131,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         credit_bytes=1 << 16,
         ticks=True,
         unpacks=True,
+        unpacks_lazily=True,
     ),
     frames.Subscribe(
         consumer=3,

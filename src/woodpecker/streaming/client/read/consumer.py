@@ -105,9 +105,8 @@ class Consumer:
             where=asked.where,
             credit_bytes=self.window_bytes,
             ticks=asked.ticks,
-            # Messages are unpacked on arrival, so credit for compressed bytes could give a short
-            # read, such as the console's, far more than it needs. Frames wait until they are used.
-            unpacks=is_installed() and (asked.frames or asked.stop.form is EndForm.NEVER),
+            unpacks=is_installed(),
+            unpacks_lazily=asked.frames,
         )
 
     def on_started(self, frame: Started) -> None:

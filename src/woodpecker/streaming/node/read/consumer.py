@@ -82,7 +82,8 @@ class ServedConsumer:
         self._serving = serving
         self._outbox = outbox
         self._where = wish.where
-        self._unpacks = wish.unpacks
+        # Credit counts compressed bytes, so a short read that unpacks on arrival would get too much.
+        self._unpacks = wish.unpacks and (wish.unpacks_lazily or wish.stop.form is EndForm.NEVER)
         self._stop = _stop_of(wish.stop, serving)
         self._on_end = on_end
         self._credit = self._most_credit = wish.credit_bytes
