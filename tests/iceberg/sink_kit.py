@@ -35,9 +35,9 @@ def catalog_in(directory):
     return Catalog("lake", uri=uri, warehouse=f"file://{directory}/warehouse")
 
 
-def name_the_catalog(monkeypatch, directory, file="catalog.db"):
+def name_the_catalog(monkeypatch, directory, file="catalog.db", uri=None):
     """Let this process find a catalog as ``lake``. pyiceberg reads its settings only on import."""
-    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__URI", f"sqlite:///{directory}/{file}")
+    monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__URI", uri or f"sqlite:///{directory}/{file}")
     monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__WAREHOUSE", f"file://{directory}/warehouse")
     monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())
 

@@ -79,7 +79,8 @@ class MemoryTable:
         history = ((0, rules.encode(one.progress)) for one in reversed(self._loaded))
         return rules.stored_progress(history, self._lake.in_property)
 
-    open = refresh
+    async def open(self, **_options):
+        return await self.refresh()
 
     async def write(self, batch):
         rows = batch.own.select(["partition", "offset", "key", "payload"]).to_pylist()

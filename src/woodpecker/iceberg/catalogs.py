@@ -38,7 +38,9 @@ _INVALID_TYPES = (
     exceptions.ValidationError,
 )
 _BUGS = (AssertionError, AttributeError, LookupError, NameError, TypeError)
-_PASSWORD = re.compile(r"(?<=://)[^/\s]+(?=@)")
+# A URL has a password, if any, before an @ or in an option.
+_PRIVATE_URL = re.compile(r"(?<=://)(?=\S*[@?;&])\S+")
+_NAMES = re.compile(r"'[^']*'|\S*/\S*")
 
 
 def find_catalog(name: str | None) -> Catalog:
@@ -73,8 +75,8 @@ def translated(table: str) -> Iterator[None]:
     # Each kind of catalog and of storage raises the errors of another library.
     except Exception as error:
         first_line = str(error).strip().partition("\n")[0]
-        text = _PASSWORD.sub("...", f"{type(error).__name__}: {first_line}").rstrip(".")
-        if isinstance(error, _DENIED_TYPES) or _DENIED_TEXT.search(text):
+        text = _PRIVATE_URL.sub("...", f"{type(error).__name__}: {first_line}").rstrip(".")
+        if isinstance(error, _DENIED_TYPES) or _DENIED_TEXT.search(_NAMES.sub("", text)):
             raise InvalidRequest(
                 f"table {table}: permission denied ({text}). The sink must be allowed to create "
                 "and change the table in its catalog, and to read and write its files"

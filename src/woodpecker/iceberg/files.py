@@ -28,9 +28,6 @@ from woodpecker.iceberg.schema import Layout
 # Rows wait in memory until there are this many bytes, so that row groups are large.
 BUFFER_BYTES = 32 << 20
 MAX_OPEN_FILES = 100
-# pyarrow uploads in the background without a limit, so the copy waits after this many bytes.
-UPLOAD_BYTES = 30 << 20
-CHUNK_BYTES = 1 << 20
 MAX_DIRECTORY_CHARS = 200
 # Even a batch of one row takes about this much memory for each column.
 _ARRAY_BYTES = 256
@@ -55,16 +52,18 @@ class _OpenFile:
 class Files:
     """Writes files for one schema and one partitioning. Its methods block.
 
-    Attributes:
-        paths: every file that was begun in the table's storage.
+    Args:
+        upload: copies a finished file to a path in the table's storage.
     """
 
-    def __init__(self, table: Table, layout: Layout, token: Callable[[], str]) -> None:
-        self.paths: list[str] = []
-        self._io = table.io
-        if type(self._io) is parquet.PyArrowFileIO:
-            # The flush of a buffered stream would not wait for the uploads.
-            self._io = parquet.PyArrowFileIO({**self._io.properties, parquet.BUFFER_SIZE: "0"})
+    def __init__(
+        self,
+        table: Table,
+        layout: Layout,
+        token: Callable[[], str],
+        upload: Callable[[IO[bytes], str], None],
+    ) -> None:
+        self._upload = upload
         self._metadata = table.metadata
         self._locations = table.location_provider()
         self._layout = layout
@@ -153,15 +152,6 @@ class Files:
         except (OverflowError, ValueError):
             directory = None
         return self._locations.new_data_location(f"{self._token()}.parquet", directory)
-
-    def _upload(self, scratch: IO[bytes], path: str) -> None:
-        self.paths.append(path)
-        stream: Any = self._io.new_output(path).create(overwrite=True)
-        with stream:
-            while chunk := scratch.read(CHUNK_BYTES):
-                stream.write(chunk)
-                if not scratch.tell() % UPLOAD_BYTES:
-                    stream.flush()
 
     def _close(self, key: _Key) -> None:
         file, path = self._open[key], self._new_path(key)

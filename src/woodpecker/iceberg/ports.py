@@ -85,7 +85,7 @@ class Table(Protocol):
     def fields(self) -> pa.Schema:
         """The fields of payloads that have a column, under their names in the payloads."""
 
-    async def open(self) -> Progress | None:
+    async def open(self, *, may_create: bool) -> Progress | None:
         """Load the table or create it, and return the progress that it stores."""
 
     async def refresh(self) -> Progress | None:

@@ -42,5 +42,5 @@ async def run_sink(
         terms=None if partition_by is None else parse_terms(partition_by),
         source=Progress(channel=topic.name, subscription="", payloads=options.payloads),
     )
-    new_table = partial(ThreadedTable, wanted, runtime.token)
+    new_table = partial(ThreadedTable, wanted, runtime)
     return await Sink(runtime, topic, new_table, wanted.own, wanted.given, options).run()

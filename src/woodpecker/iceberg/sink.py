@@ -76,6 +76,11 @@ class Sink:
         self._total = Appended()
         self._backoff = Backoff(runtime, first_ms=500.0, limit_ms=MAX_PAUSE_MS)
 
+    @property
+    def is_recovering(self) -> bool:
+        """Whether it has just started, or has failed since its last commit."""
+        return not self.has_started or self._backoff.failures > 0
+
     async def run(self) -> Appended:
         """See ``Channel.to_iceberg``."""
         while True:
@@ -122,7 +127,7 @@ class _Attempt:
         self._due_ms: float | None = None
 
     async def run(self) -> None:
-        options, is_first = self._options, not self._sink.has_started
+        options, is_first = self._options, self._sink.is_recovering
         await self._open()
         self._sink.has_started = True
         poll_ms = min(options.commit_after_s * 100, MAX_POLL_MS)
@@ -150,7 +155,8 @@ class _Attempt:
         name = subscription_name(options.table, self._runtime.token())
         await topic.subscriptions(name)
         # Two sinks that start together may collide while they set up the catalog or the namespace.
-        stored = await with_retries(self._runtime, self._table.open, *_PASSING, tries=OPEN_TRIES)
+        open_table = partial(self._table.open, may_create=not self._sink.has_started)
+        stored = await with_retries(self._runtime, open_table, *_PASSING, tries=OPEN_TRIES)
         if stored is None:
             first = Progress(channel=topic.name, subscription=name, payloads=options.payloads)
             stored = await self._append(None, first)

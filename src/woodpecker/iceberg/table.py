@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from typing import Any
+from typing import IO, Any
 
 import msgspec
 import pyarrow as pa
 from pyiceberg import exceptions
 from pyiceberg.catalog import Catalog, MetastoreCatalog
+from pyiceberg.io import FileIO
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import CommitTableResponse, Table, TableProperties
 from pyiceberg.table.snapshots import Snapshot, ancestors_of
@@ -23,12 +23,17 @@ from woodpecker.iceberg.core import progress as rules
 from woodpecker.iceberg.core.progress import PROPERTY, Progress
 from woodpecker.iceberg.fields import check_given, extended
 from woodpecker.iceberg.files import Files
-from woodpecker.iceberg.local_files import is_local, sync_local
 from woodpecker.iceberg.partitioning import Partitioner, Term
 from woodpecker.iceberg.ports import Batch, StartOver
 from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
+from woodpecker.iceberg.storage import is_local, sync_local, unbuffered, upload
+from woodpecker.runtime.runtime import Runtime
 
 FORMAT_VERSION = 2
+OLD_METADATA_FILES = 10
+MANY_SNAPSHOTS = 2_000
+# A REST catalog may send credentials with a table, which soon expire.
+CREDENTIALS_MS = 60_000
 
 _log = logging.getLogger("woodpecker.iceberg")
 
@@ -67,39 +72,54 @@ class _WithoutRetries:
     def commit_table(self, *arguments: Any, **options: Any) -> CommitTableResponse:  # noqa: ANN401  passed on
         try:
             response = self._catalog.commit_table(*arguments, **options)
-        except exceptions.CommitFailedException as error:
+        except (exceptions.CommitFailedException, exceptions.BadRequestError, ValueError) as error:
+            # A commit to another branch breaks no requirement, but takes the sequence number.
+            is_lost = isinstance(error, exceptions.CommitFailedException)
+            if not is_lost and "sequence number" not in str(error):
+                raise
             raise Conflict(f"other writers keep changing the table: {error}") from error
         sync_local([response.metadata_location], response.metadata.location)
         return response
 
 
 class BlockingTable:
-    """The blocking form of the port ``Table``, which documents the methods."""
+    """The blocking form of the port ``Table``, which documents the methods.
+
+    Attributes:
+        steps: rises while files are uploaded.
+    """
 
     layout: Layout
     _catalog: Catalog
     _table: Table
 
-    def __init__(self, wanted: Wanted, token: Callable[[], str]) -> None:
+    def __init__(self, wanted: Wanted, runtime: Runtime) -> None:
+        self.steps = 0
         self._wanted = wanted
-        self._token = token
-        self._undo: list[Callable[[], None]] = []
+        self._runtime = runtime
+        self._closing = ExitStack()
+        self._has_new_table = self._has_new_namespace = self._was_refused = False
+        self._has_warned = False
+        self._io: FileIO | None = None
+        self._io_ms = 0.0
         self._files: Files | None = None
         self._done: list[DataFile] = []
         self._unoffered: list[str] = []
         self._shape: tuple[object, ...] = ()
         self._unfilled: tuple[str, ...] = ()
 
-    def open(self) -> Progress | None:
+    def open(self, *, may_create: bool) -> Progress | None:
         wanted = self._wanted
         if isinstance(wanted.catalog, Catalog):
             self._catalog = wanted.catalog
         else:
             self._catalog = find_catalog(wanted.catalog)
-            self._undo.append(self._catalog.close)
+            self._closing.callback(self._catalog.close)
         try:
             table = self._catalog.load_table(wanted.name)
         except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
+            if not may_create:
+                raise exceptions.NoSuchTableError from None
             table = self._create()
         progress = self._use(table)
         check_given(wanted.given, self.layout.fields)
@@ -127,14 +147,14 @@ class BlockingTable:
         if not catalog.namespace_exists(namespace):
             with suppress(exceptions.NamespaceAlreadyExistsError):
                 catalog.create_namespace(namespace)
-                self._undo.append(self._drop_empty_namespace)
+                self._has_new_namespace = True
         try:
             table = catalog.create_table(
                 wanted.name, schema, partition_spec=spec, properties=_new_properties(catalog)
             )
         except exceptions.TableAlreadyExistsError:
             return catalog.load_table(wanted.name)
-        self._undo.append(self._drop_unused_table)
+        self._has_new_table = True
         return table
 
     def refresh(self) -> Progress | None:
@@ -168,6 +188,13 @@ class BlockingTable:
             self._warn_of_unfilled()
         stand_in: Any = _WithoutRetries(self._catalog)
         self._table, table.catalog = table, stand_in
+        self._io, self._io_ms = None, self._runtime.monotonic_ms()
+        if len(metadata.snapshots) >= MANY_SNAPSHOTS and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "table %s has %d snapshots, which make each commit slower: expire the old ones",
+                self._wanted.name, len(metadata.snapshots),
+            )  # fmt: skip
         return progress
 
     def _warn_of_unfilled(self) -> None:
@@ -188,8 +215,20 @@ class BlockingTable:
             self.refresh()
 
     def write(self, batch: Batch) -> None:
-        self._files = self._files or Files(self._table, self.layout, self._token)
+        self._files = self._files or Files(
+            self._table, self.layout, self._runtime.token, self._upload
+        )
         self._files.write(batch)
+
+    def _upload(self, source: IO[bytes], path: str) -> None:
+        self._unoffered.append(path)
+        if self._runtime.monotonic_ms() - self._io_ms >= CREDENTIALS_MS:
+            self._io = unbuffered(self._catalog.load_table(self._wanted.name).io)
+            self._io_ms = self._runtime.monotonic_ms()
+        if self._io is None:
+            self._io = unbuffered(self._table.io)
+        for _ in upload(source, self._io.new_output(path)):
+            self.steps += 1
 
     def finish(self) -> Appended:
         self._finish_files()
@@ -202,20 +241,33 @@ class BlockingTable:
     def _finish_files(self) -> None:
         if self._files is not None:
             self._done += self._files.finish()
-            self._unoffered += self._files.paths
             self._files = None
 
     def append(self, progress: Progress) -> None:
         # From here on, a snapshot may refer to the files, whatever the catalog answers [C324].
         self._unoffered = []
+        try:
+            self._commit(progress)
+        except Exception as error:
+            self._was_refused = not isinstance(error, Conflict)
+            raise
+
+    def _commit(self, progress: Progress) -> None:
         sequence = self._table.metadata.next_sequence_number()
         stored = {PROPERTY: rules.encode(msgspec.structs.replace(progress, sequence=sequence))}
         with self._table.transaction() as transaction:
-            with transaction.update_snapshot(stored).merge_append() as snapshot:
+            update = transaction.update_snapshot(stored)
+            with update.merge_append() if self._can_merge() else update.fast_append() as snapshot:
                 for file in self._done:
                     snapshot.append_data_file(file)
             transaction.set_properties(stored)
             self._sync_new_files(transaction.table_metadata.current_snapshot())
+
+    def _can_merge(self) -> bool:
+        # pyiceberg cannot rewrite the manifests of a partitioning whose column was dropped.
+        columns = self._table.schema().field_ids
+        specs = self._table.specs().values()
+        return all(field.source_id in columns for spec in specs for field in spec.fields)
 
     def _sync_new_files(self, snapshot: Snapshot | None) -> None:
         location = self._table.location()
@@ -234,29 +286,28 @@ class BlockingTable:
 
     def forget_files(self) -> None:
         self._done = []
-        self._undo = [undo for undo in self._undo if undo == self._catalog.close]
+        self._has_new_table = self._has_new_namespace = False
 
     def close(self) -> None:
         if self._files is not None:
             self._files.abandon()
-            self._unoffered += self._files.paths
         # What cannot be removed now does no harm, and must not hide the reason for closing.
         with suppress(WoodpeckerError), translated(self._wanted.name):
             for path in self._unoffered:
                 with suppress(FileNotFoundError):
                     self._table.io.delete(path)
-        for undo in reversed(self._undo):
-            with suppress(WoodpeckerError), translated(self._wanted.name):
-                undo()
+        with suppress(WoodpeckerError), translated(self._wanted.name), self._closing:
+            self._undo_creation()
 
-    def _drop_unused_table(self) -> None:
-        """Undo the creation of a table to which the sink turned out to be unable to commit."""
-        if not self._catalog.load_table(self._wanted.name).snapshots():
-            self._catalog.drop_table(self._wanted.name)
-
-    def _drop_empty_namespace(self) -> None:
-        namespace = Catalog.namespace_from(self._wanted.name)
-        if not self._catalog.list_tables(namespace):
+    def _undo_creation(self) -> None:
+        """Remove a new table to which the sink was unable to commit, and its new namespace."""
+        name = self._wanted.name
+        if self._has_new_table and self._was_refused:
+            if self._catalog.load_table(name).snapshots():
+                return
+            self._catalog.drop_table(name)
+        namespace = Catalog.namespace_from(name)
+        if self._has_new_namespace and not self._catalog.list_tables(namespace):
             self._catalog.drop_namespace(namespace)
 
 
@@ -269,4 +320,5 @@ def _new_properties(catalog: Catalog) -> dict[str, str]:
     # A REST catalog would delete the file itself, and pyiceberg would then warn that it is missing.
     if isinstance(catalog, MetastoreCatalog):
         properties[TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED] = "true"
+        properties[TableProperties.METADATA_PREVIOUS_VERSIONS_MAX] = str(OLD_METADATA_FILES)
     return properties

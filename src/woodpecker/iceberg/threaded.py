@@ -18,22 +18,23 @@ from woodpecker.iceberg.core.progress import Progress
 from woodpecker.iceberg.files import BUFFER_BYTES
 from woodpecker.iceberg.ports import Batch
 from woodpecker.iceberg.table import BlockingTable, Wanted
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, Threads
 
 T = TypeVar("T")
 
 # pyiceberg sets no time limit on its requests to a catalog.
 CATALOG_TIMEOUT_S = 60.0
-FILES_TIMEOUT_S = 900.0
+FILES_TIMEOUT_S = 300.0
 CLOSE_TIMEOUT_S = 10.0
 
 
 class ThreadedTable:
     """The ``Table`` that pyiceberg provides. Its calls run one after the other, in their order."""
 
-    def __init__(self, wanted: Wanted, token: Callable[[], str]) -> None:
+    def __init__(self, wanted: Wanted, runtime: Runtime) -> None:
         self._name = wanted.name
-        self._table = BlockingTable(wanted, token)
+        self._table = BlockingTable(wanted, runtime)
         self._threads = Threads("woodpecker-iceberg", 1)
         self._lane = Lane(self._threads)
         self._writes: deque[tuple[asyncio.Future[None], int]] = deque()
@@ -43,8 +44,8 @@ class ThreadedTable:
     def fields(self) -> pa.Schema:
         return self._table.layout.fields
 
-    async def open(self) -> Progress | None:
-        return await self._call(self._table.open, CATALOG_TIMEOUT_S)
+    async def open(self, *, may_create: bool) -> Progress | None:
+        return await self._call(partial(self._table.open, may_create=may_create), CATALOG_TIMEOUT_S)
 
     async def refresh(self) -> Progress | None:
         return await self._call(self._table.refresh, CATALOG_TIMEOUT_S)
@@ -66,11 +67,6 @@ class ThreadedTable:
         await self._call(self._table.forget_files, CATALOG_TIMEOUT_S)
 
     async def close(self) -> None:
-        while self._writes:
-            write, _ = self._writes.popleft()
-            # This marks the error of a finished write as seen.
-            if not write.cancel() and not write.cancelled():
-                write.exception()
         closing = self._start(self._table.close)
         self._lane.put(self._threads.stop)
         with suppress(Unavailable):
@@ -81,7 +77,10 @@ class ThreadedTable:
             with translated(self._name):
                 return work()
 
-        return self._lane.start(run)
+        result = self._lane.start(run)
+        # After a cancellation or a timeout, nobody else looks at the error.
+        result.add_done_callback(asyncio.Future.exception)
+        return result
 
     async def _call(self, work: Callable[[], T], timeout_s: float) -> T:
         await self._wait_for_writes(0)
@@ -93,16 +92,19 @@ class ThreadedTable:
         """Wait until few enough rows are queued. A failed write stays, and fails every later call."""
         writes = self._writes
         while writes and (writes[0][0].done() or sum(size for _, size in writes) >= most_bytes):
-            await self._result(asyncio.shield(writes[0][0]), FILES_TIMEOUT_S)
+            await self._result(writes[0][0], FILES_TIMEOUT_S)
             writes.popleft()
 
     async def _result(self, result: asyncio.Future[T], timeout_s: float) -> T:
-        try:
-            async with asyncio.timeout(0 if self._stuck else timeout_s):
-                return await result
-        except TimeoutError:
-            self._stuck = self._stuck or Unavailable(
-                f"table {self._name}: its catalog or its storage has not answered for "
-                f"{timeout_s:g} s. Check their addresses in the catalog's configuration"
-            )
-            raise self._stuck from None
+        """Wait for as long as uploads advance, and otherwise for ``timeout_s``."""
+        while not self._stuck:
+            steps = self._table.steps
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout_s):
+                    return await asyncio.shield(result)
+            if steps == self._table.steps:
+                self._stuck = Unavailable(
+                    f"table {self._name}: its catalog or its storage has not answered for "
+                    f"{timeout_s:g} s. Check their addresses in the catalog's configuration"
+                )
+        raise self._stuck
