@@ -165,3 +165,13 @@ def test_members_share_the_rate_of_an_archived_backlog_and_the_console_obeys_it(
 
     with simulated_loop() as loop, without_threads_and_sockets(loop):
         loop.run_until_complete(run())
+
+
+@on_virtual_time
+async def test_counting_stops_in_time_although_the_quota_holds_back_the_next_message():
+    async with backlog() as (channel, _):
+        await fill(channel, [bytes(100 * RATE), b"last"])
+        begin_s = asyncio.get_running_loop().time()
+        counted = await channel.count(count_for_s=2 * BACKLOG_S)
+        assert (counted.messages, counted.is_exact) == (len(PAYLOADS) + 1, False)
+        assert asyncio.get_running_loop().time() - begin_s < 3 * BACKLOG_S

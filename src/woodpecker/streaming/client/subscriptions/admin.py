@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -180,23 +181,27 @@ class SubscriptionAdmin:
         until_ms = env.runtime.monotonic_ms() + count_for_s * 1000
         count = size_bytes = 0
         oldest_tick: int | None = None
-        async with self._between(start, end, where) as batches:
-            async for batch in batches:
-                left = [one for one in batch if is_done is None or not is_done(one)]
-                count += len(left)
-                size_bytes += sum(len(message.payload) for message in left)
-                if left and oldest_tick is None:
-                    oldest_tick = left[0].tick
-                if env.runtime.monotonic_ms() > until_ms:
-                    break
-            else:
-                until_ms = float("inf")
+        is_exact = False
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None) as limit, self._between(start, end, where) as batches:
+                async for batch in batches:
+                    left = [one for one in batch if is_done is None or not is_done(one)]
+                    count += len(left)
+                    size_bytes += sum(len(message.payload) for message in left)
+                    if left and oldest_tick is None:
+                        oldest_tick = left[0].tick
+                    if (left_ms := until_ms - env.runtime.monotonic_ms()) < 0:
+                        break
+                    # A quota may hold back the next batch. The first is needed for the age.
+                    limit.reschedule(asyncio.get_running_loop().time() + left_ms / 1000)
+                else:
+                    is_exact = True
         now_us = env.runtime.now_us()
         return Lag(
             messages=count,
             bytes=size_bytes,
             seconds=0.0 if oldest_tick is None else max(0, now_us - oldest_tick) / 1e6,
-            is_exact=until_ms == float("inf"),
+            is_exact=is_exact,
         )
 
     async def reset(self, name: str, start: Start) -> Position:
