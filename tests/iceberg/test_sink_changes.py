@@ -369,6 +369,7 @@ def test_the_commands_of_the_manual_and_the_status(shell, monkeypatch, in_a_shel
         printed = shell.run(block)
     else:
         printed = run_in_this_process(cli, shell.text(block), monkeypatch)
+    assert "into the new table shop.orders" in printed
     assert "committed 2 rows" in printed
     assert "1 did not fit" in printed
     assert printed.splitlines()[-1].split()[:3] == ["orders", TABLE, "0"]
@@ -376,14 +377,14 @@ def test_the_commands_of_the_manual_and_the_status(shell, monkeypatch, in_a_shel
     cli.ok("channel", "create", "returns")
     cli.ok("produce", "orders", "-m", "{}")
     [found] = cli.json("iceberg", "status", "--check")
-    assert found.keys() == {"channel", "table", "subscription", "lag"}
+    assert found.keys() == {"channel", "table", "subscription", "lag", "open_transaction_s"}
     assert (found["channel"], found["table"], found["lag"]["messages"]) == ("orders", TABLE, 1)
     assert "behind" in cli.fails(6, "iceberg", "status", "--check", "--max-age", "1ms")
     assert "copied to no table" in cli.fails(6, "iceberg", "status", "returns", "--check")
     assert "--check" in cli.fails(3, "iceberg", "status", "--max-age", "1m")
     assert "nothing" in cli.fails(4, "iceberg", "status", "nothing")
 
-    cli("channel", "trim", "orders", "--before", "latest", "--yes")
+    assert "--allow-gaps" in cli("channel", "trim", "orders", "--before", "latest", "--yes").stdout
     assert cli.json("iceberg", "status")[0]["lag"] is None
     assert "removed" in cli.fails(6, "iceberg", "status", "--check")
     name_the_catalog(monkeypatch, shell.directory, "lake.db")
@@ -393,3 +394,5 @@ def test_the_commands_of_the_manual_and_the_status(shell, monkeypatch, in_a_shel
     cli.ok("iceberg", "status", "orders", "--check")
     with closing(load_catalog("lake")) as catalog:
         assert sorted(catalog.load_table(TABLE).scan().to_arrow()["id"].to_pylist()) == [1, 2]
+    cli.ok("subscription", "delete", "orders", found["subscription"])
+    assert "no channel" in cli.fails(6, "iceberg", "status", "--check")

@@ -11,6 +11,7 @@ from tests.iceberg.sink_kit import TABLE, a_shop, catalog_in
 from tests.unit.kafka.isolation_kit import transactions_in
 
 import woodpecker as wp
+from woodpecker.cli.channel import iceberg
 from woodpecker.iceberg import sink
 
 
@@ -306,6 +307,18 @@ async def test_only_committed_transactions_become_rows(shop, monkeypatch):
     await shop.channel.trim("latest")
     await shop.copy()
     assert shop.numbers() == [0, 1, 2]
+
+
+async def test_the_status_knows_that_an_open_transaction_holds_up_the_table(shop):
+    await shop.copy()
+    with patch("woodpecker.streaming.node.txn.service.abort_hanging", AsyncMock()):
+        kafka = await transactions_in(shop.service, "orders")
+        await kafka.write(1, b"{}")
+        held_up = await iceberg.sinks_of(shop.channel, 1.0)
+        with pytest.raises(wp.Conflict, match="open Kafka transaction"):
+            iceberg.check_sinks(held_up, ["orders"], 0)
+        await kafka.abort(1)
+    iceberg.check_sinks(await iceberg.sinks_of(shop.channel, 1.0), ["orders"], 0)
 
 
 async def test_a_cancelled_sink_removes_its_uncommitted_files(shop, monkeypatch):

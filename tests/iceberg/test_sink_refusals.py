@@ -73,6 +73,11 @@ async def test_a_catalog_that_does_not_answer(shop, monkeypatch):
     await assert_refused(shop, wp.Unavailable, "shop.orders: its catalog", catalog="a")
 
 
+async def test_a_catalog_without_a_warehouse(shop):
+    with SqlCatalog("lake", uri=f"sqlite:///{shop.directory}/catalog.db") as catalog:
+        await assert_refused(shop, wp.InvalidRequest, "set `warehouse`", catalog=catalog)
+
+
 async def test_a_catalog_that_may_only_be_read(shop):
     uri = f"sqlite:///file:{shop.directory}/catalog.db?mode=ro&uri=true"
     with SqlCatalog("lake", uri=uri, warehouse=f"file://{shop.directory}/warehouse") as catalog:

@@ -13,7 +13,7 @@ from woodpecker.errors import InvalidRequest
 SchemaInput: TypeAlias = "pa.Schema | Mapping[str, Any] | Iterable[tuple[str, Any]]"
 
 # To pyarrow, "float" has 32 bits, which would round what Python and JSON call a float.
-_ALIASES = {"float": "float64", "int": "int64", "date": "date32"}
+_ALIASES = {"float": "float64", "int": "int64", "long": "int64", "date": "date32"}
 _WITH_ARGUMENTS = re.compile(r"(\w+)\s*(?:<(.*)>|\((.*)\)|\[(.*)\])", re.DOTALL)
 _WRONG_SEPARATOR = re.compile(r":\s*\w+\s*;")
 

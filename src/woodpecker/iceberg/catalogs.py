@@ -81,6 +81,11 @@ def translated(table: str) -> Iterator[None]:
                 f"table {table}: permission denied ({text}). The sink must be allowed to create "
                 "and change the table in its catalog, and to read and write its files"
             ) from error
+        if "No default path" in text:
+            raise InvalidRequest(
+                f"table {table} has no place for its files: set `warehouse` in the catalog's "
+                "configuration"
+            ) from error
         if isinstance(error, _INVALID_TYPES):
             raise InvalidRequest(
                 f"table {table}: {text}. Check the configuration of the catalog and of the table"

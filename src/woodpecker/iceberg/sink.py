@@ -89,7 +89,10 @@ class Sink:
                 await _Attempt(self, table).run()
                 return self._total
             except StartOver:
-                _log.info("table %s has changed, so its positions are read", self.options.table)
+                _log.info(
+                    "another sink or tool has changed table %s; reading on from its positions",
+                    self.options.table,
+                )
                 continue
             except _PASSING as error:
                 is_last = self.options.once and self._backoff.failures + 1 >= ONCE_TRIES
@@ -164,7 +167,7 @@ class _Attempt:
         subscriptions = await topic.subscriptions(stored.subscription)
         self._keep_places(await topic.ends(), is_held=stored.subscription in subscriptions)
         if not self._sink.has_started:
-            self._warn_at_start(subscriptions)
+            self._tell_of_start(subscriptions)
         await topic.subscribe(stored.subscription)
         await topic.hold(stored.subscription, self._places, may_rewind=True)
         if self._sink.given:
@@ -189,8 +192,10 @@ class _Attempt:
             self._pass_gap(f"a restore has removed partition {count} of channel {channel!r}")
         self._places = list(places[:count])
 
-    def _warn_at_start(self, subscriptions: list[str]) -> None:
+    def _tell_of_start(self, subscriptions: list[str]) -> None:
         own, channel = self._base.subscription, self._topic.name
+        table = f"{'table' if self._base.places or own in subscriptions else 'the new table'} {self._options.table}"
+        _log.info("copying channel %r into %s, with the subscription %s", channel, table, own)
         for name in subscriptions:
             if name != own and table_of(name) == table_of(own):
                 _log.warning(

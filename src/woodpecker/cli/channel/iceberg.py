@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import logging
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -21,6 +24,7 @@ from woodpecker.cli.common.times import amount
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
 from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
 from woodpecker.iceberg.core.names import table_of
+from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.waves import in_pool
 
 if TYPE_CHECKING:
@@ -137,8 +141,23 @@ def run(
             on_commit=report,
         )
 
-    if not with_streaming(session, work).commits:
-        report(Appended())
+    with nullcontext() if session.is_json else _telling_steps():
+        if not with_streaming(session, work).commits:
+            report(Appended())
+
+
+@contextmanager
+def _telling_steps() -> Iterator[None]:
+    """Print what the sink does between its commits. Its warnings go to stderr anyway."""
+    logger, handler = logging.getLogger("woodpecker.iceberg"), logging.StreamHandler(sys.stdout)
+    handler.addFilter(lambda record: record.levelno == logging.INFO)
+    logger.addHandler(handler)
+    logger.setLevel(logging.INFO)
+    try:
+        yield
+    finally:
+        logger.removeHandler(handler)
+        logger.setLevel(logging.NOTSET)
 
 
 def _text(appended: Appended) -> str:
@@ -157,7 +176,7 @@ def status(
     ctx: typer.Context,
     names: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[CHANNEL]...", help="The channels to look at. [default: all]"),
+        typer.Argument(metavar="CHANNEL...", help="The channels to look at. [default: all]"),
     ] = None,
     check: Annotated[
         bool, typer.Option("--check", help="Exit with code 6 if a table has a gap or is late.")
@@ -183,7 +202,7 @@ def status(
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
         async def look(name: str) -> list[dict[str, Any]]:
             try:
-                return await _sinks_of(await client.open_channel(name), count_for_s)
+                return await sinks_of(await client.open_channel(name), count_for_s)
             except (NotFound, InvalidRequest):
                 if names:
                     raise
@@ -200,36 +219,72 @@ def status(
         head = ("channel", "table", "lag", "size", "behind", "subscription")
         rows = [(s["channel"], s["table"], *lag_texts(s["lag"]), s["subscription"]) for s in sinks]
         print_table(head, rows)
+        for sink in sinks:
+            if sink["open_transaction_s"] >= 1:
+                print(_held_up(sink))
     else:
         print("no channel is copied to a table: see `woodpecker docs iceberg`")
     if check:
-        _check(sinks, names or [], MAX_AGE_S if max_age is None else max_age)
+        check_sinks(sinks, names or [], MAX_AGE_S if max_age is None else max_age)
 
 
-async def _sinks_of(channel: Channel, count_for_s: float) -> list[dict[str, Any]]:
+async def sinks_of(channel: Channel, count_for_s: float) -> list[dict[str, Any]]:
+    """Describe each sink of a channel, as ``--output json`` prints it."""
+    names = dict.fromkeys(state.name for state in await channel.subscriptions())
     sinks = []
-    for name in dict.fromkeys(state.name for state in await channel.subscriptions()):
-        if (table := table_of(name)) is not None:
-            try:
-                lag = await channel.lag(name, count_for_s=count_for_s)
-            except OutOfRange:
-                lag = None
-            sinks.append(
-                {"channel": channel.name, "table": table, "subscription": name, "lag": lag}
-            )
+    for name in filter(table_of, names):
+        try:
+            lag = await channel.lag(name, count_for_s=count_for_s)
+        except OutOfRange:
+            lag = None
+        sinks.append(
+            {
+                "channel": channel.name,
+                "table": table_of(name),
+                "subscription": name,
+                "lag": lag,
+                "open_transaction_s": await _open_transaction_s(channel),
+            }
+        )
     return sinks
 
 
-def _check(sinks: list[dict[str, Any]], names: list[str], max_age_s: float) -> None:
+async def _open_transaction_s(channel: Channel) -> float:
+    """Return the age of the oldest open Kafka transaction, at which the lag ends, or 0."""
+
+    async def age_us(number: int) -> int:
+        partition = channel.partition(number)
+        end = await partition.read_point()
+        stable = await partition.read_point(stable=True)
+        is_open = stable < end and stable.tick >= 0
+        return SystemRuntime().now_us() - stable.tick if is_open else 0
+
+    return max(0, *await in_pool(age_us, range(channel.partitions), CHANNELS_AT_ONCE)) / 1e6
+
+
+def check_sinks(sinks: list[dict[str, Any]], names: list[str], max_age_s: float) -> None:
+    """Raise Conflict for the first thing that ``--check`` finds."""
     for name in names:
         if not any(sink["channel"] == name for sink in sinks):
             raise Conflict(f"channel {name!r} is copied to no table: use `woodpecker iceberg run`")
+    if not sinks:
+        raise Conflict("no channel that you may read is copied to a table")
     for sink in sinks:
+        table = f"table {sink['table']}"
         if sink["lag"] is None:
             raise Conflict(
-                f"table {sink['table']} lacks messages that were removed: see `woodpecker docs iceberg`"
+                f"messages were removed before they were in {table}: check whether its sink has stopped"
             )
         if sink["lag"].seconds > max_age_s:
             raise Conflict(
-                f"table {sink['table']} is {sink['lag'].seconds:,.0f} s behind: check that its sink runs"
+                f"{table} is {sink['lag'].seconds:,.0f} s behind: check that its sink runs"
             )
+        if sink["open_transaction_s"] > max_age_s:
+            raise Conflict(f"{_held_up(sink)}: see `woodpecker transaction list`")
+
+
+def _held_up(sink: dict[str, Any]) -> str:
+    return (
+        f"table {sink['table']} has waited {sink['open_transaction_s']:,.0f} s "
+        "for an open Kafka transaction"
+    )

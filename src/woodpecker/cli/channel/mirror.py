@@ -128,7 +128,7 @@ def run(
 def status(
     ctx: typer.Context,
     patterns: Annotated[
-        list[str] | None, typer.Argument(metavar="[TOPIC]...", help=f"{PATTERNS} [default: all]")
+        list[str] | None, typer.Argument(metavar="TOPIC...", help=f"{PATTERNS} [default: all]")
     ] = None,
     exclude: Excluded = None,
     source: SourceOption = None,

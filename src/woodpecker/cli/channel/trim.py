@@ -84,6 +84,7 @@ def trim(
 
 def _print_advice(name: str, behind: tuple[str, ...], queues: set[str], partitions: int) -> None:
     """Say how each subscription continues. A needless reset would repeat finished work."""
+    from woodpecker.iceberg.core.names import table_of
     from woodpecker.streaming.client.queues.redrive import CURSOR_PREFIX
 
     stopped = []
@@ -97,6 +98,11 @@ def _print_advice(name: str, behind: tuple[str, ...], queues: set[str], partitio
             print(
                 f"subscription {cursor} had not sent back all of these dead letters. The next "
                 "`woodpecker subscription redrive` skips them"
+            )
+        elif table := table_of(cursor):
+            print(
+                f"the sink of table {table} had not committed all of these messages. If it stops, "
+                "run it once with --allow-gaps"
             )
         else:
             stopped.append(cursor)

@@ -8,6 +8,7 @@ from contextlib import suppress
 
 from woodpecker.arrow.rows import BATCH_BYTES, BATCH_ROWS, Rows
 from woodpecker.errors import Fenced, NotFound, OutOfRange, Unavailable, WoodpeckerError
+from woodpecker.iceberg.core.names import table_of
 from woodpecker.iceberg.core.progress import Place
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.waves import in_pool
@@ -43,13 +44,16 @@ class ChannelTopic:
 
     async def subscriptions(self, wanted: str) -> list[str]:
         admin = self._admin(self._layout.first)
+        names = [state.cursor for state in await admin.states()]
+        # The server logs a look at a missing subscription, so one that exists is preferred.
+        alike = (name for name in names if table_of(name) == table_of(wanted))
         with suppress(NotFound):
-            await admin.state(wanted)
+            await admin.state(wanted if wanted in names else next(alike, wanted))
         # A sink asks this after it has opened the table, which may have positions in a partition
         # that is not announced here yet. It would take that for the work of a restore.
         self._layout.doubt()
         await self._layout.current()
-        return [state.cursor for state in await admin.states()]
+        return names
 
     async def subscribe(self, subscription: str) -> None:
         async def create(info: ChannelInfo) -> None:
