@@ -89,6 +89,13 @@ async def test_the_manual_reads_and_compacts_the_table(spark, lake, tmp_path):
         # A test that runs across midnight has too few files in either day.
         assert days == [{"file_count": 1}] or len(days) == 2
 
+        await topic.send(orders(("CA", "n/a")))
+        await run_sink_once(arguments, lake)
+        await spark.run(query)
+        [misfits] = pages.blocks("docs/iceberg.md", "sql")
+        [row] = await spark.sql(misfits.strip())
+        assert "n/a" in row["error"] and row["total"] == "n/a"
+
 
 async def test_the_manual_reads_the_topic(spark, tmp_path):
     async with topic_named("orders", tmp_path) as topic:

@@ -73,7 +73,7 @@ def _aliases(kind: pa.StructType) -> dict[str, tuple[int, str]]:
 
 def _column(column: Any, kind: Any) -> Column:  # noqa: ANN401  any nested array and its type
     if column.type == kind:
-        return column  # type: ignore[no-any-return]
+        return column  # type: ignore[no-any-return]  # it is an array of any kind
     if isinstance(column, pa.StructArray):
         inner = [_column(column.field(at), kind[at].type) for at in range(column.type.num_fields)]
         inner += [inner[at] for at, _ in _aliases(column.type).values()]

@@ -138,11 +138,8 @@ class _Attempt:
             next_ms = self._runtime.monotonic_ms() + poll_ms
             await self._read_all()
             # A sink that is often restarted would otherwise never reach the time of its commit.
-            if (
-                self._is_due()
-                or (self._due_ms is not None and (is_first or options.once))
-                or self._has_old_places()
-            ):
+            is_early = self._due_ms is not None and (is_first or options.once)
+            if is_early or self._is_due() or self._has_old_places():
                 await self._commit()
             if options.once:
                 return
@@ -194,8 +191,11 @@ class _Attempt:
 
     def _tell_of_start(self, subscriptions: list[str]) -> None:
         own, channel = self._base.subscription, self._topic.name
-        table = f"{'table' if self._base.places or own in subscriptions else 'the new table'} {self._options.table}"
-        _log.info("copying channel %r into %s, with the subscription %s", channel, table, own)
+        is_new = not self._base.places and own not in subscriptions
+        _log.info(
+            "copying channel %r into %s %s, with the subscription %s",
+            channel, "the new table" if is_new else "table", self._options.table, own,
+        )  # fmt: skip
         for name in subscriptions:
             if name != own and table_of(name) == table_of(own):
                 _log.warning(
@@ -229,13 +229,9 @@ class _Attempt:
             ends = self._sink.until or await self._topic.ends()
             if self._options.once:
                 self._sink.until = ends
-            self._places += await in_pool(
-                partial(
-                    self._topic.first, self._base.subscription, is_added=bool(self._base.places)
-                ),
-                range(len(self._places), len(ends)),
-                PARTITIONS_AT_ONCE,
-            )
+            base, unread = self._base, range(len(self._places), len(ends))
+            first = partial(self._topic.first, base.subscription, is_added=bool(base.places))
+            self._places += await in_pool(first, unread, PARTITIONS_AT_ONCE)
         except WoodpeckerError:
             await self._save()
             raise
