@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import re
 import subprocess
 import sys
 import textwrap
@@ -15,6 +16,8 @@ pytestmark = pytest.mark.integration
 
 ROOT = pages.ROOT
 PROGRAMS = sorted([*(ROOT / "examples").glob("*.py"), *(ROOT / "demo").glob("*.py")])
+# A scratch path alone, as in the examples for Spark, is no use of the package.
+USES_WOODPECKER = re.compile(r"wp\.|(?<!/tmp/)woodpecker")
 # What a page says that its blocks have, but for what earlier blocks made.
 GIVEN = {
     "docs/channels.md": "client: wp.streaming.StreamingClient, channel: wp.streaming.Channel",
@@ -25,10 +28,7 @@ GIVEN = {
 def _modules(page: str) -> list[str]:
     """Blocks that wait for something are one coroutine, in their order; others are programs."""
     together, alone = [], []
-    ours = [
-        block for block in pages.blocks(page, "python") if "wp." in block or "woodpecker" in block
-    ]
-    for block in ours:
+    for block in filter(USES_WOODPECKER.search, pages.blocks(page, "python")):
         waits = pages.parse(block, page).co_flags & inspect.CO_COROUTINE
         (together if waits else alone).append(block)
     modules = [f"import woodpecker as wp\n\n{block}" for block in alone]
