@@ -59,7 +59,8 @@ def assert_recovered(sent, cell):
     elif isinstance(sent, dict):
         assert sent.keys() <= cell.keys()
         for name in cell:
-            assert_recovered(sent.get(name), cell[name])
+            # Of the nested fields a and A, the later one is repeated under a second name.
+            assert_recovered(sent.get(name.removesuffix("_1")), cell[name])
     elif isinstance(sent, list):
         for pair in zip(sent, cell, strict=True):
             assert_recovered(*pair)
