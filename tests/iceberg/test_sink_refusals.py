@@ -1,5 +1,6 @@
 """What the sink cannot work with gets a clear error, and changes nothing."""
 
+import asyncio
 import socket
 
 import pyarrow as pa
@@ -34,6 +35,7 @@ async def assert_refused(shop, error, text, **options):
         ({"table": "`shop`.`orders`"}, "without quotes"),
         ({"catalog": 5}, "give its name"),
         ({"commit_bytes": 0}, "commit_bytes"),
+        ({"on_commit": asyncio.Queue().put}, "not async"),
         ({"commit_after_s": float("nan")}, "commit_after_s"),
         ({"payload": "avro"}, "schema_registry"),
         ({"payload": "text", "schema": {"a": "string"}}, "needs payload='json'"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from inspect import iscoroutinefunction
 
 from woodpecker.arrow.payloads import Form
 from woodpecker.errors import InvalidRequest
@@ -45,8 +46,9 @@ class Options:
             raise InvalidRequest(
                 f"commit_after_s must be above 0 and at most {MAX_COMMIT_AFTER_S:,}, not {seconds!r}"
             )
-        if self.on_commit is not None and not callable(self.on_commit):
-            raise InvalidRequest(f"on_commit={self.on_commit!r}: give a function")
+        call = self.on_commit
+        if call is not None and (not callable(call) or iscoroutinefunction(call)):
+            raise InvalidRequest(f"on_commit={call!r}: give a function that is not async")
 
     @property
     def payloads(self) -> Payloads:
