@@ -39,7 +39,7 @@ def is_local(location: str) -> bool:
 
 
 def sync_local(locations: Iterable[str], table_location: str) -> None:
-    """Make those files durable that are local, with their names, as pyiceberg does not. Raises: OSError."""
+    """Sync the local files and their directories, which pyiceberg does not do. Raises: OSError."""
     root = Path(PyArrowFileIO.parse_location(table_location)[2])
     directories: dict[Path, None] = {}
     for location in filter(is_local, locations):

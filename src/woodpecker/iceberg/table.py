@@ -142,6 +142,7 @@ class BlockingTable:
         schema = new_schema(wanted.own, extended(pa.schema([]), wanted.given))
         terms = wanted.terms
         spec = partitioning.new_spec(partitioning.DEFAULT if terms is None else terms, schema)
+        # This refuses a partitioning that cannot be written, before anything is created.
         Partitioner(spec, schema, layout_of(schema, wanted.own).stored)
         namespace = Catalog.namespace_from(wanted.name)
         if not catalog.namespace_exists(namespace):
@@ -184,6 +185,7 @@ class BlockingTable:
             if self._done and not self._table.schema().field_ids <= table.schema().field_ids:
                 raise StartOver
             self._shape, self.layout = shape, layout_of(table.schema(), self._wanted.own)
+            # This refuses a partitioning that cannot be written, even while there are no rows.
             Partitioner(table.spec(), table.schema(), self.layout.stored)
             self._warn_of_unfilled()
         stand_in: Any = _WithoutRetries(self._catalog)
