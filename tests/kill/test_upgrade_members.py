@@ -23,6 +23,8 @@ from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
 pytestmark = pytest.mark.timeout(600)
 
+BACKUP_TRIES = 10
+
 
 class Cluster:
     """Three members of a release, on a store in a directory."""
@@ -121,7 +123,6 @@ async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
         client = await stack.enter_async_context(connect(cluster.addresses, timeout_s=120))
         channel = await client.create_channel(TOPIC, partitions=PARTITIONS)
         events = await client.create_channel("events")
-        # The sender never pauses, so no backup finds the service idle.
         sender, transactions = (
             Sender(cluster.addresses, "events", "shop"),
             Transactions(cluster.brokers),
@@ -138,9 +139,15 @@ async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
 
         await make_progress()
         await cluster.upgrade(cluster.members[0])
-        await make_progress()
-        backups = {tmp_path / "mixed": len(committed)}
-        assert "not one moment" in await cluster.run("backup", tmp_path / "mixed")
+        backups = {}
+        # If no write ends between a backup's two looks at the logs, it has found one moment without
+        # the members' help [C223]. On a loaded machine, one in twenty has that luck.
+        for number in range(BACKUP_TRIES):
+            await make_progress()
+            backups[mixed := tmp_path / f"mixed-{number}"] = len(committed)
+            if "not one moment" in (printed := await cluster.run("backup", mixed)):
+                break
+        assert "not one moment" in printed
         assert "upgrade them first" in await cluster.run("cluster", "upgrade", code=3)
         for member in cluster.members[1:]:
             await cluster.upgrade(member)
