@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager, suppress
+from datetime import UTC, datetime
 from pathlib import Path
 
 from pyiceberg.catalog.sql import SqlCatalog
@@ -40,6 +41,13 @@ def name_the_catalog(monkeypatch, directory, file="catalog.db", uri=None):
     monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__URI", uri or f"sqlite:///{directory}/{file}")
     monkeypatch.setenv("PYICEBERG_CATALOG__LAKE__WAREHOUSE", f"file://{directory}/warehouse")
     monkeypatch.setattr("pyiceberg.catalog._ENV_CONFIG", Config())
+
+
+def compact(table):
+    """Rewrite all rows in a commit of another tool, and expire every older snapshot."""
+    table.overwrite(table.scan().to_arrow())
+    table.maintenance.expire_snapshots().older_than(datetime.now(UTC)).commit()
+    assert len(table.snapshots()) == 1
 
 
 class Shop:

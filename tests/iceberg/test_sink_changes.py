@@ -9,7 +9,7 @@ from pyiceberg.catalog import load_catalog
 from pyiceberg.utils.config import Config
 from tests.docs import pages
 from tests.docs.conftest import Shell
-from tests.iceberg.sink_kit import TABLE, Shop, catalog_in, name_the_catalog
+from tests.iceberg.sink_kit import TABLE, Shop, catalog_in, compact, name_the_catalog
 from tests.unit.cli.kit import Cli
 from tests.unit.kafka.acl_kit import acls
 
@@ -128,6 +128,16 @@ async def test_a_table_that_is_rolled_back_matches_the_restored_channel(shop):
     shop.table.manage_snapshots().rollback_to_snapshot(snapshot).commit()
     await shop.copy()
     assert shop.numbers() == [0, 1, 2, *range(5, 25)]
+
+
+async def test_rows_that_a_restore_has_lost_hide_no_rollback(shop):
+    await lose_copied_messages(shop)
+    earlier = shop.table.current_snapshot().snapshot_id
+    await shop.copy(allow_gaps=True)
+    shop.table.manage_snapshots().rollback_to_snapshot(earlier).commit()
+    compact(shop.table)
+    with pytest.raises(wp.OutOfRange, match="rolled back"):
+        await shop.copy()
 
 
 @pytest.mark.parametrize("is_added_again", [False, pytest.param(True, marks=SLOW)])

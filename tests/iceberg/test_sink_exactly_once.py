@@ -1,13 +1,12 @@
 """Each committed message is in the table once, whatever happens to the sink or the table."""
 
 import asyncio
-from datetime import UTC, datetime
 from unittest.mock import AsyncMock, patch
 
 import pytest
 from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownException
 from pyiceberg.transforms import IdentityTransform
-from tests.iceberg.sink_kit import TABLE, a_shop, catalog_in
+from tests.iceberg.sink_kit import TABLE, a_shop, catalog_in, compact
 from tests.unit.kafka.isolation_kit import transactions_in
 
 import woodpecker as wp
@@ -17,13 +16,6 @@ from woodpecker.iceberg import sink
 
 def from_thread(coroutine, loop):
     return asyncio.run_coroutine_threadsafe(coroutine, loop).result(60)
-
-
-def compact(table):
-    """Rewrite all rows in a commit of another tool, and expire every older snapshot."""
-    table.overwrite(table.scan().to_arrow())
-    table.maintenance.expire_snapshots().older_than(datetime.now(UTC)).commit()
-    assert len(table.snapshots()) == 1
 
 
 async def test_later_runs_add_only_the_new_messages(tmp_path):
@@ -185,6 +177,58 @@ async def test_a_rollback_to_unknown_positions_stops_the_sink(shop):
     shop.table.manage_snapshots().rollback_to_snapshot(earlier).commit()
     with pytest.raises(wp.InvalidRequest, match="rolled back"):
         await shop.copy()
+
+
+def undo_the_last_commit(table):
+    """Leave no snapshot that shows the rollback."""
+    earlier = table.current_snapshot().parent_snapshot_id
+    table.manage_snapshots().rollback_to_snapshot(earlier).commit()
+    compact(table)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+async def test_a_rollback_that_expiry_has_hidden_is_a_gap(shop, is_running):
+    def after_the_rollback(commit):
+        undo_the_last_commit(shop.table)
+        return commit()
+
+    for count in (3, 2):
+        await shop.send_numbers(count)
+        await shop.copy()
+    await shop.send_numbers(1)
+    if is_running:
+        shop.catalog.around_commit = after_the_rollback
+    else:
+        undo_the_last_commit(shop.table)
+    with pytest.raises(wp.OutOfRange, match=r"rolled back.*allow_gaps"):
+        await shop.copy()
+    assert shop.numbers() == [0, 1, 2]
+    await shop.copy(allow_gaps=True)
+    assert shop.numbers() == [0, 1, 2, 5]
+
+
+async def test_a_hidden_rollback_that_was_accepted_is_not_reported_again(shop):
+    for count in (3, 2):
+        await shop.send_numbers(count)
+        await shop.copy()
+    undo_the_last_commit(shop.table)
+    await shop.copy(allow_gaps=True)
+    compact(shop.table)
+    await shop.copy()
+    assert shop.numbers() == [0, 1, 2]
+
+
+async def test_deleted_rows_are_no_gap_while_a_snapshot_or_a_newer_row_shows_that(shop):
+    await shop.send_numbers(3)
+    await shop.copy()
+    shop.table.delete("n < 2")
+    compact(shop.table)
+    await shop.send_numbers(1)
+    await shop.copy()
+    shop.table.delete("n = 3")
+    await shop.send_numbers(1)
+    await shop.copy()
+    assert shop.numbers() == [2, 4]
 
 
 async def test_files_are_written_again_if_the_partitioning_changes_before_their_commit(shop):

@@ -5,10 +5,13 @@ import time
 
 import pytest
 from pyiceberg.io.pyarrow import PyArrowFile, PyArrowFileIO
-from tests.iceberg.sink_kit import TABLE, name_the_catalog
+from pyiceberg.manifest import DataFile, DataFileContent
+from tests.iceberg.sink_kit import TABLE, compact, name_the_catalog
 
 import woodpecker as wp
 from woodpecker.iceberg import sink, table, threaded
+
+FILE_FIELDS = "file_path", "file_format", "partition", "record_count", "file_size_in_bytes"
 
 
 async def test_a_commit_to_another_branch_takes_the_sequence_number(shop):
@@ -35,6 +38,25 @@ async def test_a_column_by_which_the_table_was_partitioned_is_dropped(shop):
     await shop.send({"n": 2})
     await shop.copy()
     assert shop.numbers() == [0, 1, 2]
+
+
+async def test_a_table_whose_rows_pyiceberg_cannot_read_continues_when_gaps_are_allowed(
+    shop, caplog
+):
+    await shop.send_numbers(2)
+    await shop.copy()
+    compact(shop.table)
+    [task] = shop.table.scan().plan_files()
+    # Only the manifest matters, because pyiceberg gives up before it opens a file.
+    fields = {name: getattr(task.file, name) for name in FILE_FIELDS}
+    deletes = DataFile.from_args(content=DataFileContent.EQUALITY_DELETES, **fields)
+    with shop.table.transaction() as changes, changes.update_snapshot().fast_append() as snapshot:
+        snapshot.append_data_file(deletes)
+    await shop.send_numbers(1)
+    with pytest.raises(wp.OutOfRange, match="cannot be found"):
+        await shop.copy()
+    assert "equality deletes" in caplog.text
+    assert (await shop.copy(allow_gaps=True)).rows == 1
 
 
 async def test_a_table_that_was_renamed_during_an_outage_is_not_created_again(shop, monkeypatch):

@@ -82,6 +82,10 @@ class MemoryTable:
     async def open(self, **_options):
         return await self.refresh()
 
+    async def may_be_rolled_back(self):
+        """No snapshot expires here, so the history shows every rollback."""
+        return False
+
     async def write(self, batch):
         rows = batch.own.select(["partition", "offset", "key", "payload"]).to_pylist()
         self._rows += [Row(*one.values()) for one in rows]

@@ -91,6 +91,9 @@ class Table(Protocol):
     async def refresh(self) -> Progress | None:
         """Load the table again, and return the progress that it stores."""
 
+    async def may_be_rolled_back(self) -> bool:
+        """Return whether the loaded table has neither a snapshot nor rows of its progress [C326]."""
+
     async def add_fields(self, found: pa.Schema) -> None:
         """Add columns for those of these fields that have none. Raises: Conflict: try again."""
 

@@ -24,7 +24,14 @@ from woodpecker.errors import (
 from woodpecker.iceberg import Appended
 from woodpecker.iceberg.conversion import Conversion
 from woodpecker.iceberg.core.names import subscription_name, table_of
-from woodpecker.iceberg.core.progress import Place, Progress, Verdict, same_partitions, verdict
+from woodpecker.iceberg.core.progress import (
+    Place,
+    Progress,
+    RowId,
+    Verdict,
+    same_partitions,
+    verdict,
+)
 from woodpecker.iceberg.options import Options
 from woodpecker.iceberg.ports import StartOver, Table, Topic
 from woodpecker.runtime.retry import Backoff, with_retries
@@ -128,6 +135,7 @@ class _Attempt:
         self._waiting: list[Rows] = []
         self._waiting_bytes = self._read_bytes = self._misfits = 0
         self._due_ms: float | None = None
+        self._first_row: RowId | None = None
 
     async def run(self) -> None:
         options, is_first = self._options, self._sink.is_recovering
@@ -163,6 +171,12 @@ class _Attempt:
         self._base = stored
         subscriptions = await topic.subscriptions(stored.subscription)
         self._keep_places(await topic.ends(), is_held=stored.subscription in subscriptions)
+        if await self._table.may_be_rolled_back():
+            self._pass_gap(
+                "its newest rows cannot be found, and the snapshots that would show whether they "
+                "were deleted or rolled back have expired. This sink would not add them again"
+            )
+            self._base = msgspec.structs.replace(stored, first_row=None)
         if not self._sink.has_started:
             self._tell_of_start(subscriptions)
         await topic.subscribe(stored.subscription)
@@ -281,6 +295,7 @@ class _Attempt:
             return
         if self._due_ms is None:
             self._due_ms = self._runtime.monotonic_ms() + self._options.commit_after_s * 1000
+        self._first_row = self._first_row or _first_of(rows)
         size_bytes = rows.payloads.nbytes + rows.fixed.nbytes
         self._waiting.append(rows)
         self._waiting_bytes += size_bytes
@@ -320,11 +335,14 @@ class _Attempt:
         await self._write()
         files = await self._table.finish()
         places, payloads = tuple(self._places), self._options.payloads
-        progress = msgspec.structs.replace(self._base, places=places, payloads=payloads)
+        first_row = self._first_row or self._base.first_row
+        progress = msgspec.structs.replace(
+            self._base, places=places, payloads=payloads, first_row=first_row
+        )
         self._base = await self._append(self._base, progress)
         self._sink.note_commit(replace(files, misfits=self._misfits, commits=1))
         self._read_bytes = self._misfits = 0
-        self._due_ms = None
+        self._due_ms = self._first_row = None
         self._conversion.forget_failures()
         await self._topic.hold(progress.subscription, places, may_rewind=False)
 
@@ -337,8 +355,16 @@ class _Attempt:
                 case Verdict.START_OVER:
                     raise StartOver
                 case Verdict.TRY:
+                    # The next start reports that as a gap [C326].
+                    if base and base.first_row and await self._table.may_be_rolled_back():
+                        raise StartOver
                     await self._table.append(progress)
 
         await with_retries(self._runtime, attempt, *_PASSING, tries=COMMIT_TRIES)
         await self._table.forget_files()
         return progress
+
+
+def _first_of(rows: Rows) -> RowId:
+    cells = (rows.fixed[name][0] for name in ("partition", "seq", "index", "time"))
+    return RowId(*(cell.cast(pa.int64()).as_py() for cell in cells))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import IO, Any
@@ -20,7 +21,7 @@ from woodpecker.errors import Conflict, InvalidRequest, WoodpeckerError
 from woodpecker.iceberg import Appended, partitioning
 from woodpecker.iceberg.catalogs import CatalogInput, find_catalog, translated
 from woodpecker.iceberg.core import progress as rules
-from woodpecker.iceberg.core.progress import PROPERTY, Progress
+from woodpecker.iceberg.core.progress import PROPERTY, Progress, RowId
 from woodpecker.iceberg.fields import check_given, extended
 from woodpecker.iceberg.files import Files
 from woodpecker.iceberg.partitioning import Partitioner, Term
@@ -107,6 +108,7 @@ class BlockingTable:
         self._unoffered: list[str] = []
         self._shape: tuple[object, ...] = ()
         self._unfilled: tuple[str, ...] = ()
+        self._row_to_find: RowId | None = None
 
     def open(self, *, may_create: bool) -> Progress | None:
         wanted = self._wanted
@@ -167,11 +169,8 @@ class BlockingTable:
                 f"it has version {table.format_version} of Iceberg's format, and the sink writes "
                 f"only version {FORMAT_VERSION}: name a new table"
             )
-        history = (
-            (one.sequence_number or 0, one.summary[PROPERTY] if one.summary else None)
-            for one in ancestors_of(table.current_snapshot(), table.metadata)
-        )
-        progress = rules.stored_progress(history, table.properties.get(PROPERTY))
+        progress = rules.stored_progress(_history(table), table.properties.get(PROPERTY))
+        self._row_to_find = rules.row_to_find(_history(table), progress)
         if progress is not None:
             rules.check_source(progress, self._wanted.source)
         metadata = table.metadata
@@ -206,6 +205,20 @@ class BlockingTable:
                 self._wanted.name, ", ".join(self.layout.unfilled),
             )  # fmt: skip
         self._unfilled = self.layout.unfilled
+
+    def may_be_rolled_back(self) -> bool:
+        if (row := self._row_to_find) is None:
+            return False
+        from_there_on = (
+            f'"partition" = {row.partition} and "time" >= {row.time_us} '
+            f'and (seq > {row.seq} or (seq = {row.seq} and "index" >= {row.index}))'
+        )
+        try:
+            return not self._table.scan(from_there_on, ("partition",), limit=1).to_arrow().num_rows
+        except (ValueError, NotImplementedError) as error:
+            # pyiceberg reads neither equality deletes nor Avro files, which other tools may write.
+            _log.warning("table %s: cannot look for its newest rows: %s", self._wanted.name, error)
+            return True
 
     def add_fields(self, found: pa.Schema) -> None:
         self.refresh()
@@ -311,6 +324,11 @@ class BlockingTable:
         namespace = Catalog.namespace_from(name)
         if self._has_new_namespace and not self._catalog.list_tables(namespace):
             self._catalog.drop_namespace(namespace)
+
+
+def _history(table: Table) -> Iterator[tuple[int, str | None]]:
+    for one in ancestors_of(table.current_snapshot(), table.metadata):
+        yield one.sequence_number or 0, one.summary[PROPERTY] if one.summary else None
 
 
 def _new_properties(catalog: Catalog) -> dict[str, str]:

@@ -50,6 +50,9 @@ class ThreadedTable:
     async def refresh(self) -> Progress | None:
         return await self._call(self._table.refresh, CATALOG_TIMEOUT_S)
 
+    async def may_be_rolled_back(self) -> bool:
+        return await self._call(self._table.may_be_rolled_back, FILES_TIMEOUT_S)
+
     async def add_fields(self, found: pa.Schema) -> None:
         await self._call(partial(self._table.add_fields, found), FILES_TIMEOUT_S)
 

@@ -7,6 +7,8 @@
   A table property has a copy, which counts once that commit's snapshot has expired.
 - [C323] The subscription moves to positions only after they are committed.
 - [C324] A sink deletes only the files that it has never offered to the catalog.
+- [C326] Without that snapshot, nothing shows whether its commit was rolled back. The copy then
+  counts only if the table still has a row of the last commit that added any. Otherwise it has a gap.
 """
 
 from __future__ import annotations
@@ -44,6 +46,15 @@ class Place(Struct, frozen=True, array_like=True):
     term: int
 
 
+class RowId(Struct, frozen=True, array_like=True):
+    """The columns that identify a row. A restore reuses seqs, but not times. This is a stored format."""
+
+    partition: int
+    seq: int
+    index: int
+    time_us: int
+
+
 class Progress(Struct, frozen=True, kw_only=True):
     """What a sink stores with each commit. This is a stored format.
 
@@ -52,6 +63,7 @@ class Progress(Struct, frozen=True, kw_only=True):
         commit: a random token that names this commit.
         sequence: the sequence number of its snapshot.
         places: by partition, where to read on. It lacks the partitions that were never read.
+        first_row: that of the last commit that added rows, unless their absence was accepted.
     """
 
     format: int = FORMAT
@@ -61,6 +73,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     commit: str = ""
     sequence: int = 0
     places: tuple[Place, ...] = ()
+    first_row: RowId | None = None
 
 
 class _Versioned(Struct):
@@ -108,6 +121,13 @@ def stored_progress(
             "return to a snapshot of the sink, or use a new table"
         )
     return progress
+
+
+def row_to_find(history: Iterable[tuple[int, str | None]], stored: Progress | None) -> RowId | None:
+    """Return a row if ``stored`` counts only with it, or with a later one of its partition [C326]."""
+    if stored is None or any(in_summary is not None for _, in_summary in history):
+        return None
+    return stored.first_row
 
 
 def check_source(stored: Progress, wanted: Progress) -> None:

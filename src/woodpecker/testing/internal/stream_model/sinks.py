@@ -1,4 +1,4 @@
-"""An Iceberg table has each message of its channel once [C320] to [C325]. Part "stream-sinks".
+"""An Iceberg table has each message of its channel once [C320] to [C326]. Part "stream-sinks".
 
 Two sinks copy one partition. A commit is a request that reaches the catalog at any later time, or
 never, and a sink learns its outcome only by looking at the table. Other tools compact the table,
@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core import progress as core
-from woodpecker.iceberg.core.progress import Place, Progress, Verdict
+from woodpecker.iceberg.core.progress import Place, Progress, RowId, Verdict
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
 
@@ -29,6 +29,7 @@ class Commit(NamedTuple):
     token: int
     place: int
     messages: tuple[int, ...] = ()
+    first: int | None = None
 
 
 class Snapshot(NamedTuple):
@@ -99,6 +100,7 @@ class Rules:
     """A mutant replaces one of these."""
 
     stored_progress: Callable[[History, str | None], Progress | None] = core.stored_progress
+    row_to_find: Callable[[History, Progress | None], RowId | None] = core.row_to_find
     verdict: Callable[[Progress | None, str, Progress | None], Verdict] = core.verdict
     is_atomic: bool = True
     checks_snapshot: bool = True
@@ -107,12 +109,10 @@ class Rules:
     stops_at_gap: bool = True
     commits_before_gap: bool = True
     looks_before_gap: bool = True
-    # The manual names this limit: expiry can hide a rollback that a compaction has followed.
-    expiry_waits_after_rollback: bool = True
 
 
 @cache
-def _progress(token: int, place: int = 0, sequence: int = 0) -> Progress:
+def _progress(token: int, place: int = 0, sequence: int = 0, first: int | None = None) -> Progress:
     return Progress(
         channel="c",
         subscription="s",
@@ -120,6 +120,7 @@ def _progress(token: int, place: int = 0, sequence: int = 0) -> Progress:
         commit=str(token),
         sequence=sequence,
         places=(Place(1, place, 0, -1, -1, 1),),
+        first_row=None if first is None else RowId(0, first, 0, first),
     )
 
 
@@ -151,9 +152,12 @@ class SinkModel(Model[State]):
         """Return None if a sink would refuse the table, because its positions are unknown."""
         history = [(one.sequence, one.summary) for one in table.history]
         try:
-            return self._rules.stored_progress(history, table.in_property)
+            stored = self._rules.stored_progress(history, table.in_property)
         except InvalidRequest:
             return None
+        row = self._rules.row_to_find(history, stored)
+        is_found = row is None or any(one >= row.seq for one in table.history[0].rows)
+        return stored if is_found else None
 
     def _was_rolled_back(self, state: State) -> bool:
         return state.left.rollbacks < self._events.rollbacks
@@ -256,8 +260,12 @@ class SinkModel(Model[State]):
                 return "finds its commit", state, Sink(Phase.HOLD, sink.token, sink.place)
             case Verdict.START_OVER:
                 return "starts over", self._closed(state, sink), Sink()
-        request = state.table.history[0].sequence, Commit(sink.token, sink.place, sink.messages)
-        after = state._replace(requests=state.requests | {request})
+        base = self._stored(state.table)
+        earlier = base.first_row.seq if base and base.first_row else None
+        commit = Commit(sink.token, sink.place, sink.messages, next(iter(sink.messages), earlier))
+        after = state._replace(
+            requests=state.requests | {(state.table.history[0].sequence, commit)}
+        )
         return "sends its commit", after, sink._replace(has_offered=True)
 
     def _closed(self, state: State, sink: Sink) -> State:
@@ -275,7 +283,7 @@ class SinkModel(Model[State]):
             expected, commit = request
             if expected != current.sequence and self._rules.checks_snapshot:
                 continue
-            text = core.encode(_progress(commit.token, commit.place, sequence))
+            text = core.encode(_progress(commit.token, commit.place, sequence, commit.first))
             rows, files = current.rows + commit.messages, current.files | {commit.token}
             after = state._replace(requests=state.requests - {request})
             added = self._with_snapshot(after, Snapshot(sequence, text, rows, files))
@@ -298,7 +306,7 @@ class SinkModel(Model[State]):
             compacted = Snapshot(table.last_sequence + 1, None, history[0].rows)
             after = state._replace(left=left._replace(compactions=left.compactions - 1))
             yield "the table is compacted", self._with_snapshot(after, compacted)
-        if len(history) > 1 and not self._would_hide_rollback(table):
+        if len(history) > 1:
             yield "a snapshot expires", state._replace(table=table._replace(history=history[:-1]))
         for steps in range(1, len(history)) if left.rollbacks else ():
             after = state._replace(
@@ -306,13 +314,6 @@ class SinkModel(Model[State]):
                 left=left._replace(rollbacks=left.rollbacks - 1),
             )
             yield f"the table is rolled back to snapshot {history[steps].sequence}", after
-
-    def _would_hide_rollback(self, table: Table) -> bool:
-        if not self._rules.expiry_waits_after_rollback:
-            return False
-        *kept, oldest = table.history
-        is_skipped = oldest.sequence < core.decode(table.in_property).sequence < kept[-1].sequence
-        return is_skipped and not any(one.summary for one in kept)
 
     def _of_channel(self, state: State) -> Moves:
         after = state._replace(start=state.start + 1)
@@ -334,8 +335,8 @@ def _only_in_property(_history: History, in_property: str | None) -> Progress | 
     return None if in_property is None else core.decode(in_property)
 
 
-def _property_despite_rollback(history: History, in_property: str | None) -> Progress | None:
-    return _only_in_summary(history, None) or _only_in_property((), in_property)
+def _no_row(_history: History, _stored: Progress | None) -> RowId | None:
+    return None
 
 
 def _despite_other_sinks(_base: Progress | None, commit: str, stored: Progress | None) -> Verdict:
@@ -364,14 +365,7 @@ _MUTANTS = {
     "a commit with an unknown outcome is sent again": (Rules(verdict=_without_looking), _KILL),
     "positions are only in the summary": (Rules(stored_progress=_only_in_summary), _TOOLS),
     "positions are only in the property": (Rules(stored_progress=_only_in_property), _TOOLS),
-    "the property counts after a rollback": (
-        Rules(stored_progress=_property_despite_rollback),
-        _TOOLS,
-    ),
-    "expiry follows a rollback and a compaction": (
-        Rules(expiry_waits_after_rollback=False),
-        _TOOLS,
-    ),
+    "the property counts without the rows of its commit": (Rules(row_to_find=_no_row), _TOOLS),
     "the subscription moves before the commit": (Rules(holds_after_commit=False), _KILL),
     "a sink deletes the files that it has offered": (Rules(keeps_offered_files=False), _KILL),
     "a sink passes a gap without permission": (Rules(stops_at_gap=False), _TRIM),
