@@ -12,7 +12,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core import names
 from woodpecker.iceberg.core.progress import Place, RowId, decode, encode, stored_progress
 
-# Commit 2eb54d03 introduced this format.
+# Commit e5529a0d introduced this format.
 SAMPLE = Path(__file__).with_name("progress.v1.json").read_text().strip()
 OLDER = encode(msgspec.structs.replace(decode(SAMPLE), sequence=5))
 
