@@ -417,3 +417,21 @@ async def test_a_deep_avro_schema_ends_in_json_text(shop, depth):
         await shop.copy(schema_registry=registry.url)
     [row] = shop.rows("a", "error")
     assert row["error"] is None and '{"a":7}' in str(row["a"])
+
+
+@pytest.mark.parametrize(
+    ("kind", "value"),
+    [
+        ("timestamp[us, tz=UTC]", "2026-01-01T00:00:00.123456789Z"),
+        ("timestamp[us, tz=UTC]", 1_700_000_000_123_456_789),
+        ("timestamp[us, tz=UTC]", 1_700_000_000.1234567),
+        ("date32", "2026-01-01T12:00:00Z"),
+    ],
+)
+async def test_the_error_names_a_time_that_is_too_precise(shop, kind, value):
+    await shop.send({"at": value}, {"at": "soon"})
+    await shop.copy(schema={"at": kind})
+    precise, unreadable = shop.rows("at", "error")
+    assert precise["at"] is None
+    assert "less precise" in precise["error"]
+    assert "such as" in unreadable["error"]

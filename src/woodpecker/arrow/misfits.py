@@ -42,8 +42,19 @@ def malformed(reasons: dict[int, str]) -> Misfits:
     return [(row, Misfit(Cause.MALFORMED, reason)) for row, reason in reasons.items()]
 
 
-def wrong_value(path: str, value: object, kind: pa.DataType, *, is_strict: bool = False) -> Misfit:
-    """Explain why a column of type ``kind`` cannot hold ``value``."""
+class TooPrecise(ValueError):
+    """A time has the right form, but its column would round it."""
+
+
+def wrong_value(
+    path: str,
+    value: object,
+    kind: pa.DataType,
+    *,
+    is_strict: bool = False,
+    error: Exception | None = None,
+) -> Misfit:
+    """Explain why a column of type ``kind`` cannot hold ``value``, whose conversion raised ``error``."""
     if isinstance(value, OutOfRangeTime):
         reason = f"the field {path!r} is {value.number}, which is a time outside {value.limits}"
         return Misfit(Cause.WRONG_TYPE, reason)
@@ -64,7 +75,9 @@ def wrong_value(path: str, value: object, kind: pa.DataType, *, is_strict: bool 
         return Misfit(Cause.UNTYPED_FIELD, f"the field {path!r} is {shown}, but has no type yet")
     name = str(kind).partition("<")[0]
     problem = "cannot hold that"
-    if pa.types.is_temporal(kind):
+    if isinstance(error, TooPrecise):
+        problem = "is less precise, and nothing is rounded"
+    elif pa.types.is_temporal(kind):
         problem = "converts other types only if the schema option names the field"
         problem = problem if is_strict else f"needs {expected_form(kind)}"
     return Misfit(Cause.WRONG_TYPE, f"the field {path!r} is {shown}, but its type {name} {problem}")

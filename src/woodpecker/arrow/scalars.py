@@ -16,7 +16,7 @@ from msgspec import Raw
 
 from woodpecker.arrow import times
 from woodpecker.arrow.floats import are_short, is_rounded
-from woodpecker.arrow.misfits import Misfits, wrong_value
+from woodpecker.arrow.misfits import Misfits, TooPrecise, wrong_value
 from woodpecker.arrow.notices import Notices
 from woodpecker.arrow.rows import Column
 from woodpecker.errors import InvalidRequest
@@ -71,9 +71,11 @@ class ScalarBuilder:
         for row, value in enumerate(values):
             try:
                 converted.append(None if value is None else self._convert(value))
-            except _REFUSED:
+            except _REFUSED as error:
                 converted.append(None)
-                misfit = wrong_value(self._path, value, self._kind, is_strict=self._is_strict)
+                misfit = wrong_value(
+                    self._path, value, self._kind, is_strict=self._is_strict, error=error
+                )
                 misfits.append((row, misfit))
         return pa.array(converted, self._kind), misfits
 
@@ -183,8 +185,10 @@ class ScalarBuilder:
         if isinstance(value, Raw | float):
             value = _exact(value)
         count, rest_ns = times.count_of(value, self._kind)
-        if count not in self._integers or (rest_ns and self._is_exact):
+        if count not in self._integers:
             raise ValueError
+        if rest_ns and self._is_exact:
+            raise TooPrecise
         if rest_ns:
             self._notices.warn(
                 self._path, "has times that are more precise than its type, so they are truncated"
