@@ -258,6 +258,25 @@ async def test_a_trim_stops_the_sink_until_gaps_are_allowed(shop):
     assert shop.numbers() == [0, 1, 4, 5]
 
 
+async def test_gaps_in_many_partitions_share_a_commit(tmp_path):
+    async def send_to_each():
+        for partition in range(4):
+            await shop.send_numbers(1, partition)
+
+    async with a_shop(tmp_path, partitions=4) as shop:
+        await send_to_each()
+        await shop.copy()
+        await send_to_each()
+        await shop.channel.trim("latest")
+        await send_to_each()
+        commits = []
+        options = {"allow_gaps": True, "on_commit": commits.append, "commit_after_s": 3600}
+        async with shop.copying(**options):
+            await shop.wait_for(lambda: commits)
+        assert [one.rows for one in commits] == [4]
+        assert shop.numbers() == [0, 1, 2, 3, 8, 9, 10, 11]
+
+
 async def test_a_trim_of_copied_messages_is_no_gap(shop):
     await shop.send_numbers(2)
     await shop.copy()

@@ -136,6 +136,7 @@ class _Attempt:
         self._waiting_bytes = self._read_bytes = self._misfits = 0
         self._due_ms: float | None = None
         self._first_row: RowId | None = None
+        self._has_passed_gap = False
 
     async def run(self) -> None:
         options, is_first = self._options, self._sink.is_recovering
@@ -147,7 +148,7 @@ class _Attempt:
             await self._read_all()
             # A sink that is often restarted would otherwise never reach the time of its commit.
             is_early = self._due_ms is not None and (is_first or options.once)
-            if is_early or self._is_due() or self._has_old_places():
+            if is_early or self._has_passed_gap or self._is_due() or self._has_old_places():
                 await self._commit()
             if options.once:
                 return
@@ -162,16 +163,23 @@ class _Attempt:
         topic, options = self._topic, self._options
         name = subscription_name(options.table, self._runtime.token())
         await topic.subscriptions(name)
-        # Two sinks that start together may collide while they set up the catalog or the namespace.
-        open_table = partial(self._table.open, may_create=not self._sink.has_started)
-        stored = await with_retries(self._runtime, open_table, *_PASSING, tries=OPEN_TRIES)
+
+        async def open_table() -> tuple[Progress | None, bool]:
+            found = await self._table.open(may_create=not self._sink.has_started)
+            return found, await self._table.may_be_rolled_back()
+
+        # Two sinks that start together may collide while they set up the catalog or the namespace,
+        # and an expiry may delete files that are being read.
+        stored, may_be_rolled_back = await with_retries(
+            self._runtime, open_table, *_PASSING, tries=OPEN_TRIES
+        )
         if stored is None:
             first = Progress(channel=topic.name, subscription=name, payloads=options.payloads)
             stored = await self._append(None, first)
         self._base = stored
         subscriptions = await topic.subscriptions(stored.subscription)
         self._keep_places(await topic.ends(), is_held=stored.subscription in subscriptions)
-        if await self._table.may_be_rolled_back():
+        if may_be_rolled_back:
             self._pass_gap(
                 "its newest rows cannot be found, and the snapshots that would show whether they "
                 "were deleted or rolled back have expired. This sink would not add them again"
@@ -233,7 +241,7 @@ class _Attempt:
             raise OutOfRange(f"{text}. {advice}", earliest=earliest)
         _log.warning("%s; continuing", text)
         # The next start must find the gap behind it, even if no message follows.
-        self._due_ms = self._due_ms or self._runtime.monotonic_ms()
+        self._has_passed_gap = True
 
     # --- reading ---
 
@@ -251,7 +259,9 @@ class _Attempt:
             raise
         for partition, end in enumerate(ends):
             while (error := await self._read(partition, end)) is not None:
-                await self._save()
+                # One trim or restore leaves a gap in many partitions, which share the next commit.
+                if not (self._has_passed_gap and _has_known_end(error)):
+                    await self._save()
                 await self._skip_gap(partition, error)
                 end = (await self._topic.ends())[partition]  # noqa: PLW2901  a restore moves it
 
@@ -282,7 +292,7 @@ class _Attempt:
             raise StartOver
         reason = _CONSUMER_WORDS.sub("", str(error))
         problem = f"in partition {partition}, {reason}"
-        if error.earliest is None or error.earliest < 0:
+        if not _has_known_end(error):
             raise OutOfRange(
                 f"table {self._options.table} cannot be continued: {problem}. "
                 "Roll the table back to a snapshot that this service has filled, or name a new table"
@@ -343,6 +353,7 @@ class _Attempt:
         self._sink.note_commit(replace(files, misfits=self._misfits, commits=1))
         self._read_bytes = self._misfits = 0
         self._due_ms = self._first_row = None
+        self._has_passed_gap = False
         self._conversion.forget_failures()
         await self._topic.hold(progress.subscription, places, may_rewind=False)
 
@@ -363,6 +374,10 @@ class _Attempt:
         await with_retries(self._runtime, attempt, *_PASSING, tries=COMMIT_TRIES)
         await self._table.forget_files()
         return progress
+
+
+def _has_known_end(error: WoodpeckerError) -> bool:
+    return isinstance(error, OutOfRange) and error.earliest is not None and error.earliest >= 0
 
 
 def _first_of(rows: Rows) -> RowId:

@@ -219,7 +219,7 @@ class SinkModel(Model[State]):
             committing = sink._replace(phase=Phase.COMMIT, token=self._new_token(state))
             yield "finishes its file", state._replace(held=held), committing
         if sink.place < state.start:
-            if not (sink.is_due and self._rules.commits_before_gap):
+            if self._allow_gaps or not (sink.is_due and self._rules.commits_before_gap):
                 yield self._meet_gap(state, sink)
         elif sink.place < self._end:
             messages = (*sink.messages, sink.place)
