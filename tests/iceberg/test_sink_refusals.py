@@ -35,6 +35,8 @@ async def assert_refused(shop, error, text, **options):
         ({"table": "`shop`.`orders`"}, "without quotes"),
         ({"catalog": 5}, "give its name"),
         ({"commit_bytes": 0}, "commit_bytes"),
+        ({"commit_bytes": "1MiB"}, "commit_bytes must be an integer"),
+        ({"commit_after_s": "1s"}, "commit_after_s must be a number"),
         ({"on_commit": asyncio.Queue().put}, "not async"),
         ({"commit_after_s": float("nan")}, "commit_after_s"),
         ({"payload": "avro"}, "schema_registry"),
@@ -51,6 +53,13 @@ async def assert_refused(shop, error, text, **options):
 )
 async def test_invalid_arguments(shop, options, text):
     await assert_refused(shop, wp.InvalidRequest, text, **options)
+
+
+@pytest.mark.parametrize("warehouse", ["lake", "file://./lake", "file://lake/tables"])
+async def test_a_warehouse_that_depends_on_the_working_directory(shop, monkeypatch, warehouse):
+    monkeypatch.chdir(shop.directory)
+    shop.catalog.properties["warehouse"] = warehouse
+    await assert_refused(shop, wp.InvalidRequest, "absolute path")
 
 
 async def test_a_single_partition(shop):

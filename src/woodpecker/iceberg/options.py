@@ -40,11 +40,14 @@ class Options:
                 "without quotes, '/', '?' or '#'"
             )
         if type(self.commit_bytes) is not int or self.commit_bytes < 1:
-            raise InvalidRequest(f"commit_bytes must be 1 or more, not {self.commit_bytes!r}")
+            raise InvalidRequest(
+                f"commit_bytes must be an integer above 0, not {self.commit_bytes!r}"
+            )
         seconds = self.commit_after_s
         if type(seconds) not in (int, float) or not 0 < seconds <= MAX_COMMIT_AFTER_S:
             raise InvalidRequest(
-                f"commit_after_s must be above 0 and at most {MAX_COMMIT_AFTER_S:,}, not {seconds!r}"
+                f"commit_after_s must be a number above 0 and at most {MAX_COMMIT_AFTER_S:,}, "
+                f"not {seconds!r}"
             )
         call = self.on_commit
         if call is not None and (not callable(call) or iscoroutinefunction(call)):

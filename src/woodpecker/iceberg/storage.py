@@ -38,6 +38,14 @@ def is_local(location: str) -> bool:
     return PyArrowFileIO.parse_location(location)[0] == "file"
 
 
+def is_relative(location: str) -> bool:
+    """Return whether a location depends on the working directory."""
+    return (
+        is_local(location)
+        and not Path(location.removeprefix("file:").removeprefix("//")).is_absolute()
+    )
+
+
 def sync_local(locations: Iterable[str], table_location: str) -> None:
     """Sync the local files and their directories, which pyiceberg does not do. Raises: OSError."""
     root = Path(PyArrowFileIO.parse_location(table_location)[2])

@@ -27,7 +27,7 @@ from woodpecker.iceberg.files import Files
 from woodpecker.iceberg.partitioning import Partitioner, Term
 from woodpecker.iceberg.ports import Batch, StartOver
 from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
-from woodpecker.iceberg.storage import is_local, sync_local, unbuffered, upload
+from woodpecker.iceberg.storage import is_local, is_relative, sync_local, unbuffered, upload
 from woodpecker.runtime.runtime import Runtime
 
 FORMAT_VERSION = 2
@@ -146,6 +146,13 @@ class BlockingTable:
         spec = partitioning.new_spec(partitioning.DEFAULT if terms is None else terms, schema)
         # This refuses a partitioning that cannot be written, before anything is created.
         Partitioner(spec, schema, layout_of(schema, wanted.own).stored)
+        # For a REST catalog, the warehouse may be only a name.
+        warehouse = isinstance(catalog, MetastoreCatalog) and catalog.properties.get("warehouse")
+        if warehouse and is_relative(warehouse):
+            raise InvalidRequest(
+                f"it could be read only in this directory, because the catalog's warehouse is "
+                f"{warehouse!r}: give an absolute path, such as file:///var/lib/lake"
+            )
         namespace = Catalog.namespace_from(wanted.name)
         if not catalog.namespace_exists(namespace):
             with suppress(exceptions.NamespaceAlreadyExistsError):

@@ -266,7 +266,10 @@ def check_sinks(sinks: list[dict[str, Any]], names: list[str], max_age_s: float)
     """Raise Conflict for the first thing that ``--check`` finds."""
     for name in names:
         if not any(sink["channel"] == name for sink in sinks):
-            raise Conflict(f"channel {name!r} is copied to no table: use `woodpecker iceberg run`")
+            raise Conflict(
+                f"channel {name!r} is copied to no table that you may see: use `woodpecker iceberg "
+                "run`, or get an ACL to describe the groups that begin with 'iceberg:'"
+            )
     if not sinks:
         raise Conflict("no channel that you may read is copied to a table")
     for sink in sinks:

@@ -117,8 +117,8 @@ def stored_progress(
     progress = decode(in_property)
     if oldest < progress.sequence:
         raise InvalidRequest(
-            "it was rolled back to a snapshot whose positions are unknown: "
-            "return to a snapshot of the sink, or use a new table"
+            "it was rolled back to another tool's snapshot, and the sink's snapshots before that "
+            f"have expired: return to one whose summary has {PROPERTY}, or use a new table"
         )
     return progress
 
