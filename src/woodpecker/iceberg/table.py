@@ -216,12 +216,15 @@ class BlockingTable:
     def may_be_rolled_back(self) -> bool:
         if (row := self._row_to_find) is None:
             return False
-        from_there_on = (
-            f'"partition" = {row.partition} and "time" >= {row.time_us} '
-            f'and (seq > {row.seq} or (seq = {row.seq} and "index" >= {row.index}))'
+        own, seq, index, time_us = f'"partition" = {row.partition}', row.seq, row.index, row.time_us
+        # pyiceberg loads all matching rows despite a limit, so the row itself is tried first.
+        filters = (
+            f'{own} and "time" = {time_us} and seq = {seq} and "index" = {index}',
+            f'{own} and "time" >= {time_us} and (seq > {seq} or (seq = {seq} and "index" > {index}))',
         )
+        scans = (self._table.scan(one, ("partition",), limit=1) for one in filters)
         try:
-            return not self._table.scan(from_there_on, ("partition",), limit=1).to_arrow().num_rows
+            return not any(scan.to_arrow().num_rows for scan in scans)
         except (ValueError, NotImplementedError) as error:
             # pyiceberg reads neither equality deletes nor Avro files, which other tools may write.
             _log.warning("table %s: cannot look for its newest rows: %s", self._wanted.name, error)
