@@ -59,6 +59,23 @@ async def test_a_table_whose_rows_pyiceberg_cannot_read_continues_when_gaps_are_
     assert (await shop.copy(allow_gaps=True)).rows == 1
 
 
+@pytest.mark.parametrize("is_missing", [False, True])
+async def test_a_damaged_data_file_blocks_no_sink_that_allows_gaps(shop, caplog, is_missing):
+    await shop.send_numbers(2)
+    await shop.copy()
+    compact(shop.table)
+    for file in shop.files("*.parquet"):
+        if is_missing:
+            file.unlink()
+        else:
+            file.write_bytes(b"PAR1" + b"\xff" * 300 + file.read_bytes()[304:])
+    await shop.send_numbers(1)
+    with pytest.raises(wp.Unavailable, match=r"missing or damaged.*allow_gaps"):
+        await shop.copy()
+    assert (await shop.copy(allow_gaps=True)).rows == 1
+    assert "its storage has failed" in caplog.text
+
+
 async def test_a_table_that_was_renamed_during_an_outage_is_not_created_again(shop, monkeypatch):
     def renaming_and_failing(_commit):
         shop.catalog.rename_table(TABLE, "shop.renamed")

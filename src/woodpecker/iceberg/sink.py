@@ -166,7 +166,7 @@ class _Attempt:
 
         async def open_table() -> tuple[Progress | None, bool]:
             found = await self._table.open(may_create=not self._sink.has_started)
-            return found, await self._table.may_be_rolled_back()
+            return found, await self._may_be_rolled_back()
 
         # Two sinks that start together may collide while they set up the catalog or the namespace,
         # and an expiry may delete files that are being read.
@@ -191,6 +191,19 @@ class _Attempt:
         await topic.hold(stored.subscription, self._places, may_rewind=True)
         if self._sink.given:
             await self._add_fields(self._sink.given)
+
+    async def _may_be_rolled_back(self) -> bool:
+        try:
+            return await self._table.may_be_rolled_back()
+        except Unavailable as error:
+            # A damaged file raises the same errors as an outage, but waiting does not repair it.
+            if not self._options.allow_gaps:
+                raise Unavailable(
+                    f"{error}. If a file of the table is missing or damaged, allow_gaps=True "
+                    "continues without checking that the newest rows are there"
+                ) from error
+            _log.warning("%s", error)
+            return True
 
     def _keep_places(self, ends: Sequence[Place], *, is_held: bool) -> None:
         """Take over the table's positions, if they belong to this channel."""
@@ -367,7 +380,7 @@ class _Attempt:
                     raise StartOver
                 case Verdict.TRY:
                     # The next start reports that as a gap [C326].
-                    if base and base.first_row and await self._table.may_be_rolled_back():
+                    if base and base.first_row and await self._may_be_rolled_back():
                         raise StartOver
                     await self._table.append(progress)
 
