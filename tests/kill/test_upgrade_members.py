@@ -141,7 +141,7 @@ async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
         await cluster.upgrade(cluster.members[0])
         backups = {}
         # If no write ends between a backup's two looks at the logs, it has found one moment without
-        # the members' help [C223]. On a loaded machine, one in twenty has that luck.
+        # the members' help [C223]. That happens on a loaded machine.
         for number in range(BACKUP_TRIES):
             await make_progress()
             backups[mixed := tmp_path / f"mixed-{number}"] = len(committed)

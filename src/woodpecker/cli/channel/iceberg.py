@@ -80,7 +80,12 @@ CommitAfter = Annotated[
         help="Commit when a message has waited this long. [default: 5m]",
     ),
 ]
-Once = Annotated[bool, typer.Option("--once", help="Copy what the channel holds now, and exit.")]
+Once = Annotated[
+    bool,
+    typer.Option(
+        "--once", help="Copy what is committed now, up to any open transaction, and exit."
+    ),
+]
 AllowGaps = Annotated[
     bool, typer.Option("--allow-gaps", help="Continue after a trim or a restore has left a gap.")
 ]
