@@ -11,6 +11,7 @@ from tests.integration.cluster_kit import dev_cluster
 from tests.stores.contents import contents_of
 
 import woodpecker as wp
+from woodpecker.host.ports import free_port
 from woodpecker.streaming import Standalone
 
 STORES = sorted(Path(__file__).parent.glob("*.tar.xz"))
@@ -66,7 +67,16 @@ async def test_a_subscription_goes_on_where_it_was(written):
             await streaming.open_channel("gone")
 
 
+def move_to_free_ports(layout_file):
+    layout = json.loads(layout_file.read_text())
+    for node in layout["nodes"]:
+        node.update(port=free_port(), http_port=free_port())
+    layout_file.write_text(json.dumps(layout))
+
+
 async def test_a_cluster_of_nodes_opens_whole_and_goes_on(written):
+    # The sample names the ports that were free when it was written. Other tests may use them now.
+    move_to_free_ports(written / "cluster" / "cluster.json")
     logs = expected(written, "cluster")
     async with dev_cluster(written) as cluster, wp.connect(cluster.url) as client:
         for name, facts in logs.items():
