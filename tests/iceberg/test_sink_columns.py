@@ -376,7 +376,8 @@ async def test_any_value_has_a_partition(shop):
         ["{}", "year({})", "month({})", "day({})"],
     )
     cases = [
-        ("int64", [-(2**63), 2**63 - 1], sized),
+        ("int64", [-(2**63), 2**63 - 1], sized[:2]),
+        ("int64", [8 - 2**63, 2**63 - 1], sized[2:]),
         ("string", ["", "../\0é😀" * 90], sized),
         ("binary", ["", "é/" * 9], sized),
         ("bool", [True, False], ["{}"]),
@@ -393,6 +394,23 @@ async def test_any_value_has_a_partition(shop):
     added = await shop.copy(schema=schema, partition_by=terms)
     assert (added.files, added.misfits) == (3, 0)
     assert len(shop.table.scan("v0 is not null").to_arrow()) == 2
+
+
+@pytest.mark.parametrize("kind", [types.IntegerType(), types.LongType()], ids=str)
+@pytest.mark.parametrize("others", [[], [{"a-b": "text"}]], ids=["regular", "irregular"])
+async def test_an_integer_whose_truncation_overflows_does_not_fit(shop, kind, others):
+    """It would land in the highest partition, where no query for low values looks."""
+    await shop.copy(schema={"id": "int64"})
+    shop.table.update_schema().add_column("a_b", kind, 'The field "a-b"').commit()
+    shop.table.update_spec().add_field("a_b", "truncate[10]").commit()
+    lowest = kind.min + 8
+    await shop.send({"a-b": lowest - 1, "id": 1}, {"a-b": lowest, "id": 2}, *others)
+    assert (await shop.copy()).misfits == 1 + len(others)
+    low, fitting, *_ = shop.rows("a_b", "id", "error", "raw_payload")
+    assert (low["a_b"], low["id"]) == (None, 1) and "has no partition" in low["error"]
+    assert json.loads(low["raw_payload"])["a-b"] == lowest - 1
+    assert (fitting["a_b"], fitting["error"]) == (lowest, None)
+    assert shop.table.scan("a_b < 0").to_arrow()["id"].to_pylist() == [2]
 
 
 async def test_a_time_that_its_zone_moves_beyond_the_year_9999_does_not_fit(shop):

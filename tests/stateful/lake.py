@@ -67,9 +67,8 @@ class Lake:
 class MemoryTable:
     """The port ``Table``, for payloads without fields."""
 
-    fields = NO_FIELDS
-
     def __init__(self, lake):
+        self.fields, self.lowest = NO_FIELDS, {}
         self._lake = lake
         self._loaded, self._rows = [], []
 

@@ -195,6 +195,10 @@ class Conversion:
         fixed = rows.fixed.columns
         at = rows.fixed.schema.get_field_index(KAFKA_TIME)
         fixed[at], too_late = _kafka_times(fixed[at])
+        for name, lowest in self._table.lowest.items():
+            at = self._fields.get_field_index(name)
+            fields[at], too_low = _from_lowest(name, fields[at], lowest)
+            misfits = misfits + too_low
         errors: Any = pa.nulls(count, pa.string())
         raw: Any = pa.nulls(count, pa.binary())
         if misfits or too_late:
@@ -224,6 +228,20 @@ def _unread(decoded: Decoded, count: int) -> Misfits:
     return malformed(
         {row: text.encode(errors="backslashreplace").decode() for row, text in reasons}
     )
+
+
+def _from_lowest(name: str, values: Column, lowest: int) -> tuple[Column, Misfits]:
+    """Remove the integers that are too low for the table's partitioning."""
+    is_low: Any = pc.less(values, pa.scalar(lowest, values.type))
+    if not is_low.true_count:
+        return values, []
+    reasons = {
+        row: f"the field {name!r} is {value}, but a value below {lowest} has no partition"
+        for row, value in enumerate(values.to_pylist())
+        if value is not None and value < lowest
+    }
+    kept: Any = pc.if_else(is_low, pa.scalar(None, values.type), values)
+    return kept, malformed(reasons)
 
 
 def _kafka_times(times: Column) -> tuple[Column, Misfits]:

@@ -103,6 +103,22 @@ def new_spec(terms: tuple[Term, ...], schema: Schema) -> PartitionSpec:
     return PartitionSpec(*fields)
 
 
+def lowest_values(spec: PartitionSpec, schema: Schema) -> dict[str, int]:
+    """Return the lowest value that has a partition, for each truncated column of integers.
+
+    Truncating rounds down, so a lower one overflows into the highest partition. Queries for low
+    values would skip its row.
+    """
+    lowest: dict[str, int] = {}
+    for field, term in zip(spec.fields, terms_of(spec, schema), strict=True):
+        if isinstance(field.transform, transforms.TruncateTransform):
+            kind = schema.find_type(field.source_id)
+            if isinstance(kind, types.IntegerType | types.LongType):
+                own = kind.min + -kind.min % field.transform.width
+                lowest[term.column] = max(own, lowest.get(term.column, own))
+    return lowest
+
+
 class Partitioner:
     """Sorts rows by a table's partitioning. Raises: InvalidRequest: it is not supported."""
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -84,6 +84,10 @@ class Table(Protocol):
     @property
     def fields(self) -> pa.Schema:
         """The fields of payloads that have a column, under their names in the payloads."""
+
+    @property
+    def lowest(self) -> Mapping[str, int]:
+        """For some of those fields, the lowest value that has a partition."""
 
     async def open(self, *, may_create: bool) -> Progress | None:
         """Load the table or create it, and return the progress that it stores."""

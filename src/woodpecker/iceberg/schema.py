@@ -58,6 +58,11 @@ class Layout:
     stored: pa.Schema
     unfilled: tuple[str, ...]
 
+    @property
+    def field_names(self) -> dict[str, str]:
+        """The name of each field in the payloads, by the name of its column."""
+        return dict(zip(self.stored.names[len(self.own) :], self.fields.names, strict=True))
+
     def arrange(self, batch: Batch) -> pa.RecordBatch:
         """Return the rows as they are stored."""
         fields = _children(batch.fields, pa.struct(self.fields))

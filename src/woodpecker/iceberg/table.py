@@ -96,6 +96,7 @@ class BlockingTable:
 
     def __init__(self, wanted: Wanted, runtime: Runtime) -> None:
         self.steps = 0
+        self.lowest: dict[str, int] = {}
         self._wanted = wanted
         self._runtime = runtime
         self._closing = ExitStack()
@@ -193,6 +194,9 @@ class BlockingTable:
             self._shape, self.layout = shape, layout_of(table.schema(), self._wanted.own)
             # This refuses a partitioning that cannot be written, even while there are no rows.
             Partitioner(table.spec(), table.schema(), self.layout.stored)
+            lowest = partitioning.lowest_values(table.spec(), table.schema())
+            names = self.layout.field_names
+            self.lowest = {names[column]: lowest[column] for column in lowest if column in names}
             self._warn_of_unfilled()
         stand_in: Any = _WithoutRetries(self._catalog)
         self._table, table.catalog = table, stand_in

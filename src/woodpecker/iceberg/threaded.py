@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
@@ -43,6 +43,10 @@ class ThreadedTable:
     @property
     def fields(self) -> pa.Schema:
         return self._table.layout.fields
+
+    @property
+    def lowest(self) -> Mapping[str, int]:
+        return self._table.lowest
 
     async def open(self, *, may_create: bool) -> Progress | None:
         return await self._call(partial(self._table.open, may_create=may_create), CATALOG_TIMEOUT_S)
