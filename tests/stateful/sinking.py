@@ -74,6 +74,21 @@ class Table:
             if not self.progress.places:
                 self.excuse(self.missed())
 
+    def expire(self, newest):
+        """Expire all snapshots, which leaves the positions that the table had with ``newest``.
+
+        Return the rows that a rollback has removed since then.
+        """
+        if not self.lake.snapshots:
+            return frozenset()
+        self.lake.expire()
+        self._trial.coverage["tables expired"] += 1
+        rows, count = self.contents.rows, len(self.lake.snapshots)
+        removed = newest.rows - rows
+        self.earlier = []
+        self.contents = Contents(count, rows, newest.excused | removed, newest.lost)
+        return removed
+
     def excuse(self, entries):
         excused = self.contents.excused.union(map(_identity, entries))
         self.contents = replace(self.contents, excused=excused)
@@ -126,7 +141,9 @@ class Table:
         self.excuse(one for one in self._entries if one.removed_by and self.contents.lacks(one))
         self.contents = replace(self.contents, lost=self.contents.lost | self.lost())
         self.earlier = [one for one in self.earlier if one.snapshots < self.contents.snapshots]
-        self.earlier.append(self.contents)
+        # After an expiry, a sink refuses a table that was rolled back to another tool's snapshot.
+        if not self.lake.snapshots[-1].is_foreign:
+            self.earlier.append(self.contents)
 
 
 async def _gap_of(copying):
@@ -165,21 +182,24 @@ class Sink(Step):
     crash_after_ms: int = one_of(*[0] * 60, *DELAYS_MS)
     loses_answers: bool = one_of(False, False, True)
     roll_back: int = one_of(0, 0, 0, 0, 1, 2)
+    expire: bool = one_of(False, False, False, True)
     old_handle: bool = one_of(False, True)
 
     async def run(self, trial):
         await trial.stop_consumer(RUNNING)
         await trial.observe()
         table = await _table_for(trial)
+        newest = table.contents
         if self.roll_back:
             table.roll_back(self.roll_back)
+        skipped = table.expire(newest) if self.expire else ()
         table.lake.loses_answers = self.loses_answers
         progress = table.progress
         is_new = not progress or not (
             progress.places or progress.subscription in trial.reference.subscriptions
         )
-        harm = [] if is_new else [*table.missed(), *table.lost()]
-        may_have_gap = not is_new and table.may_have_gap()
+        harm = [] if is_new else [*table.missed(), *table.lost(), *skipped]
+        may_have_gap = not is_new and (table.may_have_gap() or skipped)
 
         handle = await trial.handle(old=self.old_handle)
         gaps = []

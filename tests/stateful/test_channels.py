@@ -100,6 +100,8 @@ def test_a_backup_under_load_is_one_moment(split):
         ("AddPartition(); Send(partition=-1); DeleteRecords(partition=-1); Sink()", 1),
         ("BackUp(); Send(); Sink(); Restore(); Send(count=6); Sink(cancel_after_ms=45)", 1),
         ("BackUp(); Send(); Sink(); Restore(); Send(count=6); Sink(roll_back=1)", 0),
+        ("Send(); Sink(expire=True, sinks=2); Sink(expire=True)", 0),
+        ("Send(); Sink(); Sink(roll_back=1, expire=True); Send(); Sink(expire=True)", 1),
         ("SetAge(seconds=20); Send(); Wait(seconds=30); Sink(); Wait(seconds=30); Sink()", 0),
         ("SetCompaction(); Send(count=6); Wait(seconds=30); Sink(loses_answers=True)", 0),
         (
