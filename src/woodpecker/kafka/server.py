@@ -17,6 +17,7 @@ from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 
+BACKLOG = 1024
 CLOSE_WAIT_MS = 2_000.0
 # This is Kafka's connections.max.idle.ms. Java's clients close their side a minute earlier.
 IDLE_MS = 600_000
@@ -70,6 +71,14 @@ def _no_address(text: str) -> InvalidRequest:
     )
 
 
+def _claim(server: asyncio.Server) -> None:
+    """Listen without accepting yet. Until a socket listens, another can bind the same address."""
+    for bound in server.sockets:
+        # The loop's own wrapper has no method to listen.
+        with bound.dup() as same:
+            same.listen(BACKLOG)
+
+
 class KafkaServer:
     """Accepts Kafka clients on one event loop. Call ``listen``, ``serve`` and then ``close``."""
 
@@ -86,6 +95,8 @@ class KafkaServer:
     async def listen(self, listeners: Sequence[Listener]) -> list[Listener]:
         """Bind the addresses without serving yet, and return the listeners with their real ports.
 
+        Clients that connect now wait until ``serve`` is called.
+
         Raises:
             Unavailable: An address is in use or does not belong to this machine.
         """
@@ -95,14 +106,15 @@ class KafkaServer:
             try:
                 server = await asyncio.get_running_loop().create_server(
                     make, listener.host, listener.port, ssl=self._tls, start_serving=False,
-                    backlog=1024,
+                    backlog=BACKLOG,
                 )  # fmt: skip
+                self._servers.append(server)
+                _claim(server)
             except OSError as error:
                 raise Unavailable(
                     f"cannot listen for Kafka on {listener.host}:{listener.port}: {error.strerror}; "
                     "choose another --kafka HOST:PORT, or --kafka off"
                 ) from error
-            self._servers.append(server)
             bound.append(replace(listener, port=server.sockets[0].getsockname()[1]))
         return bound
 

@@ -1,0 +1,18 @@
+"""A Kafka port belongs to one server from the moment that it is bound."""
+
+import pytest
+
+from woodpecker.errors import Unavailable
+from woodpecker.kafka.server import KafkaServer, Listener
+from woodpecker.runtime.runtime import SystemRuntime
+
+
+async def test_two_servers_that_start_together_do_not_both_get_a_port():
+    first, second = KafkaServer(SystemRuntime()), KafkaServer(SystemRuntime())
+    try:
+        listeners = await first.listen([Listener(host="127.0.0.1", port=0)])
+        with pytest.raises(Unavailable, match=r"cannot listen for Kafka.*in use"):
+            await second.listen(listeners)
+    finally:
+        await first.close()
+        await second.close()
