@@ -6,7 +6,6 @@ Needs ``java`` (17 or newer), and ``mvn`` the first time: it fetches the jars in
 from __future__ import annotations
 
 import asyncio
-import errno
 import os
 import tempfile
 from collections.abc import AsyncIterator, Sequence
@@ -15,6 +14,7 @@ from pathlib import Path
 
 from woodpecker.bench.peers.base import NotHere, find_program
 from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, serving
+from woodpecker.host.locks import try_lock
 
 VERSION = "4.1.2"
 ARTIFACTS = ("kafka_2.13", "kafka-tools")
@@ -95,16 +95,25 @@ async def maven_jars(cache: Path, coordinates: Sequence[str], *, versions_from: 
     if not await asyncio.to_thread(jars.is_dir):
         maven = find_program("mvn", "name a running broker, or install mvn, which fetches its jars")
         os.makedirs(cache, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=cache) as scratch:
-            fetch = _fetch(Path(scratch), coordinates, versions_from)
-            await _done([maven, *fetch], FETCH_TIMEOUT_S)
-            try:
-                os.rename(Path(scratch, "jars"), jars)
-            except OSError as error:
-                # Another process may have fetched the same jars meanwhile.
-                if error.errno != errno.ENOTEMPTY:
-                    raise
+        async with _alone_in(cache):
+            if not await asyncio.to_thread(jars.is_dir):
+                with tempfile.TemporaryDirectory(dir=cache) as scratch:
+                    fetch = _fetch(Path(scratch), coordinates, versions_from)
+                    await _done([maven, *fetch], FETCH_TIMEOUT_S)
+                    os.rename(Path(scratch, "jars"), jars)
     return jars
+
+
+@asynccontextmanager
+async def _alone_in(cache: Path) -> AsyncIterator[None]:
+    """Wait for other fetches, because Maven before 3.9 does not lock its local repository."""
+    lock = os.open(cache, os.O_RDONLY)
+    try:
+        while not try_lock(lock):  # noqa: ASYNC110  another process holds it
+            await asyncio.sleep(0.2)
+        yield
+    finally:
+        os.close(lock)
 
 
 def _fetch(scratch: Path, coordinates: Sequence[str], versions_from: str) -> list[str]:
