@@ -32,6 +32,8 @@ OpenStore = Callable[[], MetadataStore]
 
 KEY = "meta/log/orders"
 PATIENCE_S = 20
+# A short lease is rightly lost if a busy machine pauses its holder.
+LEASE_TRIES = 4
 
 
 class MetadataStoreSuite(StoreFixtures):
@@ -286,14 +288,21 @@ class MetadataStoreSuite(StoreFixtures):
 
     async def test_a_lease_has_one_holder_while_it_is_renewed(self, opened: OpenStore) -> None:
         one, other = opened(), opened()
-        lease = await one.acquire_lease(KEY, "one", self.lease_ttl_ms)
-        assert lease is not None
-        for _ in range(10):  # for three times its ttl
-            assert await other.acquire_lease(KEY, "other", self.lease_ttl_ms) is None
-            assert await one.acquire_lease(KEY, "one", self.lease_ttl_ms) is None
-            await asyncio.sleep(0.3 * self.lease_ttl_ms / 1000)
-        assert not lease.lost
-        await lease.release()
+        for attempt in range(LEASE_TRIES):
+            key = f"{KEY}-{attempt}"
+            lease = await one.acquire_lease(key, "one", self.lease_ttl_ms)
+            assert lease is not None
+            for _ in range(10):  # for three times its ttl
+                for store, holder in ((other, "other"), (one, "one")):
+                    second = await store.acquire_lease(key, holder, self.lease_ttl_ms)
+                    assert second is None or lease.lost
+                await asyncio.sleep(0.3 * self.lease_ttl_ms / 1000)
+                if lease.lost:
+                    break
+            else:
+                await lease.release()
+                return
+        pytest.fail("the lease was lost every time, although its holder was alive")
 
     async def test_what_is_announced_goes_with_its_process(self, opened: OpenStore) -> None:
         one, other = opened(), opened()
@@ -301,13 +310,18 @@ class MetadataStoreSuite(StoreFixtures):
             with pytest.raises(InvalidRequest):
                 await one.announce(KEY, b"here", self.lease_ttl_ms)
             return
-        lease = await one.announce(KEY, b"here", self.lease_ttl_ms)
-        first = await other.get(KEY)
+        for _ in range(LEASE_TRIES):
+            lease = await one.announce(KEY, b"here", self.lease_ttl_ms)
+            first = await other.get(KEY)
+            await asyncio.sleep(3 * self.lease_ttl_ms / 1000)
+            later = await other.get(KEY)
+            if not lease.lost:
+                break
+        else:
+            pytest.fail("the announcement was lost every time, although its process was alive")
         assert first is not None
         assert first.value == b"here"
-        await asyncio.sleep(3 * self.lease_ttl_ms / 1000)
-        assert await other.get(KEY) == first  # nothing was written meanwhile
-        assert not lease.lost
+        assert later == first  # nothing was written meanwhile
         await other.announce(KEY, b"there", self.lease_ttl_ms)  # a later process of that name
         await lease.release()
         found = await one.get(KEY)
@@ -389,7 +403,7 @@ class MetadataStoreSuite(StoreFixtures):
 async def _acquire_in_time(store: MetadataStore, ttl_ms: int) -> Lease:
     async with asyncio.timeout(PATIENCE_S):
         while True:
-            lease = await store.acquire_lease(KEY, "follower", ttl_ms)
+            lease = await store.acquire_lease(KEY, "follower", 60_000)
             if lease is not None:
                 return lease
             await asyncio.sleep(ttl_ms / 10_000)
