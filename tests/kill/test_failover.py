@@ -27,6 +27,7 @@ from tests.processes import clean_env, running_async
 import woodpecker as wp
 from woodpecker.testing.internal.faults.paused import _is_locked
 from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.servers.process import wait_until_stopped
 
 SAVED = re.compile(rb"(\S+) is saved at seq (\d+)\n")
 PATIENCE_S = 120
@@ -76,11 +77,14 @@ class Trial:
 
     async def pause(self, process) -> None:
         """Stop it, but not inside SQLite's lock, which would stop every process of the store."""
-        process.send_signal(signal.SIGSTOP)
-        while self.place.database and await asyncio.to_thread(_is_locked, self.place.database):
+        database = self.place.database
+        while True:
+            process.send_signal(signal.SIGSTOP)
+            await asyncio.to_thread(wait_until_stopped, process.pid)
+            if not (database and await asyncio.to_thread(_is_locked, database)):
+                return
             process.send_signal(signal.SIGCONT)
             await asyncio.sleep(0.05)
-            process.send_signal(signal.SIGSTOP)
 
     async def replace_writer(self, *, by_kill: bool, after_changes: int) -> float:
         """Return the seconds from the fault to the first change that a successor acknowledges."""

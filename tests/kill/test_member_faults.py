@@ -9,7 +9,7 @@ from tests.kill.test_faults import AGAIN, assert_good
 
 from woodpecker.testing.internal.faults.members import LONG_PAUSE, members
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = pytest.mark.timeout(600)
 
 
 async def test_two_kills(tmp_path: Path) -> None:

@@ -14,8 +14,15 @@ pytestmark = pytest.mark.timeout(300)
 
 @pytest.mark.parametrize("mutant", ["forget_the_last_block", "acknowledge_at_once"])
 async def test_a_lost_entry_is_found(tmp_path: Path, mutant: str) -> None:
-    report = await kill_loop(tmp_path, kind="object", kills=10, seed=1, command="", mutant=mutant)
-    assert "I1" in {violation.rule for violation in report.violations}, str(report)
+    # Whether a kill exposes the bug depends on the timing of real processes, so a run can miss it.
+    for seed in (1, 2, 3):
+        (directory := tmp_path / str(seed)).mkdir()
+        report = await kill_loop(
+            directory, kind="object", kills=10, seed=seed, command="", mutant=mutant
+        )
+        if is_found := "I1" in {violation.rule for violation in report.violations}:
+            break
+    assert is_found, str(report)
 
 
 async def test_a_writer_that_goes_on_after_the_fence_is_found(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from woodpecker.testing.checkers import check_after
 from woodpecker.testing.internal.faults.arena import Arena, Report, arena
 from woodpecker.testing.internal.faults.places import Place
 from woodpecker.testing.internal.faults.workers import Worker
+from woodpecker.testing.servers.process import wait_until_stopped
 
 SLEEPS_AFTER_S = (0.005, 0.4)
 MEANWHILE = ("overtaken", "sealed and trimmed", "deleted", "deleted and created anew")
@@ -62,6 +63,7 @@ async def _stop_without_lock(run: Arena, sleeper: Worker) -> None:
     """Stop it, but not while it holds the lock of SQLite: then nothing could happen meanwhile."""
     for _ in range(LOCK_TRIES):
         sleeper.signal(signal.SIGSTOP)
+        await asyncio.to_thread(wait_until_stopped, sleeper.pid)
         if run.place.database is None or not await asyncio.to_thread(
             _is_locked, run.place.database
         ):
