@@ -63,13 +63,18 @@ class Shell:
         code: int = 0,
         timeout_s: int = 120,
     ) -> str:
-        """What a block prints. Anything on stderr is an error, unless another ``code`` is expected."""
+        """What a block prints. Anything on stderr is an error, unless another ``code`` is expected.
+
+        Whether a command says that it is still trying depends only on the speed of the machine.
+        """
         done = subprocess.run(
             argv, input=self.text(block), env=self.env, cwd=self.directory,
             capture_output=True, text=True, check=False, timeout=timeout_s,
         )  # fmt: skip
         assert done.returncode == code, done.stderr + done.stdout
-        assert code or not done.stderr, done.stderr
+        assert code or not re.sub(r"(?m)^woodpecker: still trying: .*\n", "", done.stderr), (
+            done.stderr
+        )
         return done.stdout + (done.stderr if code else "")
 
     def serve(self, command: str, ready: Callable[[str], bool]) -> str:

@@ -16,7 +16,7 @@ PRELUDE = f"""
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
 exec 2>errors.log
 await() {{ until eval "$1"; do ((SECONDS < 200)); sleep 0.1; done; }}
-handled() {{ await "(( \\$(grep handled billing.log | sort -u | wc -l) == $1 ))"; }}
+handled() {{ await "(( \\$(grep -o 'handled [0-9][0-9]*$' billing.log | sort -u | wc -l) == $1 ))"; }}
 PATH={sys.prefix}/bin:$PATH
 """
 

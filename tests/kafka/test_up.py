@@ -8,7 +8,8 @@ import subprocess
 
 import pytest
 from confluent_kafka import Consumer, Producer
-from tests.integration.streaming_kit import run, up
+from tests.integration.streaming_kit import run
+from tests.kafka.conftest import up_for_kafka
 from tests.processes import COMMAND, clean_env
 
 TIMEOUT_S = 30
@@ -16,10 +17,8 @@ TIMEOUT_S = 30
 
 @pytest.fixture
 async def service(tmp_path):
-    found = up(tmp_path)
-    found.argv += ["--kafka", "127.0.0.1:0"]
-    found.kafka = str((await found.start())["kafka"])
-    found.argv[-1] = found.kafka  # the same port again
+    found = up_for_kafka(tmp_path)
+    assert (await found.start())["kafka"] == found.kafka
     yield found
     found.cleanup()
 

@@ -269,7 +269,8 @@ def test_ctrl_c_while_following_is_no_end_of_the_log(client: blocking.Client) ->
 
 
 def test_calls_inside_the_clients_own_thread_are_refused(client: blocking.Client) -> None:
-    log = client.create_log("x")
+    # If the entry were written before its future has the callback, that would run in this thread.
+    log = client.create_log("x", linger_ms=60_000)
     caught: list[BaseException] = []
     is_done = threading.Event()
 
@@ -282,6 +283,7 @@ def test_calls_inside_the_clients_own_thread_are_refused(client: blocking.Client
 
     with log.open_writer() as writer:
         writer.submit(b"x").add_done_callback(callback)
+        writer.flush()
         assert is_done.wait(30)
     assert isinstance(caught[0], wp.InvalidRequest)
 

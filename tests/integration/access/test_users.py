@@ -168,7 +168,8 @@ async def test_quotas_bound_one_prefix_alone(tmp_path: Path, service: Serving) -
 async def test_a_quota_of_bytes_kept_heals_by_deletion(tmp_path: Path, service: Serving) -> None:
     store = tmp_path / "store"
     await asyncio.to_thread(run, store, "quota", "set", "a.*", "--kept", "50KB")
-    async with connect(service.address, timeout_s=3) as client:
+    # A full quota refuses for good after four seconds. An earlier timeout could cut off a retry.
+    async with connect(service.address, timeout_s=30) as client:
         old, new, other = await client.create_channels(["a.old", "a.new", "b.x"])
         async with old.producer() as producer:
             await producer.send(bytes(60_000))

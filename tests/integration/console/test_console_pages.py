@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shlex
 import signal
+import threading
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
@@ -423,12 +425,18 @@ def test_partitions_are_listed_searched_and_counted_as_one_channel(
 def test_a_live_tail_of_ten_thousand_messages_a_second_stays_bounded(
     browser: Browser, service: Serving
 ) -> None:
+    has_skipped = threading.Event()
+
     async def load() -> None:
         async with connect([service.address]) as client:
             channel = await client.create_channel("busy", exist_ok=True)
             async with channel.producer() as producer:
-                for _ in range(50):
-                    await producer.send_many([b"x" * 100] * 1_000)
+                # The page says that it waits before its request has reached the server.
+                for _ in range(20):
+                    for _ in range(50):
+                        await producer.send_many([b"x" * 100] * 1_000)
+                    if await asyncio.to_thread(has_skipped.wait, 1):
+                        break
 
     async def create() -> None:
         async with connect([service.address]) as client:
@@ -441,6 +449,7 @@ def test_a_live_tail_of_ten_thousand_messages_a_second_stays_bounded(
         expect(page.get_by_text("Waiting for new messages")).to_be_visible()
         with running(load):
             expect(page.locator(".live")).to_contain_text("skipped to keep up", timeout=30_000)
+            has_skipped.set()
             assert page.locator(".messages li").count() <= 100
             page.get_by_role("button", name="Pause").click()
         expect(page.locator(".live")).to_contain_text("Paused")

@@ -54,7 +54,7 @@ async def test_followers_see_every_entry_once_through_rolls_and_take_overs(log: 
 async def test_append_to_reader_in_one_process_needs_no_poll(log: wp.Log) -> None:
     """The reader is woken: a hundred round trips take nothing like a hundred polls."""
     async with await log.open_writer() as writer:
-        reader = log.read("latest", follow=True)
+        reader = log.read(0, follow=True)
         first = asyncio.ensure_future(anext(reader))
         await asyncio.sleep(0.05)
         async with asyncio.timeout(20):

@@ -44,24 +44,33 @@ def cluster(tmp_path):
 
 @pytest.fixture
 async def store(cluster):
-    metadata = EtcdMetadata(cluster.endpoints, "woodpecker", RUNTIME, timeout_ms=700)
+    metadata = EtcdMetadata(cluster.endpoints, "woodpecker", RUNTIME, timeout_ms=10_000)
     yield metadata
     await metadata.close()
+
+
+@contextlib.contextmanager
+def impatient(store):
+    """Shorten the calls that must fail. The others wait for etcd's disk, which may be busy."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(store._connection, "_timeout_ms", 700)
+        yield
 
 
 async def test_killed_and_started_again(cluster, store):
     version = await store.put(KEY, b"one", expect=None)
     cluster.members[0].kill()
     async with asyncio.timeout(PATIENCE_S):
-        with pytest.raises(Unavailable, match=cluster.endpoints[0]):
-            await store.get(KEY)
-        with pytest.raises((Unavailable, OutcomeUnknown)):
-            await store.put(KEY, b"two", expect=version)
-        with pytest.raises(Unavailable):
-            await store.list("meta/")
-        with pytest.raises(Unavailable):
-            await store.acquire_lease("meta/lease", "me", 1000)
-        await store.wait_change(KEY, version, 100)
+        with impatient(store):
+            with pytest.raises(Unavailable, match=cluster.endpoints[0]):
+                await store.get(KEY)
+            with pytest.raises((Unavailable, OutcomeUnknown)):
+                await store.put(KEY, b"two", expect=version)
+            with pytest.raises(Unavailable):
+                await store.list("meta/")
+            with pytest.raises(Unavailable):
+                await store.acquire_lease("meta/lease", "me", 1000)
+            await store.wait_change(KEY, version, 100)
     cluster.members[0].start()
     await asyncio.to_thread(cluster.members[0].wait_ready)
     found = await _until_available(store, lambda: store.get(KEY))
@@ -72,7 +81,7 @@ async def test_killed_and_started_again(cluster, store):
 
 async def test_a_store_that_was_never_reached_says_why(cluster, store):
     cluster.members[0].kill()
-    with pytest.raises(Unavailable, match=r"nothing was sent.*refused"):
+    with impatient(store), pytest.raises(Unavailable, match=r"nothing was sent.*refused"):
         await store.put(KEY, b"one", expect=None)
 
 
@@ -81,9 +90,9 @@ async def test_a_write_without_answer_is_unknown_and_found_out_by_effect(cluster
     cluster.members[0].pause()
     try:
         async with asyncio.timeout(PATIENCE_S):
-            with pytest.raises(Unavailable):
+            with impatient(store), pytest.raises(Unavailable):
                 await store.get(KEY)
-            with pytest.raises(OutcomeUnknown):
+            with impatient(store), pytest.raises(OutcomeUnknown):
                 await store.put(KEY, b"two", expect=version)
     finally:
         cluster.members[0].resume()

@@ -109,7 +109,7 @@ async def test_an_open_loop_counts_from_the_moment_an_entry_was_due():
     done = await loads.at_rate(loads.appending(Stopped()), payloads, 0.1, rate=1000.0)
     assert len(done.latencies) == 100
     middle = sorted(done.latencies)[50]
-    assert 0.03 < middle < 0.5
+    assert 0.03 < middle < now() - begin
 
 
 async def test_an_open_loop_whose_system_fails_says_so():

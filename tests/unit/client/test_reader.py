@@ -594,12 +594,14 @@ async def test_metadata_away_a_plain_reader_gives_up_after_a_minute(kit: LogKit)
 
 
 async def test_blocks_away_for_a_while_are_borne(kit: LogKit) -> None:
+    # At the usual speed, a short pause of this process would use up the reader's minute.
+    kit.runtime.speed = 10
     await three_segments(kit)
     reader = kit.read(10)
     assert (await anext(reader)).seq == 10
     kit.parts[2].is_away = True
     task = asyncio.get_running_loop().create_task(_rest(reader))
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(0.1)
     assert not task.done()
     kit.parts[2].is_away = False
     assert await task == list(range(11, 30))

@@ -41,6 +41,8 @@ from woodpecker.testing.conformance.transport import TARGET, Node
 from woodpecker.testing.servers.certificates import make_certificates
 
 SECRET, OTHER = Access(secret=b"ours"), Access(secret=b"theirs")
+# Tests wait for this limit to pass, but a connection must be made within it on a busy machine.
+SHORT_MS = 500
 
 
 async def let_in(server, access=None) -> None:
@@ -134,8 +136,8 @@ async def test_a_server_that_says_nothing_or_leaves():
         pass
 
     async with raw_node(silent) as address, client() as transport:
-        with pytest.raises(Unavailable, match="no hello within 30 ms"):
-            await transport.connect(address, timeout_ms=30)
+        with pytest.raises(Unavailable, match=f"no hello within {SHORT_MS} ms"):
+            await transport.connect(address, timeout_ms=SHORT_MS)
     async with raw_node(leaves) as address, client() as transport:
         with pytest.raises(Unavailable, match="closed the connection, in the hello"):
             await transport.connect(address, timeout_ms=LONG_MS)
@@ -187,13 +189,13 @@ async def test_a_stranger_is_told_why_it_is_refused(said, text):
 
 
 async def test_a_silent_stranger_is_cut_off_in_time():
-    async with served(hello_timeout_ms=20) as server, raw_client(server.address) as raw:
+    async with served(hello_timeout_ms=SHORT_MS) as server, raw_client(server.address) as raw:
         assert isinstance(await raw.message(), Challenge)
         assert await raw.message() is None
 
 
 async def test_strangers_wait_in_line_while_others_are_in_the_hello():
-    narrow = served(hello_timeout_ms=50, max_half_open=1)
+    narrow = served(hello_timeout_ms=SHORT_MS, max_half_open=1, half_open_patience_ms=LONG_MS)
     async with narrow as server, raw_client(server.address) as silent:
         assert isinstance(await silent.message(), Challenge)
         await let_in(server)  # once the silent one has been cut off
@@ -349,7 +351,7 @@ class TestTls:
                     await transport.connect(plain.address, timeout_ms=LONG_MS)
             async with client() as transport:
                 with pytest.raises(Unavailable, match="does it expect TLS"):
-                    await transport.connect(encrypted.address, timeout_ms=50)
+                    await transport.connect(encrypted.address, timeout_ms=SHORT_MS)
 
     async def test_files_that_do_not_serve(self, files, tmp_path):
         junk = tmp_path / "junk.pem"
