@@ -180,6 +180,7 @@ class Slow:
         return int.from_bytes(self.take(size), "little", signed=signed)
 
 
+@pytest.mark.deep
 @given(drafts(), st.sampled_from(["none", "zstd", "lz4"]))
 @settings(max_examples=300, deadline=None)
 def test_both_decoders_read_what_was_packed(draft: Draft, compression: str) -> None:
@@ -223,6 +224,7 @@ def test_header_fields_keep_their_whole_range(base_seq: int, **fields: Any) -> N
     }
 
 
+@pytest.mark.deep
 @given(drafts(), st.sampled_from(["none", "zstd", "lz4"]))
 @settings(max_examples=100, deadline=None)
 def test_the_callers_buffer_makes_no_difference(draft: Draft, compression: str) -> None:

@@ -54,6 +54,7 @@ pages = st.one_of(
 )
 
 
+@pytest.mark.deep
 @given(manifests)
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 def test_manifests_come_back(manifest: Manifest) -> None:
@@ -78,6 +79,7 @@ def test_nodes_come_back(node: NodeRecord) -> None:
     assert records.decode_node(records.encode_node(node)) == node
 
 
+@pytest.mark.deep
 @given(pages)
 @settings(max_examples=100, deadline=None)
 def test_pages_come_back(items: list[records.PageItem]) -> None:
@@ -95,6 +97,7 @@ def _replaced(value: object, at: list[int], new: object) -> object:
     return value | {key: _replaced(value[key], at[1:], new)}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("kind", "data", "decode"),
     [
@@ -135,6 +138,7 @@ def _chain(counts: list[int]) -> list[PackedBlock]:
     return blocks
 
 
+@pytest.mark.deep
 @given(
     st.lists(st.integers(0, 3), min_size=1, max_size=30), st.integers(0, 70), st.integers(0, 2000)
 )

@@ -49,6 +49,7 @@ async def misses(log: wp.Log, positions: Iterable[int], flip: Callable[[int], No
 class TestObject:
     """Kind object: every object of a bucket, and the manifest, byte by byte."""
 
+    @pytest.mark.deep
     async def test_blocks_and_end_marks_of_closed_segments(self):
         await self._flip_all(World(), seal=False)
 

@@ -77,6 +77,7 @@ def plain(found: list[Frame]):
     return [(frame.message, frame.request_id, bytes(frame.payload)) for frame in found]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 @given(data=st.data())
 @settings(max_examples=30)
@@ -86,6 +87,7 @@ def test_every_message_comes_back_as_it_was(kind, data):
     assert frame == Frame(message, 7, memoryview(b""))
 
 
+@pytest.mark.deep
 @given(sent=SENT, cuts=st.lists(st.integers(0, 2**20), max_size=10))
 @settings(max_examples=150)
 def test_pieces_of_any_size_make_the_same_frames(sent, cuts):
@@ -216,6 +218,7 @@ def test_what_no_receiver_takes_is_not_sent():
         encode(Done(), 1, frames.MAX_PAYLOAD_BYTES + 1)
 
 
+@pytest.mark.deep
 @given(message=MESSAGES, at=st.integers(0, 2**20), bit=st.integers(0, 7))
 @settings(max_examples=300)
 def test_a_flipped_bit_is_noticed_or_waits_for_more(message, at, bit):
@@ -238,6 +241,7 @@ def test_a_truncated_frame_is_none(message, keep):
     assert list(Parser().feed(data[: keep % len(data)])) == []
 
 
+@pytest.mark.deep
 @given(data=st.binary(max_size=400), frame_it=st.booleans())
 @example(data=b"WP", frame_it=False)
 @settings(max_examples=500)
@@ -249,6 +253,7 @@ def test_random_bytes_are_an_error_or_wait_for_more(data, frame_it):
         pass
 
 
+@pytest.mark.deep
 @given(
     message=of_kind(Append),
     at=st.integers(0, 2**20),

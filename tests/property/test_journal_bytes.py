@@ -162,6 +162,7 @@ def test_what_was_written_is_read_by_both_readers(seed):
     assert parse_file_header(built.data, where="file").first_record == FIRST
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("is_last", [True, False])
 def test_a_flipped_bit_is_told_or_leaves_a_scar(seed, is_last):
@@ -197,6 +198,7 @@ def _record_at(built: Built, at: int) -> int | None:
     return None
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_torn_last_group_is_cut_and_groups_before_it_are_whole(seed):
     rng = random.Random(seed)

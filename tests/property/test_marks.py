@@ -73,6 +73,7 @@ def check(span: Span, facts: list[BatchMeta], begin: int, end: int) -> None:
                 assert found[1] == known.next
 
 
+@pytest.mark.deep
 @given(BATCHES, st.lists(st.integers(0, 40), max_size=4), st.integers(1, 50), st.integers(0, 3))
 def test_all_cuts_of_all_logs(batches: list[Batch], cuts: list[int], apart: int, late: int):
     facts = facts_of(batches)

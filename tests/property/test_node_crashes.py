@@ -243,6 +243,7 @@ async def live(world: World, node: Node) -> str:
     return how
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_was_answered_holds_after_any_stop(seed):
     async def main() -> None:
@@ -282,6 +283,7 @@ def used_bytes(data: bytearray) -> int:
     return -(-len(data.rstrip(b"\0")) // UNIT_BYTES) * UNIT_BYTES
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 def test_damage_makes_a_node_modest_never_wrong(seed):
     """Nothing acknowledged is denied by a vote that counts, no fence forgotten, no wrong byte shown."""

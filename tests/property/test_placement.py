@@ -130,6 +130,7 @@ def best_price(cluster: list[Candidate], rule: Rule) -> tuple[int, int, bool, in
 # --- properties --------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(cluster=clusters(), rule=rules, seed=st.integers(0, 2**32))
 def test_the_choice_is_as_good_as_the_best_of_all_sets(cluster, rule, seed):
@@ -239,12 +240,14 @@ def shares(cluster: list[Candidate], rule: Rule) -> dict[str, float]:
     return {c.node: counts[c.node] / DRAWS for c in cluster}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_equal_nodes_are_chosen_equally_often(strategy):
     found = shares(cluster_of(a=3, b=3, c=3), Rule(strategy=strategy))
     assert all(share == pytest.approx(1 / 3, abs=0.03) for share in found.values())
 
 
+@pytest.mark.deep
 def test_every_zone_gets_its_share_however_many_nodes_it_has():
     found = shares(cluster_of(a=6, b=2, c=1), Rule())
     assert found["c0"] == 1.0
@@ -252,6 +255,7 @@ def test_every_zone_gets_its_share_however_many_nodes_it_has():
     assert found["a0"] == pytest.approx(1 / 6, abs=0.03)
 
 
+@pytest.mark.deep
 def test_who_holds_more_is_chosen_less():
     nodes = cluster_of(a=6)
     nodes[0] = replace(nodes[0], unsealed_bytes=8 << 30)
@@ -264,6 +268,7 @@ def test_who_holds_more_is_chosen_less():
     assert found["a3"] == pytest.approx(found["a5"], abs=0.03)
 
 
+@pytest.mark.deep
 def test_small_differences_do_not_matter():
     nodes = cluster_of(a=4)
     nodes[0] = replace(nodes[0], unsealed_bytes=1 << 20)

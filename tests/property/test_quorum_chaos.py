@@ -167,7 +167,7 @@ async def play(world: QuorumWorld, rng: random.Random) -> Story:
     return story
 
 
-@pytest.mark.parametrize("seed", seeds(len(SEEDS)))
+@pytest.mark.parametrize("seed", seeds(len(SEEDS), fast=1))
 @on_virtual_time
 async def test_what_was_told_is_what_the_log_holds(seed: int):
     rng = random.Random(seed)

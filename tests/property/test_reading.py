@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.client.reading_kit import Follower, LogKit
@@ -37,6 +38,7 @@ async def carry_out(kit: LogKit, steps: list[tuple[str, int]]) -> None:
             await kit.spill(sum(s.sealed is not None for s in segments))
 
 
+@pytest.mark.deep
 @settings(max_examples=150, deadline=None)
 @given(steps=st.lists(step, max_size=25), ends=st.tuples(st.integers(0, 70), st.integers(0, 70)))
 def test_any_range_of_any_layout_is_the_slice(
@@ -56,6 +58,7 @@ def test_any_range_of_any_layout_is_the_slice(
     asyncio.run(run())
 
 
+@pytest.mark.deep
 @settings(max_examples=100, deadline=None)
 @given(
     before=st.lists(step, max_size=8),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.streaming.core.kit import Pchannel
@@ -18,6 +19,7 @@ from woodpecker.streaming.core.values import Position
 MANY = settings(max_examples=300, deadline=None)
 
 
+@pytest.mark.deep
 @MANY
 @given(story=acts, cut=st.integers(0, 100), features=st.integers(FIRST, LEVEL))
 def test_a_checkpoint_and_the_rest_fold_to_the_same_as_all(
@@ -41,6 +43,7 @@ def test_a_checkpoint_and_the_rest_fold_to_the_same_as_all(
     assert fold.open.ignored == 0
 
 
+@pytest.mark.deep
 @MANY
 @given(story=acts)
 def test_what_a_log_looks_like(story: list[Act]) -> None:
@@ -101,6 +104,7 @@ def shown(messages: list[Message]) -> list[Message]:
     ]
 
 
+@pytest.mark.deep
 @MANY
 @given(story=acts, held=st.integers(0, 50))
 def test_assembly_delivers_what_the_dumb_reader_sees(story: list[Act], held: int) -> None:
@@ -114,6 +118,7 @@ def test_assembly_delivers_what_the_dumb_reader_sees(story: list[Act], held: int
         assert assembly.next.seq == channel.fold.next_seq
 
 
+@pytest.mark.deep
 @MANY
 @given(story=acts, pick=st.integers(0, 1000), after=st.booleans())
 def test_resuming_anywhere_gives_exactly_the_rest(story: list[Act], pick: int, after: bool) -> None:
@@ -128,6 +133,7 @@ def test_resuming_anywhere_gives_exactly_the_rest(story: list[Act], pick: int, a
     assert assembly.cut == 0
 
 
+@pytest.mark.deep
 @MANY
 @given(story=acts, cut=st.integers(0, 100))
 def test_resuming_where_a_reader_stands_gives_exactly_the_rest(story: list[Act], cut: int) -> None:
@@ -140,6 +146,7 @@ def test_resuming_where_a_reader_stands_gives_exactly_the_rest(story: list[Act],
     assert first + rest == read(channel, 1, Position(0))[0]
 
 
+@pytest.mark.deep
 @MANY
 @given(story=acts, cut=st.integers(0, 100))
 def test_a_log_cut_at_a_low_loses_nothing_that_is_delivered_later(
@@ -156,6 +163,7 @@ def test_a_log_cut_at_a_low_loses_nothing_that_is_delivered_later(
     assert rest == [message for message in whole if message[0] >= start]
 
 
+@pytest.mark.deep
 @MANY
 @given(story=acts)
 def test_trims_hide_what_was_delivered_before(story: list[Act]) -> None:

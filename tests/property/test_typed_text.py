@@ -7,6 +7,7 @@ from collections import Counter
 from contextlib import suppress
 from datetime import UTC, datetime
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -39,6 +40,7 @@ PARSERS = (
 )  # fmt: skip
 
 
+@pytest.mark.deep
 @quick
 @given(texts)
 @example("9999-12-31T23:59:59-23:00")
@@ -72,6 +74,7 @@ def test_places_in_a_channel(seq: int, index: int) -> None:
     assert start_of(f"{seq}.{index}") == Position(seq, index)
 
 
+@pytest.mark.deep
 @quick
 @given(
     st.binary(max_size=20),
@@ -84,6 +87,7 @@ def test_an_entry_that_is_printed_is_read_again(payload, headers, timestamp_us) 
     assert (timestamp_us is None) == (entry.timestamp_us == NO_TIME)
 
 
+@pytest.mark.deep
 @quick
 @given(
     st.binary(max_size=20),

@@ -173,6 +173,7 @@ class Story:
                     assert answer == seq and is_mine
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 @on_virtual_time
 async def test_what_was_told_is_what_the_log_holds(seed: int):

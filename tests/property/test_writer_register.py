@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -37,6 +38,7 @@ BLOCKS = st.lists(
 )
 
 
+@pytest.mark.deep
 @given(BLOCKS, st.lists(st.integers(0, 20), max_size=5))
 def test_a_fold_in_parts_is_the_fold_of_all(blocks, cuts):
     register = EMPTY_REGISTER
@@ -46,6 +48,7 @@ def test_a_fold_in_parts_is_the_fold_of_all(blocks, cuts):
         assert register == fold(EMPTY_REGISTER, blocks[:end])
 
 
+@pytest.mark.deep
 @given(BLOCKS)
 def test_a_fold_is_sorted_and_leaves_out_what_has_no_facts(blocks):
     register = fold(EMPTY_REGISTER, blocks)

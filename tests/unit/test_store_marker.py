@@ -14,6 +14,7 @@ from woodpecker.testing.faulty import Faults, FaultyMetadata, FaultyObjectStore
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(60))
 @on_virtual_time
 async def test_clients_that_make_a_store_at_once(seed: int):

@@ -73,6 +73,7 @@ async def payloads(stream):
     return (await stream.read_all())["payload"].to_pylist()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_native_and_kafka_batches_in_all_partitions():
     async with a_service() as service:
@@ -155,6 +156,7 @@ async def test_only_committed_messages_and_no_waiting():
         assert await payloads(channel.to_arrow()) == [b"before", b"open", b"after"]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_the_archive_after_compaction_and_a_restart():
     async with a_store() as store:

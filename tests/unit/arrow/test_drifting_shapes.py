@@ -70,7 +70,7 @@ def assert_recovered(sent, cell):
         assert cell == sent and isinstance(cell, bool) == isinstance(sent, bool)
 
 
-@pytest.mark.parametrize("seed", seeds(60, fast=8))
+@pytest.mark.parametrize("seed", seeds(60, fast=1))
 async def test_every_value_is_recovered(seed, monkeypatch):
     random = Random(seed)
     monkeypatch.setattr(sampling, "INFER_ROWS", SAMPLE)

@@ -116,6 +116,7 @@ MISFITS = [
 ]  # fmt: skip
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("misfit", MISFITS, ids=lambda misfit: repr(misfit[:20]))
 def test_a_payload_that_does_not_fit_is_named_or_marked(log, misfit):
     write(log, [b'{"n": 0, "s": ""}', misfit, b'{"n": 2}', b"}"])
@@ -128,6 +129,7 @@ def test_a_payload_that_does_not_fit_is_named_or_marked(log, misfit):
     assert column(log.to_arrow(payload="json", errors="null"), "seq") == [0, 1, 2, 3]
 
 
+@pytest.mark.deep
 @settings(max_examples=40, deadline=None)
 @given(st.lists(st.one_of(st.integers(0, 9), st.none(), st.sampled_from(MISFITS[:-1]))))
 def test_rows_never_shift(items):
@@ -174,6 +176,7 @@ def test_json_without_rows_or_fields(log):
     assert errors == [None, "the field 'a' is not in the schema"]
 
 
+@pytest.mark.deep
 def test_wide_rows_come_in_smaller_batches(log):
     write(log, *[[b'{"f%d": 1}' % (n + k) for k in range(500)] for n in range(0, 2500, 500)])
     wide = log.to_arrow(payload="json", infer_rows=2000, unknown_fields="ignore")
@@ -240,6 +243,7 @@ def cli(tmp_path):
 READERS = {"parquet": pq.read_table, "arrow": lambda file: pa.ipc.open_file(file).read_all()}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("form", READERS)
 def test_the_command_writes_a_file_that_is_complete_or_unreadable(cli, form):
     def table(*flags):

@@ -109,6 +109,7 @@ def test_a_blank_payload_is_a_row_of_nulls(read):
     assert read('{"id": 1}', "", " \r\n") == {"id": [1, None, None]}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("kind", "expected", "forms"),
     [

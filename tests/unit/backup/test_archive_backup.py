@@ -70,6 +70,7 @@ async def test_a_backup_that_lacks_a_slice_fails(tmp_path, monkeypatch):
             pass
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_restored_store_archives_and_frees_without_touching_the_original(tmp_path):
     async with shared_log() as (cluster, member, producing):

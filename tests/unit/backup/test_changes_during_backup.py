@@ -36,6 +36,7 @@ def in_logs(service):
     }
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("created", "changed"),
     [
@@ -80,6 +81,7 @@ async def test_nothing_expires_before_the_coordinator_has_settled_the_channel(
             assert await read(await service.native.open_channel("t")) == [1, 2]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("before", "after"), [(1, 1), (3, 1), (3, 4), (3, 0)])
 @pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
@@ -106,6 +108,7 @@ async def test_a_channel_that_was_deleted_during_the_backup_can_be_created_again
             assert sorted(await read(channel)) == list(range(6))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("age_s", [None, 1])
 @pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
@@ -158,6 +161,7 @@ async def test_a_channel_that_grew_while_its_records_were_listed_keeps_its_messa
             assert sorted(await read(await service.native.open_channel("t"))) == list(range(6))
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_channel_that_is_replaced_after_the_ends_are_chosen_is_restored_whole(tmp_path):
     async def recreate():

@@ -69,6 +69,7 @@ async def caveat_of(store):
         return plan.caveat
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_what_changes_while_the_records_are_read_is_not_in_the_backup(tmp_path, monkeypatch):
     async def change():
@@ -119,6 +120,7 @@ async def test_backups_at_the_same_time_each_get_a_cut(monkeypatch):
         assert (await records_of(service.store).load(CUT)).record.state is CutState.IDLE
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_backup_that_dies_holds_up_neither_producers_nor_the_next_backup(monkeypatch):
     async with busy(monkeypatch) as service:
@@ -128,6 +130,7 @@ async def test_a_backup_that_dies_holds_up_neither_producers_nor_the_next_backup
         assert max(service.waits_s) < SHORT_PAUSE_MS / 1000
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_leaders_resume_by_themselves_if_the_coordinator_stalls(monkeypatch):
     ask, stalls = Cuts._round, [5]
@@ -144,6 +147,7 @@ async def test_leaders_resume_by_themselves_if_the_coordinator_stalls(monkeypatc
         assert 0.3 < max(service.waits_s) < 0.5
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_user_who_is_added_during_the_cut_makes_the_backup_try_again(monkeypatch):
     async def add_user():
@@ -181,6 +185,7 @@ async def test_an_older_version_is_named_as_the_reason(monkeypatch, old):
         assert max(service.waits_s) < SHORT_PAUSE_MS / 1000
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("name", [None, "shop"])
 @pytest.mark.parametrize("sends_more", [False, True])
 @on_virtual_time

@@ -17,6 +17,7 @@ TRIP_S = 0.025
 NAMES = [f"c{number:03}" for number in range(600)]
 
 
+@pytest.mark.deep
 def test_the_records_of_channels_are_copied_together(tmp_path, no_threads):
     async def work(bucket):
         now = asyncio.get_running_loop().time
@@ -34,6 +35,7 @@ def test_the_records_of_channels_are_copied_together(tmp_path, no_threads):
     run_model(work, Distance(put_ms=1000 * TRIP_S, get_ms=1000 * TRIP_S))
 
 
+@pytest.mark.deep
 def test_deleted_channels_cost_a_backup_no_requests(tmp_path, no_threads, monkeypatch):
     monkeypatch.setattr("woodpecker.app.backup.records.LISTED_AT_ONCE", 10)
     monkeypatch.setattr("woodpecker.streaming.metadata.catalog.SAVE_AFTER_CHANGES", 8)
@@ -57,6 +59,7 @@ def test_deleted_channels_cost_a_backup_no_requests(tmp_path, no_threads, monkey
     run_model(work)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("others", [[], [CATALOG_HEAD.path]])
 @on_virtual_time
 async def test_a_channel_with_a_damaged_record_is_not_silently_left_out(

@@ -15,6 +15,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.testing.virtual import on_virtual_time
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("no_threads", "logs_in_turn")
 @pytest.mark.parametrize(("reset", "expected"), [("latest", (1, 1)), ("earliest", (0, 2))])
 @on_virtual_time

@@ -36,6 +36,7 @@ async def restored_and_grown(store, directory):
         yield copy
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("restarts", [0, 4])
 @on_virtual_time
 async def test_running_readers_are_told_of_the_restore_and_then_miss_nothing(tmp_path, restarts):

@@ -44,6 +44,7 @@ async def costs(here):
     )
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_one_percent_of_new_entries_costs_little_however_many_segments_there_are():
     async with site() as here:
@@ -61,6 +62,7 @@ async def test_one_percent_of_new_entries_costs_little_however_many_segments_the
             assert await entries_of(copy) == await entries_of(here.store)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_one_percent_of_new_messages_costs_little_with_archives():
     async def send(channel, count):
@@ -199,6 +201,7 @@ async def test_a_pruning_deletes_nothing_while_it_cannot_read_what_a_backup_need
         assert here.chunks() == []
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_the_loss_of_any_other_object_loses_no_backup():
     async with site() as here:
@@ -244,6 +247,7 @@ async def test_reading_commands_write_nothing():
         assert (here.bucket.writes, set(here.bucket.objects)) == (writes, keys)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_requests_that_are_lost_or_late_harm_nothing():
     async with site() as here:

@@ -88,6 +88,7 @@ async def test_a_backup_under_continuous_load_has_only_whole_transactions(
     assert state == state_after(max(before, len(state[0])))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("late", ["stream.p0", "stream.p2", "stream.p3"])
 @on_virtual_time
 async def test_one_late_tail_brings_in_the_rest_of_its_transactions(tmp_path, monkeypatch, late):
@@ -111,6 +112,7 @@ async def test_one_late_tail_brings_in_the_rest_of_its_transactions(tmp_path, mo
     assert await restored_state(tmp_path) == state_after(2)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("has_transactions", [False, True])
 @on_virtual_time
 async def test_an_overtaken_copy_ends_later_unless_that_could_split_a_transaction(

@@ -13,6 +13,7 @@ from woodpecker.streaming.node.upkeep import scheduler
 from woodpecker.streaming.node.upkeep.checkpoints import load_checkpoint
 
 
+@pytest.mark.deep
 def test_a_new_producer_on_many_topics_costs_about_as_much_as_on_one():
     assert run_model(partial(requests_against_one_topic, topics=200)) > 0.5
 

@@ -124,6 +124,7 @@ async def test_an_open_loop_whose_system_fails_says_so():
         await loads.at_rate(loads.appending(Broken()), Payloads(10), 5, rate=100.0)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("load", [loads.many, loads.submit])
 async def test_what_a_load_counts_is_in_the_log(target, load):
     async with target.connect() as client:
@@ -134,6 +135,7 @@ async def test_what_a_load_counts_is_in_the_log(target, load):
             assert done.bytes == 2_000 * done.entries
 
 
+@pytest.mark.deep
 async def test_read_measures_sealed_segments_in_each_way(target):
     wanted = read.ReadPlan(pairs=1, volume_bytes=3 << 20, sizes=(1024,))
     rows = await read.run(target, wanted, quiet)

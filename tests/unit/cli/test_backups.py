@@ -26,6 +26,7 @@ def cli(tmp_path, monkeypatch):
     return cli
 
 
+@pytest.mark.deep
 def test_the_life_of_a_place(cli, tmp_path):
     place, anybody = (tmp_path / "place").as_uri(), Cli(None)
     first = cli.json("backup", place)["backup"]["name"]
@@ -110,6 +111,7 @@ def test_places_stores_and_single_backups_are_kept_apart(cli, tmp_path):
     assert not any((tmp_path / name).exists() for name in ("new", "typo", "place/new"))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "command",
     [

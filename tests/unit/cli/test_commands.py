@@ -37,6 +37,7 @@ FILES = {
 }
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("data", FILES.values(), ids=FILES)
 @pytest.mark.parametrize("form", [("lines",), ("raw",), ("raw", "--entry-bytes", "100000")])
 def test_append_then_read_gives_the_same_bytes(
@@ -155,6 +156,7 @@ def test_a_producer_appends_an_input_once(cli: Cli, tmp_path: Path) -> None:
     assert cli.ok("read", "x") == data * 2
 
 
+@pytest.mark.deep
 def test_a_producer_goes_on_where_it_stopped(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     data = _numbered(30_000)  # thirty batches: more than are remembered
@@ -482,6 +484,7 @@ def test_explain_shows_no_secrets() -> None:
     assert "secret_access_key=..." in done.stdout
 
 
+@pytest.mark.deep
 def test_doctor_makes_no_store_and_leaves_nothing(cli: Cli, tmp_path: Path) -> None:
     before = sorted(tmp_path.rglob("*"))
     found = cli.json("doctor")

@@ -37,6 +37,7 @@ def _cut(data: bytes, size: int) -> list[bytes]:
     return [each.data for each in [*found, *documents.rest()]]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("size", [1, 7, 1 << 20])
 @pytest.mark.parametrize("end", ENDS.values(), ids=ENDS)
 @pytest.mark.parametrize("encode", ENCODINGS.values(), ids=ENCODINGS)
@@ -46,6 +47,7 @@ def test_every_form_gives_the_same_documents(form: str, encode, end: str, size: 
     assert [json.loads(each) for each in _cut(data, size)] == WANTED
 
 
+@pytest.mark.deep
 @settings(max_examples=60, derandomize=True)
 @given(
     st.lists(
@@ -91,6 +93,7 @@ def test_an_object_is_as_good_as_a_list_of_pairs() -> None:
     assert message.pairs == ((b"id", b"7"), (b"zone", b"eu"))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("line", [b"[" * 100_000, b'{"a":' * 100_000, b"9" * 5_000])
 def test_hostile_json_is_one_clear_line(line: bytes) -> None:
     for read in (entry_from_json, message_from_json, lambda data, at: key_in(data, "k", at)):
@@ -147,6 +150,7 @@ def test_joined_files_have_a_mark_each(form: str, encoding: str, size: int) -> N
     assert [json.loads(each) for each in _cut(data, size)] == WANTED * 2
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("form", ["{0}", "{0}\n{0}\n", "[{0}]", "[\n{0}\n]"])
 def test_a_document_in_very_many_chunks_is_read_once(form: str) -> None:
     """If each chunk made the splitter start over, it would examine a terabyte and never finish."""
@@ -191,6 +195,7 @@ def test_times_in_larger_units_are_told_once(
     )
 
 
+@pytest.mark.deep
 def test_more_lines_than_a_batch_holds(cli: Cli, tmp_path: Path) -> None:
     cli.ok("log", "create", "x")
     assert cli.append("x", b"\n" * 1_500_000, tmp_path)["count"] == 1_500_000

@@ -99,6 +99,7 @@ SECRETS = {
 MARKED = {name: encode for name, encode in ENCODINGS.items() if "without" not in name}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("end", ENDS.values(), ids=ENDS)
 @pytest.mark.parametrize(
     ("form", "encode"),

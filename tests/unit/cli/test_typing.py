@@ -29,6 +29,7 @@ def _commands(group: Any, path: str = "") -> dict[str, Any]:
 COMMANDS = _commands(COMMAND)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("path", COMMANDS)
 def test_every_command_takes_the_global_options(path: str) -> None:
     names = {parameter.name for parameter in COMMANDS[path].params}

@@ -68,6 +68,7 @@ async def test_two_sealers_of_one_segment_write_the_same_and_both_succeed() -> N
     assert await orphans(env, world, log) == []
 
 
+@pytest.mark.deep
 async def test_small_segments_are_sealed_by_few_changes() -> None:
     world, log = await made(70)
     env = world.env()

@@ -81,6 +81,7 @@ async def finish(env: Env, log_id: str) -> None:
     assert await orphans(env, env.world, Log(env, NAME, log_id)) == []
 
 
+@pytest.mark.deep
 async def test_sealing_and_paging_killed_at_every_write() -> None:
     world, log_id = await written()
     deaths = await kill_everywhere(world, log_id, run_all, finish)
@@ -99,6 +100,7 @@ async def test_trimming_and_dropping_killed_at_every_write() -> None:
     assert deaths > 15
 
 
+@pytest.mark.deep
 async def test_trimming_segments_that_were_never_sealed_killed_at_every_write() -> None:
     world, log_id = await written()
 

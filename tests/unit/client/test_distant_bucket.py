@@ -34,6 +34,7 @@ async def new_writer(client, name="log", **options):
     return await (await client.create_log(name, **options)).open_writer()
 
 
+@pytest.mark.deep
 def test_the_window_the_queue_and_the_segment_grow_and_the_memory_comes_back():
     async def work(bucket):
         async with bucket.connect(background=False) as client:
@@ -79,6 +80,7 @@ def test_sizes_that_the_user_has_chosen_stay():
     run_model(work)
 
 
+@pytest.mark.deep
 def test_two_writers_share_a_small_budget_and_no_waiting_append_is_refused():
     async def append(writer):
         for _ in range(3):
@@ -120,6 +122,7 @@ def test_a_block_in_flight_does_not_hold_its_payloads():
     run_model(work)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("link_mb_s", "most_slots"), [(2, 3), (10, USUAL_SLOTS), (50, 12)])
 def test_on_a_slow_link_the_window_stays_narrow_and_the_link_full(link_mb_s, most_slots):
     async def work(bucket):
@@ -135,6 +138,7 @@ def test_on_a_slow_link_the_window_stays_narrow_and_the_link_full(link_mb_s, mos
     assert mb_s > 0.8 * link_mb_s
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("distance", [STEADY, Distance(seed=1)], ids=["steady", "varying"])
 def test_a_writer_with_a_wide_window_is_taken_over_in_few_requests(distance):
     async def work(bucket):
@@ -155,6 +159,7 @@ def test_a_writer_with_a_wide_window_is_taken_over_in_few_requests(distance):
     run_model(work, distance)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("sealing", ["auto", "rewrite"])
 def test_sealing_and_reading_go_as_wide_as_the_writer_also_across_segments(sealing):
     async def work(bucket):
@@ -177,6 +182,7 @@ def test_sealing_and_reading_go_as_wide_as_the_writer_also_across_segments(seali
     assert read_s < 1
 
 
+@pytest.mark.deep
 def test_a_slow_reader_borrows_nothing():
     async def work(bucket):
         async with bucket.connect(background=False) as client:
@@ -212,12 +218,14 @@ def lone_appends(distance):
     return run_model(work, distance)
 
 
+@pytest.mark.deep
 def test_hedges_hide_stragglers():
     latencies, puts = lone_appends(Distance(put_ms=60, straggler_share=0.01))
     assert latencies[-3] < 0.3
     assert 1005 < puts <= 1020
 
 
+@pytest.mark.deep
 def test_hedges_are_bounded_when_many_requests_are_slow():
     _, puts = lone_appends(Distance(put_ms=60, straggler_share=0.3))
     assert 1010 < puts <= 1020

@@ -160,6 +160,7 @@ async def test_sealing_during_the_export_does_not_disturb_it(tmp_path: Path) -> 
     await import_log(world.env(), "copy", path)
 
 
+@pytest.mark.deep
 async def test_one_flipped_bit_in_the_file_is_found_and_makes_nothing(tmp_path: Path) -> None:
     world = World()
     log = await rich_log(world)

@@ -32,6 +32,7 @@ async def writer_after(world, state):
     return writer
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("kind", [BucketWorld, World])
 @pytest.mark.parametrize("state", STATES)
 @pytest.mark.parametrize(("pause_ms", "most_dollars"), [(None, 1.35), (10_000, 0.15)])

@@ -107,6 +107,7 @@ async def test_a_size_limit_counts_the_blocks(env):
     assert 6 * 65_536 < await env.history(manifest).kept_bytes(manifest) < 7 * 65_536
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("after", [False, True])
 async def test_a_worker_may_be_killed_at_any_write(env, after):
     log = await create(env)
@@ -227,6 +228,7 @@ def test_the_services_logs_stay_readable_for_the_members_of_its_level(level, sea
     assert run_model(create_one) == sealing
 
 
+@pytest.mark.deep
 def test_reading_and_seeking_take_no_more_requests_than_after_a_rewrite():
     async def requests(bucket, sealing):
         async with bucket.connect(background=False) as client:

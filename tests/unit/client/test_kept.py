@@ -43,6 +43,7 @@ async def made(segments: int) -> tuple[World, Log]:
     return world, log
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("work", AT_WORK)
 async def test_pages_that_are_trimmed_away_meanwhile_disturb_nobody(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, work: str

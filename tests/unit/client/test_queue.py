@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -99,6 +100,7 @@ class Model:
             assert not queue.put_plain(b"", self.loop.create_future())
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(steps=st.lists(PUTS, max_size=40))
 def test_the_quick_way_changes_no_result(steps):

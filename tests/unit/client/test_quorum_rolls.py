@@ -178,6 +178,7 @@ async def test_an_empty_segment_goes_on_elsewhere_as_well():
         await writer.close()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("how", ["crash", "mute"])
 @on_virtual_time
 async def test_a_node_that_dies_under_load_costs_no_append_and_no_pause(how: str):

@@ -54,6 +54,7 @@ async def test_reads_everything_up_to_the_tail(kit: LogKit) -> None:
     assert await kit.payloads("earliest") == numbered(0, 30)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("end", [*range(31), 40, None])
 async def test_any_range_is_the_exact_slice(kit: LogKit, end: int | None) -> None:
     await three_segments(kit)

@@ -143,6 +143,7 @@ async def test_waiting_for_a_seq_cuts_the_pause_short():
         await replica.wait_for(0)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("op", "key"),
     [("create", "-000002"), ("replace", "cursors"), ("replace", "meta/logs"), ("list", "objects")],
@@ -372,6 +373,7 @@ async def test_nothing_is_removed_during_a_hold():
     assert await stored_seqs(log) == [40, 50]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("read_only", [False, True])
 async def test_an_export_beside_a_saver_can_be_restored_or_fails(read_only, tmp_path, monkeypatch):
     write_objects, path = export._Export._write_objects, tmp_path / "orders.wal"
@@ -399,6 +401,7 @@ async def test_an_export_beside_a_saver_can_be_restored_or_fails(read_only, tmp_
         assert (await recovered(copy), await stored_seqs(copy)) == (50, [40, 50])
 
 
+@pytest.mark.deep
 def test_a_backup_brings_the_snapshots_back(tmp_path):
     async def on_log(store, work):
         async with wp.connect(tmp_path / store) as client:

@@ -46,6 +46,7 @@ async def test_a_standby_waits_until_the_writer_closes(was_standby, has_written)
     assert world.running() == []
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("death_s", [0, 0.5, 4.01, 6.6, 105, 200])
 @on_virtual_time
 async def test_one_standby_after_another_replaces_a_dead_writer_within_ten_seconds(death_s):

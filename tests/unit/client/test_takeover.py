@@ -351,6 +351,7 @@ async def test_an_open_cancelled_anywhere_hurts_nobody():
             assert await world.entries() == [b"a", b"b"]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", range(30))
 @on_virtual_time
 async def test_the_register_folded_over_any_cut_is_the_checkpoint(seed: int):
@@ -390,6 +391,7 @@ async def test_the_register_folded_over_any_cut_is_the_checkpoint(seed: int):
     assert all(register == registers[0] for register in registers)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_register_too_big_for_the_manifest():
     async with a_world(max_producers=2000) as world:

@@ -60,6 +60,7 @@ async def test_a_sound_log_tells_its_totals(monkeypatch: pytest.MonkeyPatch) -> 
     assert closed.digest == (await world.env().catalog.read(NAME)).digest
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("what", [keys.SealedKey, keys.PageKey, keys.BlockKey])
 async def test_one_flipped_bit_anywhere_is_found(
     monkeypatch: pytest.MonkeyPatch, what: type

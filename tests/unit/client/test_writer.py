@@ -105,6 +105,7 @@ async def test_an_item_above_the_queue_is_admitted_when_it_is_empty():
         assert await writer.append_many([b"x" * MIB] * 3) == range(2, 5)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("size", [1, 60, 100, 1000, 60 * KIB])
 @on_virtual_time
 async def test_append_waits_and_is_never_overloaded(size: int):
@@ -665,6 +666,7 @@ async def test_submit_many_gives_the_seqs_that_next_seq_told():
         await writer.close()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_budget_spreads_blocks_over_the_month_but_a_burst_after_a_pause_is_not_held_up():
     async with a_world(max_cost_per_month=5) as world, await world.writer() as writer:

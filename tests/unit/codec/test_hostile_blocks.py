@@ -77,6 +77,7 @@ def test_any_byte_of_a_forged_body(value: int) -> None:
     assert refused > 10
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("value", [2**16, 2**31 - 1, 2**32 - 1])
 def test_any_forged_length_is_refused_before_memory_is_taken_for_it(value: int) -> None:
     data = bytes(packed(full_draft()).buffer)

@@ -93,6 +93,7 @@ def test_cut_at_every_byte(golden: Golden) -> None:
             decode(data[:size], where="here")
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("golden", JSON, ids=name_of)
 def test_every_flipped_bit(golden: Golden) -> None:
     data = bytearray(golden.make())
@@ -141,6 +142,7 @@ NONSENSE = [
 ]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("kind", DECODERS)
 @pytest.mark.parametrize("value", NONSENSE, ids=lambda value: value[:40].decode("ascii", "replace"))
 def test_forged_values(kind: str, value: bytes) -> None:

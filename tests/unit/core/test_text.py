@@ -36,6 +36,7 @@ def test_names_are_read_from_any_of_them(encode, end) -> None:
     assert lines_of_text(decode_text(encode(text), "x")) == ["a", "grün", "c"]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("encode", ENCODINGS.values(), ids=ENCODINGS)
 @settings(max_examples=40, derandomize=True)
 @given(text=st.text(max_size=40), sizes=st.lists(st.integers(1, 9), min_size=1, max_size=8))

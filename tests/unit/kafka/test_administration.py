@@ -122,6 +122,7 @@ async def test_log_directories_have_the_sizes_of_the_requested_partitions():
         assert await sizes([cluster_api.TopicPartitions(topic="t", partitions=[1, 7])]) == [5]
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("no_threads")
 @on_virtual_time
 async def test_a_table_lacks_the_records_that_were_deleted_inside_a_batch():

@@ -37,6 +37,7 @@ def requests(rng):
             )
 
 
+@pytest.mark.deep
 async def test_nonsense_costs_one_connection(address, broker, caplog):
     rng = random.Random(13)
     for number in range(ROUNDS):
@@ -65,6 +66,7 @@ async def test_a_frame_that_cannot_be_ends_the_connection(address, size):
     writer.close()
 
 
+@pytest.mark.deep
 async def test_who_never_reads_is_not_read_from(address, log, broker):
     for number in range(200):
         await log.create(f"{'x' * 200}{number}", 10, {})

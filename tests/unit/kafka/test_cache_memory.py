@@ -25,6 +25,7 @@ async def send(client, value, count=COUNT):
         assert not (await client.produce("t", batch(value))).error_code
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("topics", [["t"], ["t", "other"]])
 @on_virtual_time
 async def test_expired_messages_leave_the_cache(topics):
@@ -40,6 +41,7 @@ async def test_expired_messages_leave_the_cache(topics):
         assert await service.values("t") == [b"new"]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_small_batches_count_with_their_real_memory_and_give_the_collector_no_work():
     async with a_service() as service:
@@ -69,6 +71,7 @@ async def test_a_full_cache_evicts_in_small_steps():
         assert 0 < budget.limit_bytes - budget.size_bytes < 2 * STEP_BYTES
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_deleted_topic_leaves_no_statistics_and_no_cached_reads():
     async with a_service() as service:

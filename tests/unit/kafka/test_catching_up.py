@@ -66,6 +66,7 @@ async def catch_up(client, offsets, ends):
                 offsets[one.partition_index] += 1
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("partitions", "followed"), [(8, 1), (8, 8), (64, 64)])
 def test_the_log_is_read_about_once(partitions, followed):
     async def work(bucket, client, ends):
@@ -76,6 +77,7 @@ def test_the_log_is_read_about_once(partitions, followed):
     assert 0.8 < after_a_restart(work, partitions) / (BATCHES * len(DATA)) < 1.5
 
 
+@pytest.mark.deep
 def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatch):
     monkeypatch.setattr("woodpecker.kafka.catch_up.MOST_WAITS", 3)
     # A run has 8 to 16 batches here, and the far partition must be far in either case.
@@ -91,6 +93,7 @@ def test_a_partition_waits_only_for_one_that_is_close_and_not_forever(monkeypatc
     assert close == (False, False, False, True, True)
 
 
+@pytest.mark.deep
 def test_the_first_fetch_reads_no_record_of_its_partitions(monkeypatch):
     load, paths = StreamRecords.load, []
 
@@ -106,6 +109,7 @@ def test_the_first_fetch_reads_no_record_of_its_partitions(monkeypatch):
     assert not [path for path in paths if path.startswith(VCHANNELS.prefix)]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_each_partition_finds_its_batches_in_the_tail_buffer_without_a_scan(monkeypatch):
     monkeypatch.setattr(views, "RECENT", 2)

@@ -89,6 +89,7 @@ async def test_a_topic_stored_with_both_settings_is_repaired_after_an_upgrade():
             assert [one.retention_age_s for one in channels] == [None, None]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_nothing_is_hidden_or_trimmed_before_the_repair():
     """The coordinator may be slow to find the topic, or still be of the older version."""
@@ -176,6 +177,7 @@ async def test_setting_compact_undoes_an_interrupted_change_to_delete(monkeypatc
         assert [one.retention_age_s for one in channels] == [None, None]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("change", [{"retention.ms": "86400000"}, {"cleanup.policy": "compact"}])
 @on_virtual_time
 async def test_a_longer_retention_saves_old_messages_that_the_start_has_not_passed(change):

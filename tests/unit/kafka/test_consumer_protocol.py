@@ -332,6 +332,7 @@ async def test_a_user_gets_neither_hidden_topics_nor_hidden_groups():
         assert (found.name, found.error_code) == (None, Error.UNKNOWN_TOPIC_ID)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("kind", "count", "expected"), [("names", 1_000, {1}), ("pattern", 10_000, {2, 3, 4})]
 )

@@ -221,6 +221,7 @@ async def test_a_trim_of_the_log_moves_the_log_start():
         assert starts(await fetch(client, [1])) == [1]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_an_idle_consumer_sees_retention_move_the_log_start_for_good():
     async with a_service() as service:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 
+import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
@@ -35,6 +36,7 @@ async def test_the_kernel_probes_a_silent_client():
     assert after_s < 60
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_only_an_idle_connection_is_closed_after_ten_minutes():
     async with a_service() as service:

@@ -77,7 +77,7 @@ async def read_committed(client, chance, pause_s):
     return found
 
 
-@pytest.mark.parametrize("seed", seeds(12, fast=2))
+@pytest.mark.parametrize("seed", seeds(12, fast=1))
 @on_virtual_time
 async def test_all_readers_get_exactly_the_committed_messages(seed, monkeypatch):
     usual = standalone.settings_for

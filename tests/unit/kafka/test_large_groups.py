@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
+import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, service_on
 
 from woodpecker.kafka.groups import rules
@@ -40,6 +41,7 @@ async def heartbeat(client, joined):
     return (await client.ask(request)).error_code
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_the_next_coordinator_knows_every_member_of_a_large_group():
     async with a_store() as store:

@@ -25,6 +25,7 @@ async def listed_by(broker, name):
     return [one.transactional_id for one in answer.transaction_states]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("name", [GROUP, ID], ids=["groups", "transactions"])
 @on_virtual_time
 async def test_a_listing_is_whole_while_a_log_moves_and_after_its_leader_dies(name):

@@ -49,6 +49,7 @@ def outcomes(topics):
     return [(one.name, one.error_code) for one in topics]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_topics_are_created_changed_and_deleted_together(within):
     async with a_service() as service:

@@ -44,6 +44,7 @@ class Following:
         return self.payloads
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("source", ["live", "tail buffer", "log"])
 @pytest.mark.parametrize("options", [{}, {"where": Where(key=b"k")}, {"credit_bytes": 1}])
 @on_virtual_time
@@ -183,6 +184,7 @@ async def archived(service, txns):
         await asyncio.sleep(10)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("is_cold", [False, True])
 @on_virtual_time
 async def test_a_slow_consumer_continues_in_the_archive_which_has_made_the_fold_forget(is_cold):

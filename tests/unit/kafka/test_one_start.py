@@ -127,6 +127,7 @@ def numbered(first, end=10):
     return list(enumerate(TEN))[first:end]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("wait_s", [0, ARCHIVED_S])
 @pytest.mark.parametrize("is_old_record", [False, True])
 @on_virtual_time
@@ -198,6 +199,7 @@ async def test_the_newest_timestamp_is_that_of_a_retained_record():
             assert await newest() == expected
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_trim_before_a_removed_position_removes_nothing():
     async with expired_jobs() as (topic, finished):
@@ -214,6 +216,7 @@ async def test_a_reset_to_earliest_passes_no_unfinished_job():
         assert await topic.drained("work", shared=True) == numbered(2)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_deletion_of_expired_records_outlasts_the_age_limit():
     async with expired_jobs() as (topic, _):
@@ -223,6 +226,7 @@ async def test_a_deletion_of_expired_records_outlasts_the_age_limit():
         await topic.keeps([])
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("level", [4, LEVEL])
 @on_virtual_time
 async def test_a_start_that_an_age_has_moved_does_not_move_back(level):
@@ -269,6 +273,7 @@ async def test_a_reader_that_has_missed_nothing_continues(removal, kind):
             await topic.messages(last)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("is_alone", [False, True])
 @on_virtual_time
 async def test_nothing_expires_from_an_open_transaction_on(is_alone):
@@ -285,6 +290,7 @@ async def test_nothing_expires_from_an_open_transaction_on(is_alone):
         assert await topic.kept() == []
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("kind", ["Kafka", "native"])
 @on_virtual_time
 async def test_aborted_bytes_do_not_count_towards_the_size_limit(kind):
@@ -345,6 +351,7 @@ async def test_a_channel_with_expired_messages_is_readable_on_a_full_disk(monkey
         assert await topic.kept() == []
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_all_readers_number_the_messages_alike_across_gaps():
     async with a_topic() as topic:
@@ -382,6 +389,7 @@ async def test_a_paused_consumer_fails_after_a_deletion_only_if_it_missed_a_mess
                     await anext(items)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_trimming_the_log_of_an_empty_channel_strands_no_subscription():
     async with a_topic(retention_age_s=30, is_alone=True) as topic:

@@ -297,6 +297,7 @@ async def test_the_keys_of_a_large_batch_are_checked_while_other_requests_are_se
         assert len(turns) > 50
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_idle_logs_below_level_3_share_their_looks_at_the_level(monkeypatch):
     load, looks = StreamRecords.load, []

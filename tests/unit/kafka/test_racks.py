@@ -67,6 +67,7 @@ def test_an_older_lookup_or_a_missing_leader_changes_no_zone():
     assert newer_zones(known, {1: TopicZones(("", "c", "a"), 6)})[1].zones == ("a", "c", "a")
 
 
+@pytest.mark.deep
 @each_assignor
 @on_virtual_time
 async def test_partitions_follow_their_leaders_and_stay_under_a_new_coordinator(assignor):

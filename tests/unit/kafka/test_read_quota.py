@@ -182,6 +182,7 @@ async def test_a_share_group_gets_the_rate_with_each_batch_once_and_loses_no_loc
         assert 8.5 < now_s() - began_s < 11
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_mirror_copies_a_throttled_source_without_warnings():
     async with a_pair() as pair:

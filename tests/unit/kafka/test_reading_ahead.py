@@ -79,6 +79,7 @@ def archived(monkeypatch):
     return run
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("is_native", [False, True])
 def test_one_partition_is_read_once_and_across_the_borders_of_slices(archived, is_native):
     async def work(service, _, ends):
@@ -96,6 +97,7 @@ def test_one_partition_is_read_once_and_across_the_borders_of_slices(archived, i
     assert 12 < reads.most_running <= slices.AHEAD_CHUNKS + 2
 
 
+@pytest.mark.deep
 def test_many_partitions_share_a_small_budget_and_are_still_read_once(archived):
     async def work(service, _, ends):
         await catch_up(service.connect(), dict.fromkeys(range(64), 0), ends)
@@ -106,6 +108,7 @@ def test_many_partitions_share_a_small_budget_and_are_still_read_once(archived):
     assert reads.most_memory < 2.2 * (1 << 20)
 
 
+@pytest.mark.deep
 def test_a_failed_request_is_reported_once_and_then_repeated(archived):
     async def work(service, reads, ends):
         client, reads.failures = service.connect(), 1

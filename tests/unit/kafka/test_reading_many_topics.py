@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import contextmanager
 
+import pytest
 from tests.unit.kafka.service_kit import batch, service_on
 from tests.unit.kafka.test_group_admin import admin_of, join_as_consumer
 
@@ -44,6 +45,7 @@ def in_few_trips(service):
     assert (service.runtime.monotonic_ms() - began_ms) / TRIP_MS < len(NAMES) / 3
 
 
+@pytest.mark.deep
 def test_a_consumer_checks_its_positions_in_all_topics_together():
     async def work(_, service):
         epoch = (await service.context.partitions.open(NAMES[0], 0)).leader_epoch
@@ -57,6 +59,7 @@ def test_a_consumer_checks_its_positions_in_all_topics_together():
     on_archived_topics(work)
 
 
+@pytest.mark.deep
 def test_records_of_all_topics_are_deleted_together():
     async def work(_, service):
         asked = [api.DeleteRecordsPartition(partition_index=0, offset=1)]
@@ -69,6 +72,7 @@ def test_records_of_all_topics_are_deleted_together():
     on_archived_topics(work)
 
 
+@pytest.mark.deep
 def test_the_lag_of_a_group_is_found_in_all_topics_together():
     async def work(_, service):
         await join_as_consumer(service.connect(), "g", NAMES)
@@ -80,6 +84,7 @@ def test_the_lag_of_a_group_is_found_in_all_topics_together():
     on_archived_topics(work)
 
 
+@pytest.mark.deep
 def test_tiny_slices_of_many_topics_share_their_requests(monkeypatch):
     monkeypatch.setattr(slices, "MANY_CHANNELS", 4)
     monkeypatch.setattr(slices, "PAGE_BYTES", 4 << 10)

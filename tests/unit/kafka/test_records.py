@@ -100,6 +100,7 @@ def test_a_bomb_is_not_unpacked(codec):
         unpack(theirs(codec), max_bytes=1000)
 
 
+@pytest.mark.deep
 @settings(max_examples=300, deadline=None)
 @given(st.data(), st.integers(0, 4))
 def test_damaged_batches_are_refused_or_read(data, codec):

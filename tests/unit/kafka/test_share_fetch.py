@@ -302,6 +302,7 @@ async def test_dead_letters_have_their_reason_and_their_kafka_time():
     assert b"kafka.timestamp" not in headers[0]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("how", ["disconnect", "close"])
 @pytest.mark.parametrize("limit", ["1", "3"])
 @on_virtual_time

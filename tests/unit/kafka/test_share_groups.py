@@ -49,6 +49,7 @@ async def settings_of(client):
     return {one.name: one.value for one in result.configs if one.config_source == OF_GROUP}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("reset", "first"),
     [(None, 2), ("earliest", 0), ("by_duration:PT1M", 1), ("by_duration:P1D", 0)],

@@ -48,7 +48,7 @@ async def nothing_is_left(cluster):
     )
 
 
-@pytest.mark.parametrize("seed", seeds(64, fast=4))
+@pytest.mark.parametrize("seed", seeds(64, fast=1))
 @on_virtual_time
 async def test_transactions_survive_the_death_of_any_member_at_any_step(seed):
     """The seeds kill each member at 16 moments, which are spread over a commit and an abort."""
@@ -156,6 +156,7 @@ async def replace_unnoticed(cluster, old, pchannel):
     assert old.leader(pchannel)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("question", ["end", "verify", "find"])
 @on_virtual_time
 async def test_a_replaced_coordinator_gives_no_answer_from_its_outdated_table(question):
@@ -185,6 +186,7 @@ async def test_a_replaced_coordinator_gives_no_answer_from_its_outdated_table(qu
             assert (await old.node.transactions.peers.ask("p0", find)).is_unfinished
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_long_transaction_is_left_alone_and_keeps_its_group(monkeypatch):
     monkeypatch.setattr(groups, "KEPT_US", 1)
@@ -200,6 +202,7 @@ async def test_a_long_transaction_is_left_alone_and_keeps_its_group(monkeypatch)
         assert await state_of(cluster) == ([b"1", b"2"], [b"1", b"2"], 2)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_member_without_a_kafka_port_times_out_and_writes_markers():
     async with a_cluster() as cluster:
@@ -214,6 +217,7 @@ async def test_a_member_without_a_kafka_port_times_out_and_writes_markers():
         assert await state_of(cluster) == NOTHING
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("member", ["n0", "n2", "n3"])
 @on_virtual_time
 async def test_a_full_disk_delays_the_end_and_loses_nothing(member):
@@ -296,6 +300,7 @@ async def restored(cluster, tmp_path, monkeypatch, after, step):
     return new
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_a_transaction_that_a_restored_coordinator_does_not_know_is_aborted(
@@ -320,6 +325,7 @@ async def test_a_transaction_that_a_restored_coordinator_does_not_know_is_aborte
         assert await state_of(new) == ([b"new"], [b"new"], 1)
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_a_restore_aborts_the_open_transaction_and_fences_its_producer(tmp_path, monkeypatch):
@@ -353,6 +359,7 @@ async def test_a_commit_that_a_restore_has_lost_is_not_taken_for_a_repeat(tmp_pa
         assert not await producer.add("a")
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("logs_in_turn")
 @on_virtual_time
 async def test_after_a_restore_a_later_commit_does_not_show_an_aborted_transaction(

@@ -136,6 +136,7 @@ async def timed_out(cluster, wait_ms=3_000):
     return producer
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("steps", "wait_ms"),
     [("abort", 3_000), ("abort", 15_000), ("abort init", 3_000), ("init", 3_000)],
@@ -301,6 +302,7 @@ async def test_the_producer_id_is_replaced_before_its_epochs_run_out():
         assert await state_of(cluster) == ([b"new"], [b"new"], 2)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_an_idle_id_is_forgotten_unless_its_transaction_is_open(monkeypatch):
     monkeypatch.setattr(txn_coordinator, "KEPT_US", 30_000_000)

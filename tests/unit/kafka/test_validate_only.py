@@ -28,6 +28,7 @@ async def grow(client, counts, validate_only):
     return (await client.ask(request)).results
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("act", "counts", "codes"),
     [

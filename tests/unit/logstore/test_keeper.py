@@ -249,6 +249,7 @@ async def test_trouble_of_every_kind_ends_in_sealed_segments(seed: int) -> None:
         assert [held(cell, node) for node in NODES] == [0, 0, 0]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_one_log_in_trouble_does_not_hold_up_others() -> None:
     async with a_cell() as cell:
@@ -486,6 +487,7 @@ async def test_a_segment_of_which_nothing_is_here_need_not_move_from_here() -> N
 # --- many logs ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_many_idle_logs_cost_a_look_each_now_and_then_and_no_task() -> None:
     async with a_cell() as cell:
@@ -505,6 +507,7 @@ async def test_many_idle_logs_cost_a_look_each_now_and_then_and_no_task() -> Non
         assert manifest.log_id == log.log_id
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("large_bytes", "most"), [(0, LARGE_JOBS), (1 << 30, JOBS)])
 def test_never_more_tasks_than_allowed_at_once(
     large_bytes: int, most: int, monkeypatch: pytest.MonkeyPatch

@@ -63,6 +63,7 @@ async def test_a_drain_under_load_fails_no_append_and_is_truthful() -> None:
         await sleeper.close()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_of_three_one_drains_the_others_go_on_with_two_of_two_and_back() -> None:
     async with a_fleet("n1", "n2", "n3") as fleet:
@@ -121,6 +122,7 @@ async def test_a_writer_that_is_gone_holds_up_a_drain_for_minutes_not_for_ever()
         assert await payloads(Log(other, "orders", log.log_id)) == [b"last words"]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_living_idle_writer_moves_by_itself_long_before_a_node_would_close_for_it() -> None:
     async with a_fleet("n1", "n2", "n3") as fleet:
@@ -137,6 +139,7 @@ async def test_a_living_idle_writer_moves_by_itself_long_before_a_node_would_clo
         await writer.close()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_node_that_returns_with_an_empty_disk_is_a_new_member() -> None:
     async with a_fleet("n1", "n2", "n3") as fleet:
@@ -184,6 +187,7 @@ async def test_what_only_its_object_holds_is_read_before_anybody_has_sealed_it()
         assert await payloads(log) == [b"one"]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_rolling_restart_fails_no_append() -> None:
     async with a_fleet("n1", "n2", "n3") as fleet:
@@ -217,6 +221,7 @@ async def test_a_deleted_log_leaves_nothing_on_the_nodes() -> None:
         assert [fleet.node(node).held_logs() for node in ("n1", "n2", "n3")] == [[]] * 3
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_outages_of_both_stores_are_outlasted() -> None:
     async with a_fleet("n1", "n2", "n3") as fleet:

@@ -73,6 +73,7 @@ def test_the_index_answers_like_a_list(seed):
 # --- accounting ---
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 def test_what_lives_in_which_file_adds_up(seed):
     rng, copies = random.Random(seed), Copies()
@@ -222,6 +223,7 @@ class Lab:
         )  # fmt: skip
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", SEEDS)
 @on_virtual_time
 async def test_records_are_answered_in_order_and_lie_where_the_journal_says(seed):

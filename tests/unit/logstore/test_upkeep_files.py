@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 
+import pytest
 from tests.unit.logstore.node_kit import FILE_BYTES, Writer, open_node
 
 from woodpecker.codec.messages import RefusedReply
@@ -13,6 +14,7 @@ from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_checkpoint_larger_than_a_file_is_not_followed_by_another_one() -> None:
     disk, runtime = SimDisk(random.Random(0), capacity_bytes=64 * FILE_BYTES), VirtualRuntime()

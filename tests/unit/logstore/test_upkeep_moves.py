@@ -12,6 +12,7 @@ from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time, run
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("logs", [1, 40])
 def test_small_blocks_that_came_one_by_one_are_moved_once_and_then_lie_close(logs: int) -> None:
     run(_move(logs))

@@ -181,6 +181,7 @@ async def test_a_node_cut_off_from_the_metadata_store_lives_while_it_answers() -
         assert "n1" in names(await directory.choose(LOG))
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_who_looks_again_after_a_long_time_takes_nobody_for_dead() -> None:
     async with a_cell(nodes=3) as cell:
@@ -193,6 +194,7 @@ async def test_who_looks_again_after_a_long_time_takes_nobody_for_dead() -> None
 # --- being lazy --------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_nobody_asks_nothing_is_read_and_one_read_serves_all() -> None:
     async with a_cell(nodes=3) as cell:

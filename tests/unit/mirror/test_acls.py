@@ -103,6 +103,7 @@ def decisions(given, topics):
     }
 
 
+@pytest.mark.deep
 def test_a_copy_matches_the_source_and_leaves_promoted_topics_as_they_are():
     for seed in range(200):
         rng, names = random.Random(seed), ["a", "ab", "abc", "b", "bb"]

@@ -66,6 +66,7 @@ async def test_two_copiers_duplicate_nothing():
         assert await pair.messages("t") == {number: b"%d" % number for number in range(20)}
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_it_waits_for_an_open_transaction_and_survives_the_loss_of_a_leader():
     async with a_cluster() as source, a_service() as target:
@@ -184,6 +185,7 @@ async def test_it_passes_over_deleted_messages_only_when_told_to():
         assert await pair.messages("t") == {3: b"3"}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("index", [0, 1], ids=["was empty", "was added"])
 @on_virtual_time
 async def test_it_notices_that_the_very_first_messages_of_a_partition_are_gone(index):
@@ -336,6 +338,7 @@ async def test_promotion_says_what_to_do_about_partitions_that_were_added_here()
         assert [one.ends for one in await pair.promote()] == [[0, 0]]
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_an_idle_group_is_copied_again_after_it_was_deleted_here():
     async with a_pair() as pair:

@@ -49,6 +49,7 @@ async def trim(pair, offset):
     await (await pair.target.context.partitions.open("t", 0)).delete_records(offset)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("loss", ["trimmed", "compacted", "written"])
 @on_virtual_time
 async def test_a_group_that_passed_removed_messages_can_keep_the_sources_offsets(loss):

@@ -54,6 +54,7 @@ def shake_hands(access):
     return client.getpeercert()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("save", SAVED.values(), ids=SAVED)
 def test_pem_files_however_they_are_saved(access, save, tmp_path, monkeypatch):
     files = {name: tmp_path / name for name in SETTINGS}

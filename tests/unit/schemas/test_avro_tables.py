@@ -27,6 +27,7 @@ from woodpecker.host.ports import free_port
 NOON = datetime(2026, 1, 31, 12, 0, 0, 123_000, UTC)
 
 
+@pytest.mark.deep
 def test_two_versions_of_a_schema_are_one_table(registry):
     old = registry.avro(record("Order", id="int", note="string"), {"id": 1, "note": "x"})
     new = wp.Message(
@@ -90,6 +91,7 @@ async def test_a_value_beyond_its_declared_type_is_reported(registry):
     assert "breaks its own schema" in table["error"][1].as_py()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("rest", ["null", ["null", "Sum"]], ids=["flat", "recursive"])
 @pytest.mark.parametrize("amount", [Decimal("123.45"), Decimal(f"-{2**128 + 1}E-2")])
 async def test_a_decimal_beyond_its_precision_is_never_rounded(registry, amount, rest):
@@ -127,6 +129,7 @@ async def test_json_and_avro_are_read_together(registry):
     assert table["id"].equals(pa.chunked_array([[1]], pa.int8()))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("options", [{}, {"infer_rows": 5}])
 async def test_an_unknown_schema_costs_one_row_but_an_outage_fails_the_read(registry, options):
     async with channel_with(registry.avro(ORDER, {"id": 1, "name": "a"}), UNKNOWN) as (_, channel):

@@ -35,6 +35,7 @@ def backend_of(client, registry):
     )
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("given", [{"key": "5"}, {"key": "5", "start": "earliest"}, {"text": "77"}])
 async def test_a_search_reports_an_outage_and_finds_decoded_values_after_it(registry, order, given):
     async with channel_with(order, b"plain") as (client, _):

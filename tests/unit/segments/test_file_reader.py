@@ -54,6 +54,7 @@ async def many(store, log, sizes):
     return segment, payloads
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("bound", ["open", "closed"])
 async def test_reads_over_chunk_borders(store, other, bound):
     rng = random.Random(4)

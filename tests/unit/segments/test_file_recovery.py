@@ -92,6 +92,7 @@ async def recovered(store, log):
 # ------------------------------------------------------------------------------ where it ends
 
 
+@pytest.mark.deep
 async def test_a_last_block_torn_at_any_byte_is_cut(store, directory):
     log = FakeLog()
     segment = await written(store, log, [b"first", b"second", b"\xff" * 170])

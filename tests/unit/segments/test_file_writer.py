@@ -391,6 +391,7 @@ def test_a_log_is_alone_again_after_a_second():
     assert disk.is_alone(one, 2020)
 
 
+@pytest.mark.deep
 async def test_small_blocks_meet_zeros_and_zeros_never_meet_blocks(store, directory):
     """Thousands of small blocks race the zeroing thread; every byte must survive."""
     log = FakeLog()

@@ -827,6 +827,7 @@ async def test_a_closed_store_ends_its_writers():
             await FakeLog().prepare(cluster.stores[0])
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_idle_writers_cost_little_and_no_task():
     async with a_cluster() as cluster:

@@ -104,6 +104,7 @@ async def test_cached_indexes_are_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     assert len(tails) >= 3, "each is forgotten for the other"
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("position", range(0, 2_000, 37))
 async def test_any_flipped_byte_is_corrupt_or_harmless_never_shown(position: int) -> None:
     case = await sealed_case(SMALL)

@@ -47,6 +47,7 @@ async def produce_everywhere(clients, name, index=0):
     return [error for error in errors if error != Error.NOT_LEADER_OR_FOLLOWER]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("coordinator_has_catalog", [True, False])
 def test_every_member_knows_each_change_of_a_topic_at_once(coordinator_has_catalog):
     async def work(bucket):
@@ -80,6 +81,7 @@ def test_a_leader_opens_a_partition_while_there_is_no_coordinator():
     run_model(work)
 
 
+@pytest.mark.deep
 def test_metadata_produce_fetch_and_commit_read_nothing_from_the_bucket():
     async def use(clients):
         for client in clients:

@@ -77,6 +77,7 @@ async def test_the_newest_messages_are_found_without_reading_many_more(sent):
     assert len(sent) <= 40
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_the_history_of_an_idle_service_makes_no_requests(monkeypatch):
     async with a_cluster() as cluster:

@@ -48,6 +48,7 @@ async def replayed(rate=10):
             await cancel_and_wait(replay)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "given", [{}, {"partition": 1}, {"before": "99"}, {"text": "x"}, {"name": "db:1"}], ids=str
 )

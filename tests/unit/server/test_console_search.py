@@ -65,6 +65,7 @@ async def test_a_key_is_found_in_whichever_partition_has_it(tmp_path):
     assert [numbers_in(pages) for pages in found] == [[number] for number in range(6)]
 
 
+@pytest.mark.deep
 async def test_a_search_that_runs_out_of_budget_resumes_without_gaps(tmp_path, monkeypatch):
     monkeypatch.setattr(search, "SEARCH_BYTES", 1)
     async with reading(tmp_path) as (_, read):
@@ -75,6 +76,7 @@ async def test_a_search_that_runs_out_of_budget_resumes_without_gaps(tmp_path, m
     assert any(not page.messages and not page.is_end for page in pages)
 
 
+@pytest.mark.deep
 async def test_a_full_page_resumes_inside_a_batch(tmp_path):
     async with reading(tmp_path) as (_, read):
         pages = await pages_of(read, all_partitions=True, start="earliest", limit=7)

@@ -47,6 +47,7 @@ UP = ("up", "--port", "0", "--http", "127.0.0.1:0", "--kafka", "off")
 COORDINATOR = ("coordinator", "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 
 
+@pytest.mark.deep
 @pytest.mark.usefixtures("_one_shared_log")
 @pytest.mark.parametrize(
     ("command", "option", "advice"),

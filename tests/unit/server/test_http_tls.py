@@ -119,6 +119,7 @@ async def test_a_replaced_certificate_is_used_and_a_damaged_one_is_not(port, tmp
     assert caplog.text.count("cannot be reloaded") == 1
 
 
+@pytest.mark.deep
 async def test_broken_clients_delay_nobody_and_are_not_logged(port, caplog, capsys):
     caplog.set_level(logging.INFO)
     advice = 400, b"this port uses TLS: connect with https://\n"

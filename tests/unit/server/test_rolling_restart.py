@@ -10,6 +10,8 @@ import logging
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
+import pytest
+
 from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.members import NAMES, send_steadily
 from woodpecker.bench.distant.model import run_model
@@ -135,6 +137,7 @@ async def restart_the_coordinator_twice(bucket):
         return max(pauses), max(delays)
 
 
+@pytest.mark.deep
 def test_no_partition_pauses_for_long_while_members_restart(caplog):
     with caplog.at_level(logging.INFO, "woodpecker"):
         kafka_s, native_s = run_model(restart_the_coordinator_twice, Distance(put_ms=60, sigma=0))

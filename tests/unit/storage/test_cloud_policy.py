@@ -108,6 +108,7 @@ async def test_a_slow_link_wastes_one_try_and_is_forgotten_later(bucket):
     assert await seconds_to_time_out(store, "a") == pytest.approx(2)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_writer_with_a_full_window_survives_a_slow_link(bucket):
     bucket.serve = shared_link(700_000)

@@ -94,6 +94,7 @@ def closing(store):
     return aclosing(SimpleNamespace(aclose=store.close))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("kind", "bucket", "failure"),
     [
@@ -136,6 +137,7 @@ async def test_the_first_refusal_of_a_role_gives_its_reason(cloud, code, kind):
                 await one.store.get("k")
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("kind", "options"),
     [

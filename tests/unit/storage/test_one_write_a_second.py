@@ -43,6 +43,7 @@ async def test_a_log_and_a_service_work_from_the_probe_on(monkeypatch, life) -> 
     assert {"probe", "meta"} <= {key.partition("/")[0] for key in bucket.refused}
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_an_idle_service_is_not_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     bucket = OneWriteASecond(monkeypatch)
@@ -63,6 +64,7 @@ async def test_an_idle_service_is_not_refused(monkeypatch: pytest.MonkeyPatch) -
             await producer.send(b"second")
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("topics", "partitions"), [(1, 1), (1, 3), (30, 3)])
 @on_virtual_time
 async def test_a_creation_writes_no_key_more_often_than_the_manual_says(

@@ -49,6 +49,7 @@ async def test_large_blocks_are_rewritten_so_that_they_get_it(monkeypatch):
     assert b"entry" in bucket.objects[key]["body"]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("options", "size", "is_cold"),
     [

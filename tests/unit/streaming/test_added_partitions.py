@@ -71,6 +71,7 @@ async def places(channel, name="s"):
     return [one.partition for one in await channel.subscriptions() if one.name == name]
 
 
+@pytest.mark.deep
 @both_kinds
 @from_one_or_two
 @on_virtual_time
@@ -84,6 +85,7 @@ async def test_the_start_of_a_subscription_does_not_apply_to_added_partitions(sh
             assert await received(reader) == ALL[::2]
 
 
+@pytest.mark.deep
 @both_kinds
 @on_virtual_time
 async def test_an_absent_subscriber_holds_back_retention_and_trims(shared):
@@ -222,6 +224,7 @@ async def test_a_replaced_consumer_leaves_added_partitions_to_its_successor():
             await replaced.close()
 
 
+@pytest.mark.deep
 @both_kinds
 @pytest.mark.parametrize(("partitions", "number"), [(1, 0), (2, 0), (2, 1)])
 @on_virtual_time
@@ -271,6 +274,7 @@ async def test_a_repeated_growth_drops_the_copies_that_are_outdated(shared, monk
         assert (await old.lag("s")).messages == len(ALL)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("is_opened", [False, True])
 @on_virtual_time
 async def test_a_new_coordinator_completes_channels_that_an_earlier_version_has_grown(
@@ -299,6 +303,7 @@ async def test_a_new_coordinator_completes_channels_that_an_earlier_version_has_
         assert await places(channel, "single") == [0]
 
 
+@pytest.mark.deep
 @both_kinds
 @pytest.mark.parametrize("after_a_deletion", [False, True])
 @on_virtual_time
@@ -321,7 +326,7 @@ async def test_the_service_completes_what_an_earlier_client_creates_with_an_old_
         assert (await grown.lag("s")).messages == len(ALL)
 
 
-@pytest.mark.parametrize("seed", seeds(40, fast=3))
+@pytest.mark.parametrize("seed", seeds(40, fast=1))
 @on_virtual_time
 async def test_a_growth_races_with_creations_deletions_and_a_restart(seed):
     async with a_town(seed) as (town, client):

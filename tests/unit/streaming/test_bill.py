@@ -47,6 +47,7 @@ def loaded(*, partitions=6, rate=40, **settings):
     return served(work, **settings)
 
 
+@pytest.mark.deep
 def test_without_a_limit_each_member_writes_one_log_and_the_bill_says_what_that_costs():
     cost, bill, _ = loaded(rate=100)
     # Three busy logs and the heartbeats cost about $650, and a fourth log would add $200.
@@ -55,6 +56,7 @@ def test_without_a_limit_each_member_writes_one_log_and_the_bill_says_what_that_
     assert bill.total == pytest.approx(cost, rel=0.05)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("partitions", "pchannels"), [(6, None), (1, None), (8, 8)])
 def test_the_limit_is_for_the_whole_service_however_many_logs_are_busy(partitions, pchannels):
     cost, bill, slowest_s = loaded(
@@ -66,12 +68,14 @@ def test_the_limit_is_for_the_whole_service_however_many_logs_are_busy(partition
     assert slowest_s < 2 * spacing_ms(0, 120 / len(bill.blocks)) / 1000 + 0.3
 
 
+@pytest.mark.deep
 def test_linger_spaces_the_blocks_of_each_log():
     _, bill, slowest_s = loaded(linger_ms=500)
     assert bill.blocks == pytest.approx([2 * 12.96] * 3, rel=0.1)
     assert slowest_s < 2 * 0.5 + 0.3
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("settings", [{"linger_ms": 2_000}, {"max_cost_per_month": 1}])
 def test_a_lone_message_is_written_at_once_and_a_paced_log_can_move(settings):
     async def work(_bucket, client):
@@ -92,6 +96,7 @@ def test_a_lone_message_is_written_at_once_and_a_paced_log_can_move(settings):
     served(work, **settings)
 
 
+@pytest.mark.deep
 def test_a_split_pauses_producers_briefly_and_costs_what_its_plan_says():
     async def work(_bucket, client):
         channel = await client.create_channel("orders", partitions=6)

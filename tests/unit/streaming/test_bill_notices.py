@@ -60,6 +60,7 @@ def texts(state):
     return [need.text for need in needs_of(state, [])]
 
 
+@pytest.mark.deep
 def test_members_with_different_options_are_named():
     state, _ = under_load(LIMIT, LIMIT, {"linger_ms": 50})
     [text] = texts(state)
@@ -73,6 +74,7 @@ def test_members_with_different_options_are_named():
     assert texts(older) == []
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("options", "cause"),
     [({**LIMIT, "linger_ms": 50}, "--linger-ms 50"), ({"max_cost_per_month": 5}, "heartbeats")],
@@ -84,6 +86,7 @@ def test_an_exceeded_limit_is_explained(options, cause):
     assert cause in text
 
 
+@pytest.mark.deep
 def test_a_limit_that_is_kept_needs_nobody_and_the_metrics_add_up_to_the_bill():
     state, statuses = under_load(LIMIT, LIMIT, LIMIT)
     assert texts(state) == []

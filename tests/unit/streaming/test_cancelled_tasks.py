@@ -45,6 +45,7 @@ async def worker(stack, store, channel):
     await jobs.ack(await anext(jobs))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("turns", range(6))
 @pytest.mark.parametrize("use", [nothing, new_writer, busy_writer, producer, subscription, worker])
 @on_virtual_time

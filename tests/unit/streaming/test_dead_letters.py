@@ -167,6 +167,7 @@ async def compacted(service, is_broken):
     await service.client.alter_channel("failed", compact=is_broken)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("change", "words"), [(deleted, "no channel"), (full, "quota"), (compacted, "compacted")]
 )

@@ -24,6 +24,7 @@ MODES_AND_CASES = [
 ]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("mode", "case"), MODES_AND_CASES)
 def test_data_is_freed_within_15_minutes_with_default_settings(mode, case):
     assert delay_s(mode, case, 2 << 20) <= 900
@@ -77,6 +78,7 @@ def test_subscriptions_work_in_a_log_that_is_trimmed_past_them(quick):
     run_on_stores(Kind.OBJECT, main)
 
 
+@pytest.mark.deep
 def test_a_subscription_keeps_expired_messages_only_for_a_while(quick):
     async def main(stores):
         async with ten_messages(stores, retention_age_s=5) as channel:
@@ -122,6 +124,7 @@ def test_blocks_in_a_bucket_are_not_sealed_before_they_are_trimmed():
     assert run_on_stores(Kind.OBJECT, main) == []
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("mode", [pytest.param(m, marks=[] if m == "file" else SLOW) for m in Kind])
 def test_a_busy_channel_beside_an_empty_one_keeps_less_than_15_minutes_of_writes(mode):
     async def main(stores):

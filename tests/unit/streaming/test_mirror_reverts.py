@@ -85,6 +85,7 @@ async def test_an_open_transaction_prevents_it_until_it_is_aborted():
         await copier.revert()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_racing_producer_is_either_refused_or_keeps_the_whole_topic_writable():
     outcomes = set()

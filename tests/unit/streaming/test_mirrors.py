@@ -37,6 +37,7 @@ async def offsets_in(channel):
     return [one.offset for one in messages]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("wait_s", [0, 200], ids=["log", "archive"])
 @on_virtual_time
 async def test_readers_cross_a_gap_of_billions_of_offsets(wait_s):

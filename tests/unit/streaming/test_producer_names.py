@@ -138,6 +138,7 @@ def key_of(number, count=4):
     return next(key for key in map(b"%d".__mod__, range(99)) if partition_of(key, count) == number)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("number", [0, 1])
 @pytest.mark.parametrize("is_whole_first", [False, True])
 @pytest.mark.parametrize("is_first_old", [False, True])

@@ -46,6 +46,7 @@ async def check_messages(cluster, count):
     assert sorted(found, key=lambda one: one[0]) == sorted(found)
 
 
+@pytest.mark.deep
 def test_one_member_grows_to_three_and_then_to_five_under_load():
     async def scenario(cluster):
         sending = asyncio.ensure_future(send(await grown(cluster, 12), 120))
@@ -150,6 +151,7 @@ def test_a_hot_partition_is_named_and_nothing_is_split_for_it():
     run_cluster(scenario)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("reader", ["native", "kafka", "queue"])
 def test_partitions_that_are_only_read_are_separated(reader):
     async def read(cluster, channel, index):
@@ -190,6 +192,7 @@ def test_a_member_that_reports_no_traffic_by_slot_is_split_only_on_request(monke
     run_cluster(scenario)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("key", ["stream.p5000", "/p5000"], ids=["undecided", "decided"])
 def test_a_run_is_finished_after_the_splitting_coordinator_dies(key):
     async def scenario(cluster):

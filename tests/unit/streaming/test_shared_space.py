@@ -125,6 +125,7 @@ def test_a_grandchild_reads_from_every_position_and_time_in_its_ancestors():
     run(scenario, **NEVER_ARCHIVED)
 
 
+@pytest.mark.deep
 def test_ancestors_keep_their_logs_for_a_grandchild_and_then_trim_them():
     async def scenario(cluster):
         await three_generations(cluster)
@@ -143,6 +144,7 @@ def test_ancestors_keep_their_logs_for_a_grandchild_and_then_trim_them():
     run(scenario, **NEVER_ARCHIVED)
 
 
+@pytest.mark.deep
 def test_a_split_rewrites_no_object_and_the_idle_logs_stop_writing():
     async def scenario(cluster):
         await three_generations(cluster)
@@ -162,6 +164,7 @@ def test_a_split_rewrites_no_object_and_the_idle_logs_stop_writing():
     run(scenario)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("deleted", ["root", "grandchild"])
 def test_a_deleted_channel_leaves_an_object_that_other_logs_share(deleted):
     async def scenario(cluster):

@@ -14,6 +14,7 @@ from woodpecker.bench.distant.subscribers import SubscribedLoad, subscribed_cost
 from woodpecker.streaming.settings import DEFAULTS
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("channels", [1, 10])
 def test_subscribers_add_at_most_a_quarter_to_the_bill(channels: int) -> None:
     load = SubscribedLoad(channels=channels, subscribers=10, seconds=15)
@@ -21,6 +22,7 @@ def test_subscribers_add_at_most_a_quarter_to_the_bill(channels: int) -> None:
     assert cost <= 1.25 * run_model(partial(subscribed_cost, load=replace(load, subscribers=0)))
 
 
+@pytest.mark.deep
 def test_an_acknowledgement_is_stored_without_other_writes_and_then_the_log_is_idle() -> None:
     async def work(bucket: ModelBucket) -> None:
         async with three_members(bucket, DEFAULTS) as client, bucket.connect() as store:

@@ -10,6 +10,7 @@ from tests.unit.streaming.split_kit import run_cluster
 SECOND_US = 1_000_000
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("idle_s", "least_s", "most_s"), [(0, 0, 5), (150, 5, 60)], ids=["busy", "idle"]
 )

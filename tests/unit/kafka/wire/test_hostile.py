@@ -27,6 +27,7 @@ from woodpecker.kafka.wire.varints import varint
 HEAD = struct.Struct(">hhih")
 
 
+@pytest.mark.deep
 @settings(max_examples=500, deadline=None)
 @given(st.sampled_from(sorted(APIS)), st.integers(0, 12), st.binary(max_size=80))
 def test_any_bytes_are_a_request_or_malformed(key, step, body):
@@ -36,6 +37,7 @@ def test_any_bytes_are_a_request_or_malformed(key, step, body):
         read_request(memoryview(HEAD.pack(key, version, 1, -1) + body))
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
 def test_each_generated_reader_notices_a_cut_and_survives_any_damaged_byte(api):
     rng = random.Random(api.name)

@@ -53,6 +53,7 @@ async def read_point(client: StreamingClient, channel: Channel) -> None:
 STORIES = [create, send, send_large, transaction, consume, subscribe, read_point]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("story", STORIES)
 def test_cancelled_at_any_moment(story: Story) -> None:
     async def cancelled_after(delay_ms: float) -> bool:

@@ -44,6 +44,7 @@ async def following(reader, pause_s=0.0):
             await cancel_and_wait(task)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("kind", READERS)
 @pytest.mark.parametrize("partitions", [1, 3])
 @on_virtual_time

@@ -76,6 +76,7 @@ async def _read(client: StreamingClient, **wishes: Any) -> list[bytes]:
     return found
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("name", FAULTS)
 def test_broken_at_every_point(name: str) -> None:
     async def broken(at: int) -> bool:

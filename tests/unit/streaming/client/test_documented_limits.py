@@ -52,6 +52,7 @@ async def test_a_batch_of_16_mib():
             await producer.send_many([bytes(MIB)] * 16 + [b"x"])
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_message_of_64_mib_with_the_largest_key_and_properties():
     async with producing() as (_, producer):

@@ -268,6 +268,7 @@ A_GHOST_BEFORE_THE_REPEAT = [0, 0, 1, 8, 1, 4, 10]
 A_HOLE_AND_THEN_A_CUT = [0, 0, 1, 1, 5, 6, 8, 1, 3, 10]
 
 
+@pytest.mark.deep
 @settings(max_examples=1000, deadline=None)
 @example(A_GHOST_BEHIND_A_HOLE, True)
 @example(A_GHOST_BEHIND_A_HOLE, False)

@@ -36,6 +36,7 @@ async def queued(handle):
     return message
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("receive", [consumed, in_a_batch, subscribed, queued])
 @pytest.mark.parametrize(
     ("name", "number", "index"), [("c", 0, 0), ("c", 3, 3), ("c:0", 0, 0), ("c:3", 3, 0)]

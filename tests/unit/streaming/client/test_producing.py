@@ -96,6 +96,7 @@ async def test_every_batch_of_an_anonymous_producer_carries_its_grant_tick() -> 
     assert [(batch.sequence, batch.grant_tick) for batch in sent] == [(0, 1), (1, 1), (2, 1)]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("name", FAULTS)
 def test_broken_at_every_point(name: str) -> None:
     async def broken(at: int) -> bool:
@@ -484,6 +485,7 @@ async def test_a_name_that_no_producer_may_have_is_an_invalid_request() -> None:
             await channel.producer("p" * 300).open()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_full_queue_is_told_and_ready_waits() -> None:
     async with serving() as (service, client):

@@ -105,6 +105,7 @@ async def test_nack_extend_reject_and_silence():
         assert await jobs.take(timeout_s=60) == []
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("partitions", [1, 4, 16])
 @pytest.mark.parametrize("is_backlog", [True, False])
 @on_virtual_time

@@ -40,6 +40,7 @@ async def restart(program, most=20):
     pytest.fail("the program still crashes")
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("limit", "partitions"), [(1, 1), (1, 3), (2, 3), (5, 1)])
 @on_virtual_time
 async def test_an_exception_costs_only_the_job_that_raises_it(limit, partitions):
@@ -58,6 +59,7 @@ async def test_an_exception_costs_only_the_job_that_raises_it(limit, partitions)
         assert (done, await dead_of(channel)) == (set(range(60)) - {10}, 1)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("job_s", [0.1, 4])
 @on_virtual_time
 async def test_an_exception_does_not_cost_the_jobs_of_other_tasks(job_s):
@@ -180,6 +182,7 @@ async def test_a_job_that_times_out_by_itself_is_given_up_and_a_slow_batch_is_no
         assert await drain(channel) == {1: 1, 2: 1, 3: 1}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(("limit", "partitions"), [(0, 1), (0, 3), (3, 1), (3, 3)])
 @on_virtual_time
 async def test_jobs_pass_one_that_keeps_timing_out_beside_a_long_job(limit, partitions):

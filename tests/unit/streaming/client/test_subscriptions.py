@@ -268,6 +268,7 @@ async def test_closed_after_its_client_it_says_that_nothing_was_stored() -> None
         assert asyncio.get_running_loop().time() == begin
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("name", FAULTS)
 def test_broken_at_every_point(name: str) -> None:
     """A worker that acknowledges each message and is replaced now and then sees all, in order."""

@@ -256,6 +256,7 @@ async def test_a_slow_opening_that_moves_is_never_ended() -> None:
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_an_opening_that_stands_still_goes_elsewhere() -> None:
     world = World(replace(DEFAULTS, pchannels=1, expected_nodes=2))
@@ -269,6 +270,7 @@ async def test_an_opening_that_stands_still_goes_elsewhere() -> None:
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_failed_openings_go_round_then_pause_and_say_why() -> None:
     world = World(replace(DEFAULTS, pchannels=1, expected_nodes=2))
@@ -300,6 +302,7 @@ async def test_without_a_fit_node_a_pchannel_is_unassigned_until_one_comes() -> 
     await world.stop()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("fault", [Fault.LOST, Fault.DROPPED, Fault.UNAVAILABLE, Fault.LATE])
 @on_virtual_time
 async def test_lost_and_late_answers_of_the_store(fault: Fault) -> None:
@@ -315,6 +318,7 @@ async def test_lost_and_late_answers_of_the_store(fault: Fault) -> None:
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_node_without_answers_is_not_waited_for() -> None:
     world = World(replace(DEFAULTS, pchannels=2, expected_nodes=2))
@@ -356,6 +360,7 @@ async def test_pchannels_are_added_while_all_goes_on() -> None:
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_hot_pchannels_are_spread_in_the_long_run_few_at_a_time() -> None:
     world = await running("n1", "n2", pchannels=8)

@@ -203,6 +203,7 @@ class Chaos:
         assert len(orders["x"]) == len({info.id for info in infos}), "each once, under one id"
 
 
+@pytest.mark.deep
 def test_one_seed_one_run() -> None:
     """Whatever hashes, and whatever ran before: the coordinator has a place in the simulator."""
     traces = []
@@ -214,6 +215,7 @@ def test_one_seed_one_run() -> None:
     assert traces[0] == traces[1]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("seed", [0, 1, 2, 3, 2059])
 def test_chaos(seed: int) -> None:
     run(_chaos(seed))

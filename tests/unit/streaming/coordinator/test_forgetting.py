@@ -18,6 +18,7 @@ async def known(world: World) -> set[str]:
     return {info.node for info in (await world.state()).nodes}
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_node_that_is_gone_for_long_vanishes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "FORGET_MS", 120_000.0)

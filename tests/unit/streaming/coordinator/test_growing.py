@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from dataclasses import replace
 
+import pytest
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES
@@ -59,6 +60,7 @@ async def test_a_topic_created_on_the_first_member_spreads_over_the_next_two():
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_nodes_that_join_later_get_a_log_each_for_new_channels():
     world = await running(3)

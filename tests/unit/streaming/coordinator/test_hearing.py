@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Any
 
+import pytest
 from tests.unit.streaming.coordinator.kit import World
 
 from woodpecker.testing.virtual import on_virtual_time
@@ -52,6 +53,7 @@ class Bucket(World):
         self.faults.is_away = False
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_an_idle_service_asks_little_of_its_bucket() -> None:
     world = Bucket()
@@ -66,6 +68,7 @@ async def test_an_idle_service_asks_little_of_its_bucket() -> None:
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_leader_that_nobody_hears_is_followed_before_its_session_ends() -> None:
     world = Bucket()
@@ -77,6 +80,7 @@ async def test_a_leader_that_nobody_hears_is_followed_before_its_session_ends() 
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_two_that_do_not_hear_each_other_leave_each_other_alone() -> None:
     world = Bucket()
@@ -114,6 +118,7 @@ async def test_a_member_that_stops_or_dies_is_left_at_once_and_found_when_it_is_
     await world.stop()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_the_log_names_a_member_that_dies_but_not_one_that_shuts_down(caplog) -> None:
     caplog.set_level("INFO", "woodpecker.streaming")

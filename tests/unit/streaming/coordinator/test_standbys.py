@@ -24,6 +24,7 @@ async def with_standbys(url="memory://"):
 
 
 # In a bucket, a standby looks at the store rarely, and waits in another way.
+@pytest.mark.deep
 @pytest.mark.parametrize("url", ["memory://", "s3://bucket"])
 @on_virtual_time
 async def test_an_older_standby_is_seen_for_as_long_as_it_lives(url):

@@ -106,6 +106,7 @@ patterns = st.builds(lambda name, star: name + star, names, st.sampled_from(["",
 grants = st.builds(Grant, right=st.sampled_from([READ, WRITE, MANAGE]), names=patterns)
 
 
+@pytest.mark.deep
 @given(st.lists(grants, max_size=6), names)
 def test_the_patterns_of_a_listing_are_what_one_may_know_of(granted, name):
     rules = Rules(users={"u": User(name="u", grants=tuple(granted))})

@@ -100,6 +100,7 @@ def covered(done: Position, ranges: tuple[Range, ...], position: Position) -> bo
     return position < done or any(first <= position <= last for first, last in ranges)
 
 
+@pytest.mark.deep
 @settings(deadline=None)
 @given(story=acts, restart=st.integers(0, 40))
 def test_nothing_unacknowledged_is_passed_and_nothing_acknowledged_comes_again(

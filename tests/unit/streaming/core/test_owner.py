@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -129,6 +130,7 @@ events = st.one_of(
 )
 
 
+@pytest.mark.deep
 @settings(deadline=None)
 @given(story=st.lists(events, max_size=30))
 def test_whatever_happens(story: list[Event]) -> None:

@@ -223,7 +223,7 @@ def test_spans_behave_like_a_dictionary(seed):
 
 
 @pytest.mark.parametrize("is_ordered", [False, True])
-@pytest.mark.parametrize("seed", seeds(60, fast=8))
+@pytest.mark.parametrize("seed", seeds(60, fast=1))
 def test_whatever_workers_do_every_message_ends_once_and_in_order(seed, is_ordered):
     draw = random.Random(seed)
     keys = [draw.choice([None, 1, 2, 3]) for _ in range(40)]

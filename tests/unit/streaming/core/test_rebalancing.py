@@ -162,6 +162,7 @@ def test_a_plan_keeps_within_the_splits_that_are_left():
     assert len(plan(logs_of(("a", 12)), list("abcd"), most_splits=1)) == 1
 
 
+@pytest.mark.deep
 def test_a_second_plan_is_empty():
     chance = random.Random(1)
     for _ in range(150):

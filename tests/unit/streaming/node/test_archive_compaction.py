@@ -255,7 +255,7 @@ def state_of(messages):
     return {key: value for key, value in newest.items() if value is not None}
 
 
-@pytest.mark.parametrize("seed", seeds(12, fast=2))
+@pytest.mark.parametrize("seed", seeds(12, fast=1))
 @on_virtual_time
 async def test_a_compacted_channel_always_replays_to_the_same_dictionary(seed, monkeypatch):
     rng, sent, write = random.Random(seed), [], ArchiveStore.write

@@ -133,6 +133,7 @@ async def every_view(cluster, member, partition, stop):
     return [*views, await partition.start_offset()]
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("block_bytes", [1, 150])
 @on_virtual_time
 async def test_every_start_and_end_gives_the_same_before_and_after_archiving(block_bytes):
@@ -256,6 +257,7 @@ async def is_out_of_range(partition, offset):
     return caught.value.reason is Error.OFFSET_OUT_OF_RANGE
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("slice_bytes", [1, 1 << 20])
 @pytest.mark.parametrize("how", ["trim", "delete records", "age"])
 @on_virtual_time

@@ -153,6 +153,7 @@ async def copied_at_last(member):
     await until(lambda: not member.leader.sequencer.fold.uncopied, within_s=200)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("tail_bytes", "first_s", "is_read_again"),
     [

@@ -258,6 +258,7 @@ async def test_many_consumers_of_one_history_share_what_is_read() -> None:
         await consuming.close()
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_signals_of_time_come_when_idle_and_hold_what_they_say() -> None:
     async with one_node() as (cluster, member):

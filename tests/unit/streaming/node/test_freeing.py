@@ -113,6 +113,7 @@ async def test_nothing_is_trimmed_or_deleted_for_a_record_that_is_not_sealed():
         assert await objects_of(cluster) == set()
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("level", [4, 5])
 @on_virtual_time
 async def test_a_lost_buffer_takes_no_older_message_with_it(monkeypatch, level):
@@ -233,6 +234,7 @@ async def test_a_log_without_an_archive_is_freed_after_writing_has_stopped(level
         assert (await cluster.log.describe()).segments[0].base_seq > last.seq
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("level", [1, 2])
 @on_virtual_time
 async def test_old_history_is_trimmed_while_it_is_copied_and_keeps_its_offsets(level):

@@ -438,6 +438,7 @@ async def test_who_sleeps_between_its_checkpoint_and_the_fence_loads_a_newer_one
         assert 8 in new.leader.sequencer.fold.vchannels
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_cursor_holds_the_log_for_as_long_as_it_may() -> None:
     async with one_node(level=2, checkpoint_age_ms=5000, cursor_hold_s=1000) as (cluster, member):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter as Tally
 
+import pytest
 from tests.unit.streaming.node.kit import VCID, a_cluster, consume, produce
 
 from woodpecker.errors import Unavailable
@@ -95,6 +96,7 @@ async def test_everything_is_counted_and_nothing_is_left() -> None:
     assert set(seen.gauges.values()) == {0}, {k: v for k, v in seen.gauges.items() if v}
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_the_archive_shows_its_backlog_its_size_and_what_it_frees() -> None:
     async with a_cluster() as cluster:

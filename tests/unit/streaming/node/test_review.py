@@ -270,6 +270,7 @@ async def test_an_abort_that_finds_no_room_is_not_tried_all_the_time(
         assert is_class(await producing.answer(), ErrorCode.ABORTED)
 
 
+@pytest.mark.deep
 @on_virtual_time
 async def test_what_is_read_for_who_is_behind_counts_against_the_budget_of_the_node() -> None:
     async with one_node(tail_bytes=20_000) as (cluster, member):

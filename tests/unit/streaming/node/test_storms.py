@@ -76,7 +76,7 @@ async def check_tables(cluster: Cluster, member: Member) -> None:
         assert member.leader.sequencer.fold == whole
 
 
-@pytest.mark.parametrize("seed", seeds(12))
+@pytest.mark.parametrize("seed", seeds(12, fast=1))
 @on_virtual_time
 async def test_wandering_owners_lose_and_repeat_nothing(seed: int) -> None:
     rng = random.Random(seed)
@@ -179,7 +179,7 @@ async def subscriber(
             stream.cut()
 
 
-@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.parametrize("seed", seeds(6, fast=1))
 def test_trims_take_nothing_that_a_subscription_still_needs(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

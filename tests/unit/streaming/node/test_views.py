@@ -145,7 +145,7 @@ async def follow(
         stream.cut()
 
 
-@pytest.mark.parametrize("seed", seeds(15, fast=4))
+@pytest.mark.parametrize("seed", seeds(15, fast=1))
 @on_virtual_time
 async def test_every_view_is_the_same(seed: int) -> None:
     rng = random.Random(seed)

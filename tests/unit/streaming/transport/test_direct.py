@@ -69,6 +69,7 @@ def on_uvloop(main):
     return uvloop.run(main)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     "run",
     [asyncio.run, pytest.param(on_uvloop, marks=pytest.mark.integration)],

@@ -38,6 +38,7 @@ def is_taken(data: bytes, most: int) -> bool:
     return True
 
 
+@pytest.mark.deep
 @given(
     payloads=st.lists(st.binary(max_size=300), max_size=8),
     keys=st.lists(st.binary(max_size=3), max_size=8),
@@ -76,6 +77,7 @@ def test_what_is_cut_off_is_refused() -> None:
             check_values(data[:end], INNER, 1)
 
 
+@pytest.mark.deep
 def test_millions_of_empty_payloads_are_refused_before_they_cost_anything() -> None:
     messages = b"\x0a\x00" * 5_000_000
     batch = b"\x22" + _varint(len(messages)) + messages
@@ -89,6 +91,7 @@ def test_millions_of_empty_payloads_are_refused_before_they_cost_anything() -> N
     assert most_bytes < 100_000
 
 
+@pytest.mark.deep
 def test_ranges_of_a_cursor_count_too() -> None:
     method = UNARY[requests.CommitCursor]
     field = method.request_message.DESCRIPTOR.fields_by_name["ranges"]
@@ -97,6 +100,7 @@ def test_ranges_of_a_cursor_count_too() -> None:
         method.parse_request(data * (VALUES_MAX + 1))
 
 
+@pytest.mark.deep
 async def test_a_server_says_so_and_lives_on() -> None:
     server = GrpcServer("127.0.0.1:0", SystemRuntime())
     await server.start(Service().all)
