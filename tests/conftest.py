@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 pytest_plugins = [
     "tests.garbage",
+    "tests.seeds",
     "tests.tiers",
     "woodpecker.testing.kafka_plugin",
     "woodpecker.testing.pytest_plugin",

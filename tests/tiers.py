@@ -41,11 +41,6 @@ FOLDERS = {
 }
 
 
-def seeds(count: int, *, fast: int = 3) -> list[object]:
-    """Parameters for a test of ``count`` seeds. All but the first few belong to the deep tier."""
-    return [pytest.param(n, marks=() if n < fast else pytest.mark.deep) for n in range(count)]
-
-
 @functools.cache
 def tier_of_path(path: Path) -> str:
     found = (tier for folder, tier in FOLDERS.items() if path.is_relative_to(ROOT / folder))

@@ -15,12 +15,13 @@ import pyarrow.parquet as pq
 import pytest
 from pyiceberg import types
 from tests.iceberg.drifting import Avro, Json, Never, read_json
+from tests.seeds import seeds
 from tests.unit.schemas.kit import serving
 
 OWN_COLUMNS = 13
 RUNS = 4
 # Seeds 2 and 6 are quick, and reach the fast path for JSON.
-SEEDS = [pytest.param(n, marks=() if n in (2, 6) else pytest.mark.slow) for n in range(30)]
+SEEDS = [2, 6, *seeds(2)]
 
 
 # --- from cells to values ---

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from zlib import crc32
 
 import pytest
+from tests.seeds import seeds
 from tests.unit.logstore.node_kit import Writer
 from xxhash import xxh3_128_digest
 
@@ -144,10 +145,7 @@ def by_the_page(data: bytes) -> list[tuple[int, int, int, bytes]]:
     return records
 
 
-SEEDS = range(60)
-
-
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(12, fast=3))
 def test_what_was_written_is_read_by_both_readers(seed):
     built = build(random.Random(seed))
     found, ending = read(built.data)
@@ -162,8 +160,7 @@ def test_what_was_written_is_read_by_both_readers(seed):
     assert parse_file_header(built.data, where="file").first_record == FIRST
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(12))
 @pytest.mark.parametrize("is_last", [True, False])
 def test_a_flipped_bit_is_told_or_leaves_a_scar(seed, is_last):
     rng = random.Random(seed)
@@ -198,8 +195,7 @@ def _record_at(built: Built, at: int) -> int | None:
     return None
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(12))
 def test_a_torn_last_group_is_cut_and_groups_before_it_are_whole(seed):
     rng = random.Random(seed)
     built = build(rng)
@@ -221,7 +217,7 @@ def test_a_torn_last_group_is_cut_and_groups_before_it_are_whole(seed):
         assert ending.next_record == FIRST + len(got)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(12, fast=3))
 def test_what_lies_beyond_the_limit_is_not_read(seed):
     rng = random.Random(seed)
     built = build(rng)
@@ -234,7 +230,7 @@ def test_what_lies_beyond_the_limit_is_not_read(seed):
     assert ending.scars == (built.groups[-1][1],), "a record is missing at the end"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(4, fast=3))
 def test_noise_is_survived(seed):
     """Any bytes, also with sound headers strewn in, end in scars: no crash, no loop, no large request."""
     rng = random.Random(seed)

@@ -11,7 +11,7 @@ import random
 from dataclasses import dataclass, field
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.logstore.node_kit import Writer, open_node, send, verdict
 
 from woodpecker.codec.messages import Append, Appended, Fence, RefusedReply, Voted
@@ -22,7 +22,6 @@ from woodpecker.logstore.node import Node
 from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, run
 
-SEEDS = [*seeds(20), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(20, 400))]
 REFUSALS = (
     ReplicaVerdict.FENCED,
     ReplicaVerdict.GONE,
@@ -243,8 +242,7 @@ async def live(world: World, node: Node) -> str:
     return how
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(10))
 def test_what_was_answered_holds_after_any_stop(seed):
     async def main() -> None:
         rng = random.Random(seed)
@@ -283,8 +281,7 @@ def used_bytes(data: bytearray) -> int:
     return -(-len(data.rstrip(b"\0")) // UNIT_BYTES) * UNIT_BYTES
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(10))
 def test_damage_makes_a_node_modest_never_wrong(seed):
     """Nothing acknowledged is denied by a vote that counts, no fence forgotten, no wrong byte shown."""
 

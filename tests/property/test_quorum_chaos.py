@@ -15,7 +15,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 from tests.property.test_writer_chaos import Story
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.client.writing_kit import Site, World
 from tests.unit.segments.quorum_kit import FakeCluster, FakeNode
 
@@ -24,8 +24,6 @@ from woodpecker.segments.quorum.store import QuorumSegments
 from woodpecker.testing.faulty import FaultySegments
 from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
-
-SEEDS = range(60)
 
 
 class QuorumSite(Site):
@@ -167,7 +165,7 @@ async def play(world: QuorumWorld, rng: random.Random) -> Story:
     return story
 
 
-@pytest.mark.parametrize("seed", seeds(len(SEEDS), fast=1))
+@pytest.mark.parametrize("seed", seeds(12, fast=1))
 @on_virtual_time
 async def test_what_was_told_is_what_the_log_holds(seed: int):
     rng = random.Random(seed)

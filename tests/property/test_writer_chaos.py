@@ -12,7 +12,7 @@ import random
 from collections import Counter
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.client.writing_kit import World, a_world, idle
 
 from woodpecker.client.writer import LogWriter
@@ -20,7 +20,6 @@ from woodpecker.errors import Conflict, Fenced, NotWritten, OutcomeUnknown, Wood
 from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
 
-SEEDS = [*seeds(60), 2060]  # a seed that found something stays
 PATIENCE_S = 3_000
 
 
@@ -174,7 +173,7 @@ class Story:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", [*seeds(12), 2060])
 @on_virtual_time
 async def test_what_was_told_is_what_the_log_holds(seed: int):
     rng = random.Random(seed)
@@ -226,7 +225,7 @@ def test_the_seeds_reach_every_outcome():
     assert min(injected[kind] for kind in Fault if kind is not Fault.HELD) > 10, injected
 
 
-@pytest.mark.parametrize("seed", seeds(30))
+@pytest.mark.parametrize("seed", seeds(6, fast=3))
 @on_virtual_time
 async def test_producer_batches_are_there_once_in_order_however_often_they_are_sent(seed: int):
     """A producer that retries until it has an answer, over writers that come and go."""

@@ -6,14 +6,14 @@ from collections import Counter
 
 import pytest
 from tests.integration.released_kit import ROOT, released_env
+from tests.seeds import seeds
 from tests.stateful.search import draw, run, shrink
 from tests.stateful.step import parse
-from tests.tiers import seeds
 
 from woodpecker.streaming import Channel
 
 
-@pytest.mark.parametrize("seed", seeds(70, fast=2))
+@pytest.mark.parametrize("seed", seeds(14, fast=2))
 def test_the_service_agrees_with_the_reference(seed):
     if failure := run(draw(seed)):
         pytest.fail(str(shrink(failure)), pytrace=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from tests.seeds import seeds
 
 from woodpecker.app.store.marker import check_store
 from woodpecker.errors import WoodpeckerError
@@ -14,8 +15,7 @@ from woodpecker.testing.faulty import Faults, FaultyMetadata, FaultyObjectStore
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", seeds(12))
 @on_virtual_time
 async def test_clients_that_make_a_store_at_once(seed: int):
     bucket, records = MemoryBucket(), MemoryRecords()
@@ -35,7 +35,7 @@ async def test_clients_that_make_a_store_at_once(seed: int):
     assert len(set(made)) == 1
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", seeds(8, fast=3))
 @on_virtual_time
 async def test_a_store_half_made_is_finished_by_the_next(seed: int):
     bucket, records = MemoryBucket(), MemoryRecords()

@@ -8,7 +8,7 @@ import msgspec
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 
 import woodpecker as wp
 from woodpecker.arrow import inference, payloads, sampling, stream
@@ -70,7 +70,7 @@ def assert_recovered(sent, cell):
         assert cell == sent and isinstance(cell, bool) == isinstance(sent, bool)
 
 
-@pytest.mark.parametrize("seed", seeds(60, fast=1))
+@pytest.mark.parametrize("seed", seeds(12, fast=1))
 async def test_every_value_is_recovered(seed, monkeypatch):
     random = Random(seed)
     monkeypatch.setattr(sampling, "INFER_ROWS", SAMPLE)

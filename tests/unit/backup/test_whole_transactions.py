@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from tests.growth.load import SETTINGS as FREEING_SOON
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.backup.kit import back_up
 from tests.unit.backup.test_live_backup import during
 from tests.unit.kafka import txn_kit
@@ -54,7 +54,7 @@ async def test_a_transaction_that_commits_between_two_copies_is_absent(tmp_path)
     assert await restored_state(tmp_path) == state_after(1)
 
 
-@pytest.mark.parametrize("seed", seeds(8, fast=1))
+@pytest.mark.parametrize("seed", seeds(2, fast=1))
 @on_virtual_time
 async def test_a_backup_under_continuous_load_has_only_whole_transactions(
     tmp_path, monkeypatch, seed

@@ -8,7 +8,7 @@ import json
 import threading
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.cli.kit import Cli
 from tests.unit.client.writing_kit import NAME, BucketWorld
 from typer.testing import CliRunner
@@ -522,7 +522,7 @@ def test_blocking_functions_hold_up_neither_the_client_nor_its_calls():
             log.replica(id, load=lambda _: next(iter(())))
 
 
-@pytest.mark.parametrize("seed", seeds(6, fast=1))
+@pytest.mark.parametrize("seed", seeds(2, fast=1))
 def test_standbys_with_replicas_lose_nothing_among_kills_pauses_and_failing_requests(seed):
     acknowledged = []
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+from tests.seeds import seeds
 from tests.unit.client.writing_kit import NAME, World, a_world, idle
 
 from woodpecker.client import takeover
@@ -50,7 +51,7 @@ async def test_whoever_opens_last_owns_the_log():
         assert await world.entries() == [b"yes"]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(4, fast=3))
 @on_virtual_time
 async def test_openers_that_race(seed: int):
     async with a_world(seed) as world:
@@ -351,8 +352,7 @@ async def test_an_open_cancelled_anywhere_hurts_nobody():
             assert await world.entries() == [b"a", b"b"]
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", seeds(6))
 @on_virtual_time
 async def test_the_register_folded_over_any_cut_is_the_checkpoint(seed: int):
     """The same batches in one segment or many, closed or taken over: one register."""

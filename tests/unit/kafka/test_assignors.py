@@ -6,6 +6,7 @@ import random
 
 import pytest
 from msgspec.structs import replace
+from tests.seeds import seeds
 
 from woodpecker.kafka.groups.assignors import assign, assignor_of
 from woodpecker.streaming.core.groups.members import GroupMember
@@ -23,7 +24,7 @@ def settled(members):
 
 
 @pytest.mark.parametrize("assignor", ["uniform", "range"])
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(4, fast=3))
 def test_each_partition_goes_to_one_subscriber(assignor, seed):
     rng = random.Random(seed)
     sizes, members = {vcid: rng.randrange(1, 12) for vcid in range(1, 6)}, []

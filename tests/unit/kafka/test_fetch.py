@@ -6,7 +6,7 @@ import asyncio
 import random
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.kafka.service_kit import a_service, batch
 
 from woodpecker.codec.kafka_records import read_head
@@ -355,7 +355,7 @@ async def test_a_client_may_change_the_version_of_fetch(address, log):
     writer.close()
 
 
-@pytest.mark.parametrize("seed", seeds(3, fast=1))
+@pytest.mark.parametrize("seed", seeds(1, fast=1))
 @on_virtual_time
 async def test_a_connection_with_a_cache_gets_what_a_new_connection_gets(seed):
     rng = random.Random(seed)

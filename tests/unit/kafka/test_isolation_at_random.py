@@ -7,7 +7,7 @@ import random
 from dataclasses import replace
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.kafka.isolation_kit import a_topic
 from tests.unit.kafka.service_kit import batch
 from tests.unit.kafka.test_fetch import fetch
@@ -77,7 +77,7 @@ async def read_committed(client, chance, pause_s):
     return found
 
 
-@pytest.mark.parametrize("seed", seeds(12, fast=1))
+@pytest.mark.parametrize("seed", seeds(3, fast=1))
 @on_virtual_time
 async def test_all_readers_get_exactly_the_committed_messages(seed, monkeypatch):
     usual = standalone.settings_for

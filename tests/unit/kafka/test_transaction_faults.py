@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.kafka.txn_kit import (
     GROUP,
     HEAD,
@@ -48,7 +48,7 @@ async def nothing_is_left(cluster):
     )
 
 
-@pytest.mark.parametrize("seed", seeds(64, fast=1))
+@pytest.mark.parametrize("seed", seeds(13, fast=1))
 @on_virtual_time
 async def test_transactions_survive_the_death_of_any_member_at_any_step(seed):
     """The seeds kill each member at 16 moments, which are spread over a commit and an abort."""

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from msgspec import structs
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.logstore.keeper_kit import BLOCK_BYTES, NODES, Cell, a_cell
 
 from woodpecker.client.deletion import delete_log
@@ -231,7 +231,7 @@ async def test_an_outage_of_the_metadata_is_outlasted_without_a_storm() -> None:
         assert all(cell.nodes[node].unsealed().segments == 0 for node in NODES)
 
 
-@pytest.mark.parametrize("seed", seeds(4, fast=2))
+@pytest.mark.parametrize("seed", seeds(1, fast=2))
 @on_virtual_time
 async def test_trouble_of_every_kind_ends_in_sealed_segments(seed: int) -> None:
     async with a_cell() as cell:

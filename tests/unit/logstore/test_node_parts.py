@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import pytest
+from tests.seeds import seeds
 from tests.unit.logstore.node_kit import FILE_BYTES, LOG, Writer
 
 from woodpecker.codec.header import parse_header
@@ -26,9 +27,6 @@ from woodpecker.logstore.tail_cache import TailCache
 from woodpecker.testing.sim_disk import SimDisk
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
-SEEDS = range(30)
-
-
 # --- block index ---
 
 
@@ -42,7 +40,7 @@ def some_headers(rng, count):
     return headers
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(6, fast=3))
 def test_the_index_answers_like_a_list(seed):
     rng = random.Random(seed)
     headers = some_headers(rng, rng.randint(1, 40))
@@ -73,8 +71,7 @@ def test_the_index_answers_like_a_list(seed):
 # --- accounting ---
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(6))
 def test_what_lives_in_which_file_adds_up(seed):
     rng, copies = random.Random(seed), Copies()
     writers = {}
@@ -223,8 +220,7 @@ class Lab:
         )  # fmt: skip
 
 
-@pytest.mark.deep
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(6))
 @on_virtual_time
 async def test_records_are_answered_in_order_and_lie_where_the_journal_says(seed):
     rng, lab = random.Random(seed), Lab(seed)
@@ -248,7 +244,7 @@ async def test_records_are_answered_in_order_and_lie_where_the_journal_says(seed
     assert lab.disk.syncs < 62, "what came together was synced together"
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", seeds(6, fast=3))
 @on_virtual_time
 async def test_records_are_answered_in_order_though_some_writes_are_done_at_once(seed, monkeypatch):
     rng, lab = random.Random(seed), Lab(seed)

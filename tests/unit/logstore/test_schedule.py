@@ -5,11 +5,12 @@ from __future__ import annotations
 import random
 
 import pytest
+from tests.seeds import seeds
 
 from woodpecker.logstore.maintenance import Schedule
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", seeds(4, fast=3))
 def test_the_earliest_time_of_each_name_counts(seed: int) -> None:
     rng = random.Random(seed)
     schedule, due_ms, now_ms = Schedule(), dict[str, float](), 0.0

@@ -9,7 +9,7 @@ import json
 import random
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable
 from woodpecker.metadata.base import Record
@@ -261,7 +261,7 @@ async def test_a_record_that_is_no_lease_is_refused(two):
             await two.one.acquire("meta/other", holder, ttl_ms)
 
 
-@pytest.mark.parametrize("seed", seeds(50, fast=1))
+@pytest.mark.parametrize("seed", seeds(10, fast=1))
 async def test_holders_never_overlap_and_somebody_follows(seed):
     rng = random.Random(seed)
     two = Two(removes=rng.random() < 0.5)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.metadata.nodes_kit import Cell
 
 from woodpecker.codec import keys
@@ -159,7 +159,7 @@ async def test_beats_carry_the_load() -> None:
         assert process.session.beat_age_ms <= 1.5 * BEAT_MS
 
 
-@pytest.mark.parametrize("seed", seeds(5, fast=2))
+@pytest.mark.parametrize("seed", seeds(1, fast=2))
 @on_virtual_time
 async def test_beats_go_on_through_every_kind_of_trouble(seed: int) -> None:
     async with a_cell(seed) as cell:
@@ -264,7 +264,7 @@ async def test_a_drain_outlasts_a_restart() -> None:
         assert again.states == [NodeState.DRAINING]
 
 
-@pytest.mark.parametrize("seed", seeds(5, fast=2))
+@pytest.mark.parametrize("seed", seeds(1, fast=2))
 @on_virtual_time
 async def test_administrators_win_against_beats_and_faults(seed: int) -> None:
     async with a_cell(seed) as cell:

@@ -9,7 +9,7 @@ from collections import Counter
 
 import pytest
 from tests.integration.released_kit import released_env
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.mirror import moves
 
 FORMER_NAMES = {
@@ -18,7 +18,7 @@ FORMER_NAMES = {
 }
 
 
-@pytest.mark.parametrize("seed", seeds(6, fast=0))
+@pytest.mark.parametrize("seed", seeds(2))
 def test_each_promotion_keeps_every_group_where_it_was_or_is_refused(seed):
     assert moves.run_seed(seed)["promoted"] >= 2
 

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.client.test_shared import a_town
 from tests.unit.streaming.client.test_storms import CLIENT
 from tests.unit.streaming.test_colon_names import service
@@ -326,7 +326,7 @@ async def test_the_service_completes_what_an_earlier_client_creates_with_an_old_
         assert (await grown.lag("s")).messages == len(ALL)
 
 
-@pytest.mark.parametrize("seed", seeds(40, fast=1))
+@pytest.mark.parametrize("seed", seeds(8, fast=1))
 @on_virtual_time
 async def test_a_growth_races_with_creations_deletions_and_a_restart(seed):
     async with a_town(seed) as (town, client):

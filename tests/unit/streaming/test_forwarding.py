@@ -11,7 +11,7 @@ import random
 from dataclasses import replace
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.kafka.acl_kit import acls
 from tests.unit.streaming.node.test_freeing import NOTHING
 from tests.unit.streaming.split_kit import run_cluster
@@ -363,7 +363,7 @@ def test_a_parent_that_leaves_does_not_claim_that_forwarded_batches_were_answere
     run_cluster(scenario)
 
 
-@pytest.mark.parametrize("seed", seeds(3, fast=0))
+@pytest.mark.parametrize("seed", seeds(1))
 def test_nothing_is_lost_or_doubled_while_streams_break_and_members_die(seed):
     chance = random.Random(seed)
 

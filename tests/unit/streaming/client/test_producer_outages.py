@@ -6,7 +6,7 @@ import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.client.kit import refusal, serving
 from tests.unit.streaming.client.test_shared import a_town
 from tests.unit.streaming.client.test_storms import CLIENT, NAMES
@@ -92,7 +92,7 @@ async def test_other_producers_end(how):
             await producer.send(b"after")
 
 
-@pytest.mark.parametrize("seed", seeds(12, fast=1))
+@pytest.mark.parametrize("seed", seeds(3, fast=1))
 @on_virtual_time
 async def test_many_requests_share_a_producer_through_outages(seed):
     async def outages():

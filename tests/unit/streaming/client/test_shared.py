@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.client.test_storms import CLIENT, NAMES, SETTINGS, Town
 from tests.unit.streaming.test_colon_names import grants, service
 from tests.unit.streaming.test_quotas import limited
@@ -276,7 +276,7 @@ async def test_flush_and_close_say_when_nothing_confirms_an_acknowledgement():
                 await call()
 
 
-@pytest.mark.parametrize("seed", seeds(4, fast=1))
+@pytest.mark.parametrize("seed", seeds(1, fast=1))
 @on_virtual_time
 async def test_every_job_is_finished_while_leaders_move_and_streams_break(seed):
     done = set()

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.node.kit import Cluster
 
 from woodpecker.errors import Aborted, WoodpeckerError
@@ -237,14 +237,14 @@ async def storm(seed: int, seconds: float) -> Load:
     return load
 
 
-@pytest.mark.parametrize("seed", seeds(2, fast=1))
+@pytest.mark.parametrize("seed", seeds(1, fast=1))
 def test_nothing_is_lost_or_seen_twice(seed: int) -> None:
     load = run(storm(seed, 15))
     assert len(load.told) > 300
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(10, 40))
+@pytest.mark.parametrize("seed", seeds(2))
 def test_nothing_is_lost_or_seen_twice_in_long_storms(seed: int) -> None:
     load = run(storm(seed, 60))
     assert len(load.told) > 1000

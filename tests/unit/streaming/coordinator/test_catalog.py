@@ -9,7 +9,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.metadata.memory import MemoryMetadata
@@ -178,7 +178,7 @@ async def test_below_level_5_late_writes_are_found_and_an_upgrade_starts_the_sna
     assert ("list", VCHANNELS.prefix) not in store.faults.requests
 
 
-@pytest.mark.parametrize("seed", seeds(60, fast=3))
+@pytest.mark.parametrize("seed", seeds(12, fast=3))
 @on_virtual_time
 async def test_memory_snapshot_and_copy_agree_with_the_records_after_faults(seed, monkeypatch):
     monkeypatch.setattr(snapshot, "SAVE_AFTER_CHANGES", 3)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.core.batch_meta import StreamColumn
@@ -204,7 +204,7 @@ def test_the_largest_records_fit_a_column():
         assert tuple(row for part in parts for row in getattr(part, field)) == getattr(whole, field)
 
 
-@pytest.mark.parametrize("seed", seeds(20, fast=3))
+@pytest.mark.parametrize("seed", seeds(4, fast=3))
 def test_spans_behave_like_a_dictionary(seed):
     draw, spans, plain = random.Random(seed), Spans(), {}
     for _ in range(300):
@@ -223,7 +223,7 @@ def test_spans_behave_like_a_dictionary(seed):
 
 
 @pytest.mark.parametrize("is_ordered", [False, True])
-@pytest.mark.parametrize("seed", seeds(60, fast=1))
+@pytest.mark.parametrize("seed", seeds(12, fast=1))
 def test_whatever_workers_do_every_message_ends_once_and_in_order(seed, is_ordered):
     draw = random.Random(seed)
     keys = [draw.choice([None, 1, 2, 3]) for _ in range(40)]

@@ -7,7 +7,7 @@ import random
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.node.kit import VCID, one_node, produce, until
 from tests.unit.streaming.node.test_archive_reading import fetched, natively
 from tests.unit.streaming.node.test_archive_rounds import OTHER, archived, copied
@@ -255,7 +255,7 @@ def state_of(messages):
     return {key: value for key, value in newest.items() if value is not None}
 
 
-@pytest.mark.parametrize("seed", seeds(12, fast=1))
+@pytest.mark.parametrize("seed", seeds(3, fast=1))
 @on_virtual_time
 async def test_a_compacted_channel_always_replays_to_the_same_dictionary(seed, monkeypatch):
     rng, sent, write = random.Random(seed), [], ArchiveStore.write

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.node.kit import (
     EARLIEST,
     LATEST,
@@ -443,7 +443,7 @@ async def test_unsubscribe_and_subscribe_again() -> None:
 
 
 @on_virtual_time
-@pytest.mark.parametrize("seed", seeds(5, fast=2))
+@pytest.mark.parametrize("seed", seeds(1, fast=2))
 async def test_large_transactions_are_read_again_at_their_commit(seed: int) -> None:
     async with one_node(seed, assembly_bytes=1000, tail_bytes=5000) as (cluster, member):
         producing, other = await produce(cluster, member), await produce(cluster, member)

@@ -7,7 +7,7 @@ import contextlib
 import random
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.node.kit import EARLIEST, VCID, Cluster, Member, P, a_cluster, until
 from tests.unit.streaming.node.storm import (
     AGAIN,
@@ -76,7 +76,7 @@ async def check_tables(cluster: Cluster, member: Member) -> None:
         assert member.leader.sequencer.fold == whole
 
 
-@pytest.mark.parametrize("seed", seeds(12, fast=1))
+@pytest.mark.parametrize("seed", seeds(3, fast=1))
 @on_virtual_time
 async def test_wandering_owners_lose_and_repeat_nothing(seed: int) -> None:
     rng = random.Random(seed)
@@ -179,7 +179,7 @@ async def subscriber(
             stream.cut()
 
 
-@pytest.mark.parametrize("seed", seeds(6, fast=1))
+@pytest.mark.parametrize("seed", seeds(2, fast=1))
 def test_trims_take_nothing_that_a_subscription_still_needs(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

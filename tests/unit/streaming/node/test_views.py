@@ -7,7 +7,7 @@ import random
 from typing import Any
 
 import pytest
-from tests.tiers import seeds
+from tests.seeds import seeds
 from tests.unit.streaming.node.kit import (
     EARLIEST,
     Cluster,
@@ -145,7 +145,7 @@ async def follow(
         stream.cut()
 
 
-@pytest.mark.parametrize("seed", seeds(15, fast=1))
+@pytest.mark.parametrize("seed", seeds(3, fast=1))
 @on_virtual_time
 async def test_every_view_is_the_same(seed: int) -> None:
     rng = random.Random(seed)
