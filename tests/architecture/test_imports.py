@@ -20,7 +20,7 @@ PURE = (
     "woodpecker.streaming.codec", "woodpecker.streaming.frames", "woodpecker.streaming.requests",
     "woodpecker.streaming.ports", "woodpecker.streaming.settings", "woodpecker.codec.kafka_compression",
     "woodpecker.kafka.ports", "woodpecker.codec.kafka_records", "woodpecker.kafka.wire",
-    "woodpecker.mirror.core", "woodpecker.iceberg.core",
+    "woodpecker.mirror.core", "woodpecker.iceberg.core", "woodpecker.lazy_dataclasses",
 )  # fmt: skip
 
 # Third-party modules by the longest matching prefix; what has no row of its own may use none.

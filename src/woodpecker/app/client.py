@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -29,6 +29,7 @@ from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import file_system_of, is_local
 from woodpecker.host.system import require_linux
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.instrumented import InstrumentedMetadata

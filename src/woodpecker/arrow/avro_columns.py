@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 import pyarrow as pa
@@ -17,6 +16,7 @@ import pyarrow as pa
 from woodpecker.arrow.misfits import Cause, Misfit, Misfits, wrong_value
 from woodpecker.arrow.rows import Column
 from woodpecker.arrow.schemas import as_schema
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.schemas.avro import AvroSchema, inner_types, to_text
 from woodpecker.schemas.avro_types import NAME_TYPE, RECORDS, AvroType, OutOfRangeTime, logical_type
 

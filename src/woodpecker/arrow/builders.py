@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from itertools import accumulate, chain, repeat
 from typing import Any, Protocol
 
@@ -16,6 +15,7 @@ from woodpecker.arrow.misfits import Cause, Misfit, Misfits, wrong_value
 from woodpecker.arrow.notices import Notices
 from woodpecker.arrow.rows import Column
 from woodpecker.arrow.scalars import ScalarBuilder
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.schemas.avro_types import RECORD_NAME
 
 OTHER_FIELDS = "other_fields"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from codecs import BOM_UTF8
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from inspect import isawaitable
@@ -20,6 +20,7 @@ import msgspec
 from msgspec import Raw
 
 from woodpecker.arrow import DecodeFunction
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.schemas.decoder import HEAD_BYTES, schema_id_of
 
 NOT_JSON = (msgspec.DecodeError, ValueError, RecursionError)

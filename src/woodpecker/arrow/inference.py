@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain, repeat
@@ -20,6 +19,7 @@ import pyarrow as pa
 
 from woodpecker.arrow.decoding import NOT_JSON, Repeated
 from woodpecker.arrow.floats import MAX_EXACT_INTEGER, are_short, is_rounded, may_be_rounded
+from woodpecker.lazy_dataclasses import dataclass
 
 MAX_FIELDS = 2_000
 # Arrow's C interface refuses types that are nested more than 64 levels deep.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, get_args
 
 import pyarrow as pa
@@ -19,6 +18,7 @@ from woodpecker.arrow.registry import RegistryDecoder
 from woodpecker.arrow.rows import DECODED_ROWS, Column, Rows, Source
 from woodpecker.arrow.schemas import SchemaInput
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.schemas.registry import SchemaRegistry
 
 INFER_ROWS = 10_000

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import AsyncGenerator, Sequence
-from dataclasses import dataclass
 from itertools import accumulate, chain
 from typing import Any, Protocol, TypeAlias
 
 import pyarrow as pa
 
 from woodpecker.codec.columns import Headers
+from woodpecker.lazy_dataclasses import dataclass
 
 Column: TypeAlias = "pa.Array[Any]"
 

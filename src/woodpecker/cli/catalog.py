@@ -7,11 +7,12 @@ module a function ``add_to(app)`` and add a row here.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 import typer
+
+from woodpecker.lazy_dataclasses import dataclass
 
 if TYPE_CHECKING:
     from woodpecker.cli.common.commands import CommandGroup

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import islice
 
 from woodpecker.client.collect import collect_log
@@ -19,6 +19,7 @@ from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.retention import has_unsealed, has_work
 from woodpecker.errors import Corrupt, NotFound, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import Lease
 from woodpecker.observability.names import Counter, Event
 from woodpecker.runtime.retry import delay_ms

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.client.cursor import list_cursors
@@ -12,6 +11,7 @@ from woodpecker.client.reader import tail
 from woodpecker.core.file_rules import UNIT_BYTES, padded
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Claim, Loss, Manifest, Options, Segment
+from woodpecker.lazy_dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

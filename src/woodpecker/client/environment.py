@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Protocol
 
 from woodpecker.client.heartbeats import CallListener
 from woodpecker.client.written_index import WrittenIndexes
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.history import History
 from woodpecker.observability.base import Observer

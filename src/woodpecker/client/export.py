@@ -6,7 +6,7 @@ import logging
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -27,6 +27,7 @@ from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.register import EMPTY_REGISTER, Register
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, Unavailable
 from woodpecker.host.local_paths import local_path
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.cursors import StoredCursor
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.base import ObjectInfo, ObjectStore

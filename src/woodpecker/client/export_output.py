@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Self, TypeVar
 
@@ -19,6 +18,7 @@ from woodpecker.core.register import Register
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.base import ObjectInfo
 
 WRITE_BYTES = 4 << 20

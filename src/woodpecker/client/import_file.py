@@ -13,7 +13,7 @@ import logging
 import os
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
 from typing import BinaryIO, TypeVar
@@ -39,6 +39,7 @@ from woodpecker.core.service_logs import may_be_used
 from woodpecker.core.transitions import apply
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.local_paths import local_path
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.history import History
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.retry import Backoff

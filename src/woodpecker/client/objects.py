@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.client.environment import Environment
@@ -18,6 +17,7 @@ from woodpecker.codec import keys
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, NotWritten, OutcomeUnknown
 from woodpecker.host.headroom import free_and_headroom
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import with_retries
 from woodpecker.storage.base import Buffer, ObjectStore
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import logging
-from dataclasses import dataclass
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.retry_budget import PATIENCE_MS, RetryBudget
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.reading import AtSeq, AtTime, BeforeTail, Earliest, EndSpot, Spot, beyond_tail
 from woodpecker.errors import NotFound, OutOfRange, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff
 from woodpecker.segments.base import LaggingSource
 from woodpecker.segments.prefetch import closing

@@ -7,7 +7,6 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 from typing import IO, Self
 
@@ -20,6 +19,7 @@ from woodpecker.client.snapshots import SnapshotFile, SnapshotStore
 from woodpecker.core import snapshots
 from woodpecker.core.reading import check_pause
 from woodpecker.errors import Closed, InvalidRequest, LogEnded, OutOfRange, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import cancel_and_wait
 
 # An entry from a writer in this process, or from one that can wake its readers, comes sooner.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 from woodpecker.client.checkpoints import register_after
@@ -19,6 +19,7 @@ from woodpecker.core.commands import DropSegments, SetTrimPending, TrimLog
 from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.retention import clocks_agree, is_expired, span_of
 from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Event
 from woodpecker.observability.names import Span as Operation
 from woodpecker.segments.base import SegmentRef

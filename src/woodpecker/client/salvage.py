@@ -7,13 +7,12 @@ possible loss is recorded in the manifest.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.client.environment import Environment
 from woodpecker.client.takeover import close_at, raise_epoch
 from woodpecker.core.manifest import Loss, Manifest, Segment
 from woodpecker.core.register import fold
 from woodpecker.errors import Corrupt, NotFound, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.segments.base import Recovered, SegmentRef
 
 

@@ -7,7 +7,6 @@ Readers use ``segments/sealed.py``.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Iterator
-from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.client.chain import ChainScan
@@ -26,6 +25,7 @@ from woodpecker.core.manifest import Sealed, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.window import REQUEST_BYTES
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.pace import Pace
 from woodpecker.segments.prefetch import PrefetchLoad, closing
 from woodpecker.segments.read_ahead import ReadAhead

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from woodpecker.client.environment import Environment
@@ -26,6 +26,7 @@ from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, is_young, next_scale, should_prepare
 from woodpecker.core.space import SHORT_LIVED
 from woodpecker.errors import Corrupt, Fenced, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Span
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait, mark_error_seen

@@ -6,13 +6,13 @@ Any client may repeat any step after a crash. Only the closing CAS makes the end
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from woodpecker.client.environment import Environment
 from woodpecker.core.commands import CloseSegment, Command, OpenWriter, Ownership
 from woodpecker.core.manifest import Claim, Loss, Manifest
 from woodpecker.core.register import Register, fold
 from woodpecker.errors import Corrupt, Fenced, LogEnded, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Event, Histogram, Span
 from woodpecker.segments.base import Recovered, SegmentRef
 

@@ -8,7 +8,7 @@ words in side files, and older versions of a record.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from operator import gt
 
 from woodpecker.client.chain import ChainScan
@@ -24,6 +24,7 @@ from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.register import Register
 from woodpecker.core.transitions import check
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Event, Span
 from woodpecker.segments.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead

@@ -7,14 +7,13 @@ each append a little, and damage is then found by readers and ``verify`` instead
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.codec.block import PackedBlock
 from woodpecker.codec.checksum import Checksum
 from woodpecker.codec.sealed import IndexBuilder, encode_tail
 from woodpecker.core.file_rules import UNIT_BYTES, padded
 from woodpecker.core.manifest import Segment
 from woodpecker.core.register import Register
+from woodpecker.lazy_dataclasses import dataclass
 
 # Another process may seal the segments, in which case nobody takes their indexes.
 MOST_KEPT = 32

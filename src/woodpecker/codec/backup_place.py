@@ -20,7 +20,6 @@ the frames of the log's export (``codec/export_file.py``), with these difference
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 
 import msgspec
 from msgspec.json import Decoder
@@ -28,6 +27,7 @@ from msgspec.json import Decoder
 from woodpecker.codec import envelope
 from woodpecker.codec.compression import Buffer
 from woodpecker.core.backup_catalog import Catalog, Chunk
+from woodpecker.lazy_dataclasses import dataclass
 
 MARKER, CATALOG, DATA = "woodpecker-backups.json", "catalog/", "data/"
 # A verification marks a damaged chunk with an empty object here, so that no backup shares it again.

@@ -13,11 +13,11 @@ A mark has a fixed size, smaller than any block, so a listing can tell the two a
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
 from zlib import crc32
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 END_MARK_BYTES = 96
 MAGIC = b"WPENDMK\n"

@@ -34,7 +34,6 @@ can still be identified.
 from __future__ import annotations
 
 import struct
-from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
 from zlib import crc32
@@ -48,6 +47,7 @@ from woodpecker.codec.header import MAX_BLOCK_BYTES
 from woodpecker.core.ids import MAX_NAME_CHARS, NO_BLOCK
 from woodpecker.core.replica import FenceMark, Replica
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 UNIT_BYTES = 4096
 RECORD_BYTES = 88  # of a record's header

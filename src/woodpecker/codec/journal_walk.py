@@ -14,7 +14,6 @@ In the last group, all damage counts as a scar, and the group is cut off at its 
 from __future__ import annotations
 
 from collections.abc import Generator
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from woodpecker.codec.compression import Buffer
@@ -32,6 +31,7 @@ from woodpecker.codec.journal import (
     parse_record,
 )
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 
 SCAN_BYTES = 1 << 20
 HEADLESS_BYTES = 16 << 20  # how far to search for the rest of a group whose first record is damaged

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import Enum, auto
 
 from msgspec import Struct
 
 from woodpecker.codec.kafka_compression import CODECS, compressing, crc32c, decompress, exceeds
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 
 # Base offset, length, leader epoch, magic and CRC, followed by the fields of _COVERED.
 HEAD = struct.Struct(">qiibIhiqqqhii")

@@ -11,7 +11,6 @@ higher format. Fields added with a default do not hinder reading what was writte
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import msgspec
@@ -29,6 +28,7 @@ from woodpecker.core.register import ProducerState, Register
 from woodpecker.core.snapshots import Kept, Snapshot
 from woodpecker.core.standby import Heartbeats
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
 MAX_PAGE_BYTES = 16 << 20

@@ -10,7 +10,6 @@ from __future__ import annotations
 import struct
 from array import array
 from bisect import bisect_left, bisect_right
-from dataclasses import dataclass
 from operator import add, eq, le
 from zlib import crc32
 
@@ -22,6 +21,7 @@ from woodpecker.codec.header import HEADER_BYTES, MAX_BLOCK_BYTES, BlockHeader
 from woodpecker.codec.records import MAX_REGISTER_BYTES, decode_register, encode_register
 from woodpecker.core.register import Register
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 MAGIC = b"WPSEALED"
 VERSION = 1

@@ -13,7 +13,7 @@ import re
 import tomllib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -26,6 +26,7 @@ from woodpecker.core.options import BOUNDS, make_options
 from woodpecker.core.text import decode_text, named, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded, home_of
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.url import nearest
 
 __all__ = ["SETTINGS", "Config", "Setting", "Value", "bounds_text", "load", "parse_option"]

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.core.manifest import Options
 from woodpecker.core.options import BOUNDS, Bound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.bill import LONGEST_SPACING_MS
 from woodpecker.streaming.settings import DEFAULTS as STREAM_DEFAULTS
 

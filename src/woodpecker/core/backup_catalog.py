@@ -16,8 +16,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import NamedTuple
+
+from woodpecker.lazy_dataclasses import dataclass
 
 RENEW_MS = 10 * 60_000
 # A wrong clock can make a pruning give up a live backup. That backup then fails, and harms nothing.

@@ -28,10 +28,10 @@ End marks, objects of higher layers, and keys that this version does not know ar
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 
 from woodpecker.core.ids import State
 from woodpecker.core.manifest import Manifest, PageRef, Segment
+from woodpecker.lazy_dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

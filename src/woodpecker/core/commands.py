@@ -7,7 +7,6 @@ writer's.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from woodpecker.core.manifest import (
@@ -22,6 +21,7 @@ from woodpecker.core.manifest import (
     Segment,
 )
 from woodpecker.core.register import Register
+from woodpecker.lazy_dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

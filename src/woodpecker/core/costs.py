@@ -8,10 +8,9 @@ at once.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Options
+from woodpecker.lazy_dataclasses import dataclass
 
 MONTH_S = 30 * 86_400
 BILLED = ("s3://", "gs://", "az://", "oss://", "cos://")

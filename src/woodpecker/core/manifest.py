@@ -16,10 +16,11 @@ Invariants (checked by ``transitions.check``):
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.register import EMPTY_REGISTER, Register
+from woodpecker.lazy_dataclasses import dataclass
 
 FORMAT = 1
 

@@ -18,8 +18,10 @@ of its data is safe elsewhere. Only then may it be shut down permanently.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
+
+from woodpecker.lazy_dataclasses import dataclass
 
 DEAD_AFTER_MS = 8_000.0  # a node that is silent for this long is considered dead
 GAP_LIMIT_MS = 3_000.0  # the most silence that the gap between two reads can add

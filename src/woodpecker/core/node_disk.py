@@ -17,9 +17,9 @@ An empty disk counts as a new node, and knows only its own incarnation.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 
 from woodpecker.core.replica import Identity
+from woodpecker.lazy_dataclasses import dataclass
 
 Scar = tuple[int, int]
 """Number of a journal file and the offset in it where records may be missing."""

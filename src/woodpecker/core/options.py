@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import difflib
 from collections.abc import Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields, replace
 
 from woodpecker.core.costs import LONGEST_WAIT_MS
 from woodpecker.core.ids import Kind, check_name
@@ -12,6 +12,7 @@ from woodpecker.core.manifest import Options
 from woodpecker.core.placement import SOFT_HARD, STRATEGIES, contradiction
 from woodpecker.core.timestamps import POLICIES
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

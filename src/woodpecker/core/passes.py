@@ -14,12 +14,13 @@ from __future__ import annotations
 import hmac
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from hashlib import sha256
 from urllib.parse import quote, unquote
 
 from woodpecker.core.scram import StoredKey, salted, stored_of
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 SCHEME = "Woodpecker "
 LIFE_MS = 300_000  # the tolerated clock skew

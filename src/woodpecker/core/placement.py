@@ -22,12 +22,12 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from enum import Enum, IntEnum
 from itertools import combinations
 
 from woodpecker.core.manifest import Options
 from woodpecker.core.quorum import ack_quorum
+from woodpecker.lazy_dataclasses import dataclass
 
 SOFT_HARD = ("soft", "hard")
 LEAST_MEMBERS = 2

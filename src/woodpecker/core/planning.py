@@ -8,12 +8,13 @@ Costs are in dollars per 30 days.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from woodpecker.core.costs import LONGEST_WAIT_MS, MONTH_S, RequestPrices, block_every_ms
 from woodpecker.core.indexing import is_large
 from woodpecker.core.manifest import Options
 from woodpecker.core.window import MOST_WRITING_SLOTS, REQUEST_BYTES
+from woodpecker.lazy_dataclasses import dataclass
 
 MIB, GIB = 1 << 20, 1 << 30
 CUT_BYTES = REQUEST_BYTES  # of a block object

@@ -7,9 +7,9 @@ result, pending or final; a gap, an older epoch and an unknown producer are dist
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from woodpecker.core.register import BatchResult, ProducerState
+from woodpecker.lazy_dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

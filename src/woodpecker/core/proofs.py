@@ -9,7 +9,7 @@ request, because an older one may have been copied.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from woodpecker.lazy_dataclasses import dataclass
 
 KEPT_TOKENS = 64  # earlier callers may not have checked their tokens yet
 

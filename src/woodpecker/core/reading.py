@@ -19,7 +19,6 @@ Of several segments with equal base_seq the last owns the seq: those that end at
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import Enum
 from typing import TypeVar
@@ -27,6 +26,7 @@ from typing import TypeVar
 from woodpecker.core.amounts import seconds_in
 from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.errors import Corrupt, InvalidRequest, OutOfRange
+from woodpecker.lazy_dataclasses import dataclass
 
 T = TypeVar("T")
 

@@ -12,7 +12,9 @@ writer's.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import replace
+
+from woodpecker.lazy_dataclasses import dataclass
 
 KEPT_RESULTS = 16  # newest batches per producer whose results are kept for repeats
 

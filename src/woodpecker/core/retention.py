@@ -7,10 +7,10 @@ touched and its bytes do not count, so the log errs on the side of keeping more.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.manifest import Manifest, Options, Segment
+from woodpecker.lazy_dataclasses import dataclass
 
 CLOCK_TOLERANCE_MS = 5 * 60_000
 INLINE_SEALED_MAX = 160  # SEALED segments in the manifest itself before some spill into a page

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Options, Segment
 from woodpecker.core.options import is_chosen
+from woodpecker.lazy_dataclasses import dataclass
 
 PREPARE_AT = 0.8  # part of the size at which the next segment is made ready
 MOVES_AT_ONCE = 3  # how many times in a row a log may move to other nodes

@@ -17,10 +17,12 @@ import hmac
 from base64 import b64decode, b64encode
 from binascii import Error as Base64Error
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from hashlib import pbkdf2_hmac
 from hashlib import sha256 as _sha256
 from hashlib import sha512 as _sha512
+
+from woodpecker.lazy_dataclasses import dataclass
 
 HASHES = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 # The minimum that Kafka's clients accept. Our keys are random, so more would add no protection.

@@ -13,8 +13,10 @@ acknowledged since.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
+
+from woodpecker.lazy_dataclasses import dataclass
 
 
 class State(StrEnum):

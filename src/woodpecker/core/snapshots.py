@@ -16,9 +16,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
 
 from woodpecker.core.manifest import Loss
+from woodpecker.lazy_dataclasses import dataclass
 
 CURSOR_PREFIX = "woodpecker.snapshots."
 MOST_KEPT = 100

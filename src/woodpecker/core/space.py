@@ -8,10 +8,9 @@ accepted loss, another writer may have sealed different entries at the same seqs
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
+from woodpecker.lazy_dataclasses import dataclass
 
 # A log with this attribute expects to trim its segments within minutes. Older versions ignore it
 # and seal them anyway, which does no harm.

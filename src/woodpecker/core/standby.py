@@ -18,8 +18,10 @@ not the writer was really dead.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import Enum
+
+from woodpecker.lazy_dataclasses import dataclass
 
 LISTEN_MS = 4_000  # between a client's reads of the call record
 BEAT_MS = 2_500

@@ -5,10 +5,10 @@ Most modules of this package import pyiceberg, so callers load them only after `
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from importlib import import_module
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 COMMIT_BYTES = 512 << 20
 COMMIT_AFTER_S = 300.0

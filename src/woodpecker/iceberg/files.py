@@ -9,7 +9,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from typing import IO, Any
 
 import pyarrow as pa
@@ -24,6 +24,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.partitioning import Partitioner
 from woodpecker.iceberg.ports import Batch
 from woodpecker.iceberg.schema import Layout
+from woodpecker.lazy_dataclasses import dataclass
 
 # Rows wait in memory until there are this many bytes, so that row groups are large.
 BUFFER_BYTES = 32 << 20

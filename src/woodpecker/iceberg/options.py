@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from inspect import iscoroutinefunction
 
 from woodpecker.arrow.payloads import Form
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg import Appended
 from woodpecker.iceberg.core.progress import Payloads
+from woodpecker.lazy_dataclasses import dataclass
 
 # A subscription holds its messages for seven days.
 MAX_COMMIT_AFTER_S = 86_400

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Any
 
 import pyarrow as pa
@@ -20,6 +19,7 @@ from pyiceberg.schema import Schema
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core.names import column_name
+from woodpecker.lazy_dataclasses import dataclass
 
 _TERM = re.compile(
     r"\s*(?:(?P<unit>year|month|day|hour)s?\s*\(\s*(?P<time>\w+)\s*\)"

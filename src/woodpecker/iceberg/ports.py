@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 import pyarrow as pa
@@ -12,6 +11,7 @@ from woodpecker.arrow.rows import Rows
 from woodpecker.errors import OutOfRange
 from woodpecker.iceberg import Appended
 from woodpecker.iceberg.core.progress import Place, Progress
+from woodpecker.lazy_dataclasses import dataclass
 
 
 class StartOver(Exception):

@@ -7,7 +7,6 @@ all that a sink needs, and one commit of the catalog changes it.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from itertools import count
 from typing import Any
 
@@ -22,6 +21,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core.names import column_name, comment_for, source_of
 from woodpecker.iceberg.fields import JSON
 from woodpecker.iceberg.ports import Batch
+from woodpecker.lazy_dataclasses import dataclass
 
 _VALUES: dict[pa.DataType, types.PrimitiveType] = {
     pa.bool_(): types.BooleanType(),

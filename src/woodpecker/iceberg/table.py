@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
 from typing import IO, Any
 
 import msgspec
@@ -28,6 +27,7 @@ from woodpecker.iceberg.partitioning import Partitioner, Term
 from woodpecker.iceberg.ports import Batch, StartOver
 from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
 from woodpecker.iceberg.storage import is_local, is_relative, sync_local, unbuffered, upload
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 
 FORMAT_VERSION = 2

@@ -8,7 +8,7 @@ import math
 import ssl
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Self
 
 from woodpecker.core.passes import user_pass
@@ -25,6 +25,7 @@ from woodpecker.kafka.wire.session_api import (
 )
 from woodpecker.kafka.wire.tables import Malformed
 from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.tokens import TokenLogin, check_private
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.acls import CLUSTER_USER

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Protocol
 
 from woodpecker.kafka.connection_order import ConnectionOrder
@@ -15,6 +15,7 @@ from woodpecker.kafka.share_coordinator import ShareStates
 from woodpecker.kafka.topic_matching import TopicMatcher
 from woodpecker.kafka.topic_names import TopicNames
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.features import LEVEL

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, datetime
 
 from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
@@ -38,6 +38,7 @@ from woodpecker.kafka.wire.records_api import (
 )
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
+from woodpecker.lazy_dataclasses import dataclass
 
 EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a broker returns one whole batch, however large it is

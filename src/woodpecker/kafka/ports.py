@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any, Protocol
 
 from msgspec import Struct
@@ -21,6 +21,7 @@ from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.share_fetch_api import AcquiredRecords
 from woodpecker.kafka.wire.tables import Part
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.groups.members import ConsumerGroup, MemberRecord
 from woodpecker.streaming.core.groups.records import Committed, Generation, Group

@@ -6,7 +6,7 @@ import asyncio
 import functools
 import ssl
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.api.login import SeenTopics
@@ -14,6 +14,7 @@ from woodpecker.kafka.connection import BUFFER_BYTES, Answer, KafkaConnection
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import count
 from typing import Any
 
@@ -14,6 +14,7 @@ from woodpecker.kafka.idle_partitions import IdlePartitions
 from woodpecker.kafka.ports import Connection
 from woodpecker.kafka.read_turns import ReadTurns
 from woodpecker.kafka.share_session import ShareSession
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
 
 

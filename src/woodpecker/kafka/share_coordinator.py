@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
 from woodpecker.kafka.groups.share import as_consumers, starts_of
 from woodpecker.kafka.groups.values import LiveGroup
 from woodpecker.kafka.ports import KafkaRefusal, Queues, ShareLog
 from woodpecker.kafka.share_settings import OF_QUEUES, start_of, value_of
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import lru_cache
 
 from woodpecker.kafka.groups.locality import LeaderZones, TopicZones
 from woodpecker.kafka.ports import KafkaRefusal, Topic, Topics
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.groups.members import MatchedTopic

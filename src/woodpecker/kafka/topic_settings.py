@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 
 from woodpecker.codec.kafka_records import BATCH_MAX_BYTES
 from woodpecker.kafka.ports import BatchRules, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels.modes import MODE, MODES, ONLY_AT_CREATION
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.kafka.admin import Address, Admin, error_name
@@ -19,6 +18,7 @@ from woodpecker.kafka.wire.transaction_admin_api import (
     DescribeTransactionsRequest,
     ListTransactionsRequest,
 )
+from woodpecker.lazy_dataclasses import dataclass
 
 TRANSACTION_KEY = 1  # the key type of FindCoordinator
 IDS_A_REQUEST = 500

@@ -6,13 +6,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.core.manifest import End
 from woodpecker.core.proofs import Proof
 from woodpecker.core.replica import Identity
+from woodpecker.lazy_dataclasses import dataclass
 
 
 class Maintenance(Protocol):

@@ -10,7 +10,7 @@ import contextlib
 import heapq
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.retention import drop_trimmed
@@ -32,6 +32,7 @@ from woodpecker.core.manifest import End, Manifest, Segment
 from woodpecker.core.membership import Load, NodeState
 from woodpecker.core.proofs import Proof
 from woodpecker.errors import Conflict, Corrupt, Fenced, NotFound, Unavailable, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.logstore.base import Holder
 from woodpecker.logstore.objects import ObjectProxy
 from woodpecker.metadata.proofs import ProofDesk

@@ -7,11 +7,12 @@ together are ``log="(others)"``, a name that no log can have.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
+
+from woodpecker.lazy_dataclasses import dataclass
 
 PREFIX = "woodpecker_logstore_"
 MAX_LOGS = 100

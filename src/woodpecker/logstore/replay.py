@@ -7,7 +7,6 @@ exist only in the disk's cache.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 from itertools import zip_longest
 
 from woodpecker.codec import records
@@ -24,6 +23,7 @@ from woodpecker.core.node_disk import (
     started,
 )
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.logstore.copies import Copies
 from woodpecker.logstore.disk import UNIT_BYTES, Disk, JournalFile
 from woodpecker.logstore.rebuild import Rebuild

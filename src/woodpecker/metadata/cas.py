@@ -8,10 +8,10 @@ version that moved proves nothing by itself, because somebody else may have writ
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from woodpecker.errors import Conflict, InvalidRequest, NotWritten, OutcomeUnknown, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime

@@ -9,7 +9,7 @@ closed at my E. A version that moved decides nothing, for a trim may have come b
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache
 
 from woodpecker.codec import keys, records
@@ -26,6 +26,7 @@ from woodpecker.errors import (
     NotFound,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
 from woodpecker.runtime.runtime import Runtime

@@ -7,11 +7,12 @@ conditional removal: an unconditional or late removal could hit a cursor created
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.codec import keys, records
 from woodpecker.codec.records import Cursor
 from woodpecker.errors import Conflict, Fenced, InvalidRequest, OutcomeUnknown
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore, Record
 from woodpecker.metadata.cas import Swap, Write
 from woodpecker.runtime.runtime import Runtime

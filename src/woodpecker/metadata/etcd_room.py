@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from woodpecker.lazy_dataclasses import dataclass
 
 DEFAULT_QUOTA_BYTES = 2 << 30
 MANY_REVISIONS = 100_000

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -17,6 +16,7 @@ import grpc.aio
 
 from woodpecker.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
 from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, read_pem
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata import etcd_pb2 as pb
 from woodpecker.metadata.etcd_errors import is_stale_token, map_error
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import contextlib
 import json
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Protocol
 
 from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import Lease, Record
 from woodpecker.metadata.renewal import Renewal
 from woodpecker.runtime.runtime import Runtime

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
 from woodpecker.codec import keys, records
 from woodpecker.core import membership
@@ -19,6 +18,7 @@ from woodpecker.errors import (
     NotFound,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.cas import Swap, Write
 from woodpecker.runtime.runtime import Runtime

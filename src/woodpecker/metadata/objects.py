@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from woodpecker.errors import (
     AlreadyExists,
@@ -19,6 +18,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases

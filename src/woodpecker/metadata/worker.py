@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from itertools import groupby
 from operator import attrgetter
 from queue import SimpleQueue
 from typing import Any, TypeVar
+
+from woodpecker.lazy_dataclasses import dataclass
 
 AT_ONCE = 256  # calls taken from the queue
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.admin import error_name
@@ -11,6 +10,7 @@ from woodpecker.kafka.api.acls import acl_of, creation_of
 from woodpecker.kafka.routing import Router
 from woodpecker.kafka.wire.acls_api import AclCreation, CreateAclsRequest, DescribeAclsRequest
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.acls import (
     ChosenAcls,
     SourceAcls,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import ssl
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from urllib.parse import quote_plus, urlsplit
@@ -18,6 +18,7 @@ from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.admin import Address
 from woodpecker.kafka.client import MECHANISMS, TIMEOUT_S, KafkaClient, Login
 from woodpecker.kafka.wire.oauthbearer import OAUTHBEARER
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.properties import parse_jaas, parse_properties
 from woodpecker.mirror.msk import MskSigner
 from woodpecker.mirror.tokens import TokenEndpoint

@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 from woodpecker.errors import Conflict, Unavailable, WoodpeckerError
 from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.contents import has_diverged, keys_problem
 from woodpecker.mirror.core.completeness import Watch
 from woodpecker.mirror.core.rules import (

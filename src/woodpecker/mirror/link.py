@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TypeVar
 
 from woodpecker.errors import (
@@ -20,6 +20,7 @@ from woodpecker.kafka import topic_settings
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
 from woodpecker.kafka.backend.topics import change_request, create_request
 from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, is_name
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.rules import HALF_REVERTED, NOT_A_MIRROR, Comparison, identity_problem
 from woodpecker.mirror.core.settings import CopiedSettings, changes, without_mode
 from woodpecker.mirror.source import Source, SourcePartition, SourceTopic, grouped

@@ -5,9 +5,9 @@ from __future__ import annotations
 import logging
 import os
 import re
-from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.tokens import Token
 
 # A signature is valid for 15 minutes, but the temporary keys behind it may expire sooner.

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
 
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.kafka.wire.records_api import FetchPartitionResponse
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.batches import aborts_in, longer_wait, pick_committed
 from woodpecker.mirror.core.completeness import Freshness, Watch, resumed_freshness, value_to_store
 from woodpecker.mirror.core.rules import identity_problem, must_mark_as_seen

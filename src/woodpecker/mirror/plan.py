@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from woodpecker.errors import NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.link import Link
 from woodpecker.mirror.survey import Scope, Topics, locate

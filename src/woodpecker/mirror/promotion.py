@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.core.text import first_few
 from woodpecker.errors import Conflict, OutcomeUnknown, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.core import findings as kinds
 from woodpecker.mirror.core.facts import Stage

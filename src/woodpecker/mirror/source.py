@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
@@ -15,6 +14,7 @@ from woodpecker.kafka.routing import Router, metadata_request
 from woodpecker.kafka.wire import groups_api, records_api, topics_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.tables import NO_UUID
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.settings import CopiedSettings, copied_settings
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.runtime.waves import together

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.facts import Facts, GroupFacts, Key, PartitionFacts, Stage
 from woodpecker.mirror.core.readiness import Verdict, check, copy_lacks
 from woodpecker.mirror.core.rules import Selection

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.kafka.api.offsets import EARLIEST, LATEST
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.acls import AclCopier, acl_findings
 from woodpecker.mirror.contents import has_diverged
 from woodpecker.mirror.core.batches import pick_committed

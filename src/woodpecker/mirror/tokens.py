@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import ssl
 from base64 import b64encode
-from dataclasses import dataclass, field
+from dataclasses import field
 from http import HTTPStatus
 from http.client import HTTPException
 from urllib.error import HTTPError, URLError
@@ -19,6 +19,7 @@ import msgspec
 
 from woodpecker.errors import InvalidRequest, Unavailable, WoodpeckerError
 from woodpecker.host.direct_http import open_directly
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.tokens import Token, checked_token, lifetime_s
 
 RESPONSE_MAX_BYTES = 1 << 20

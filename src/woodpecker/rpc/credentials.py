@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
 from woodpecker.core.text import decode_loosely, decode_secret, lines_of_text, setting_of
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import expanded
+from woodpecker.lazy_dataclasses import dataclass
 
 PathLike = str | os.PathLike[str]
 

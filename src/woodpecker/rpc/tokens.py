@@ -7,7 +7,7 @@ import re
 from base64 import urlsafe_b64decode
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 from typing import Protocol
 
@@ -16,6 +16,7 @@ import msgspec
 from woodpecker.core.text import decode_loosely
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.sockets import is_loopback
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
 

@@ -8,7 +8,7 @@ import time  # noqa: TID251  the requests block a thread of their own, outside a
 from base64 import b64encode
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY
 from http import HTTPStatus
 from http.client import HTTPException, IncompleteRead
 from urllib.error import HTTPError, URLError
@@ -20,6 +20,7 @@ import msgspec
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.direct_http import open_directly
 from woodpecker.host.home import expanded
+from woodpecker.lazy_dataclasses import dataclass
 
 TIMEOUT_S = 10.0
 # Together these are shorter than the console waits, so that it can show the last error.

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
 from typing import Protocol, runtime_checkable
@@ -24,6 +23,7 @@ from woodpecker.codec.block import Block, PackedBlock
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import End, Manifest, Place, Segment
 from woodpecker.core.register import BlockFacts
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.pace import Pace
 from woodpecker.storage.base import ObjectStore
 

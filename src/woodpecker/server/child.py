@@ -12,12 +12,12 @@ import logging
 import os
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
 
 import msgspec
 
 from woodpecker.errors import Unavailable
 from woodpecker.host.direct_http import open_directly
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait

@@ -18,12 +18,13 @@ import socket
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, nullcontext, suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, Protocol
 
 from woodpecker.errors import Unavailable
 from woodpecker.host.sockets import keep_alive
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.server.http_tls import HttpTls
 

@@ -12,7 +12,6 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
@@ -23,6 +22,7 @@ from woodpecker import __version__
 from woodpecker.app.client import connect
 from woodpecker.client.client import Client
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import SystemRuntime

@@ -9,9 +9,10 @@ a cut connection, 409 or 5xx a write is ``OutcomeUnknown``. Listings are sorted 
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Protocol
+
+from woodpecker.lazy_dataclasses import dataclass
 
 Buffer = bytes | bytearray | memoryview
 Feature = Literal["create_if_absent", "compare_and_swap"]

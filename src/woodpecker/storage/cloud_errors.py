@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 from urllib.parse import unquote, urlsplit
 
 from obstore.exceptions import (
@@ -30,6 +29,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.url import StoreSettings
 
 SDK_ERRORS = (BaseError, FileNotFoundError, ValueError, OSError)

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from urllib.parse import urlsplit
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.url import Scheme, StoreSettings
 
 

@@ -11,10 +11,10 @@ import asyncio
 import math
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Literal, TypeVar
 
 from woodpecker.core.request_limits import Slowness, ThrottleWindow, first_try_ms, time_limit_ms
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.cloud_errors import SDK_ERRORS, take_apart

@@ -6,12 +6,13 @@ import configparser
 import functools
 import logging
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
 from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.home import home_of
+from woodpecker.lazy_dataclasses import dataclass
 
 _log = logging.getLogger("woodpecker.storage")
 

@@ -16,7 +16,6 @@ import errno
 import os
 import threading
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Self
 
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
@@ -24,6 +23,7 @@ from woodpecker.host.directories import sync_directory
 from woodpecker.host.file_names import unmark_case
 from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.host.syncs import NoFullSync
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.base import Buffer
 from woodpecker.storage.names import is_record
 

@@ -20,10 +20,10 @@ from __future__ import annotations
 import contextlib
 import os
 import zlib
-from dataclasses import dataclass
 
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, OutcomeUnknown, Unavailable
 from woodpecker.host.syncs import sync_file
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.base import Buffer
 from woodpecker.storage.local_files import (
     TEMP_PREFIX,

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 
 from woodpecker.errors import AlreadyExists, Closed, Conflict, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
 from woodpecker.storage.names import byte_range, check_key

@@ -9,11 +9,12 @@ from __future__ import annotations
 import difflib
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal
 from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.names import check_key
 
 Scheme = Literal["file", "memory", "s3", "gs", "az", "oss", "cos"]

@@ -7,10 +7,10 @@ messages of ``woodpecker.streaming.v1`` and back. Unary requests are in ``reques
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from msgspec import Struct
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.proofs import ProofDesk
 from woodpecker.observability.base import SILENT, Observer

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.core.costs import is_billed
+from woodpecker.lazy_dataclasses import dataclass
 
 MIB = 1 << 20
 

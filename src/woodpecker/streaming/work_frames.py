@@ -7,8 +7,8 @@ offsets. docs/other-languages.md describes the conversation.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.values import ANYTHING, Start, Where

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -44,6 +43,7 @@ from woodpecker.codec.records import LastBackup
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.file_names import new_file_for
 from woodpecker.host.local_paths import local_path
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.last_backup import note_backup
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.app.backup.ends import TAILS_AT_ONCE, CopyPlan
 from woodpecker.app.backup.records import Values, all_of, contents_of, one_of, read_values
@@ -13,6 +13,7 @@ from woodpecker.client.cursor import ordinary_cursors
 from woodpecker.client.environment import Environment
 from woodpecker.client.reader_start import find_acknowledged_tail
 from woodpecker.errors import WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.cut import CutRecord, CutState, as_at_cut, moved

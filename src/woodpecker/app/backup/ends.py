@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.export import Snapshot, take_snapshot
 from woodpecker.client.log import Log
 from woodpecker.client.reader_start import acknowledged_tail
 from woodpecker.errors import Corrupt, NotFound, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec.records import CHECKPOINTS

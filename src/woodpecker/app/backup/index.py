@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -20,6 +19,7 @@ from woodpecker.core.backup_catalog import Chunk
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.features import SPLITS
 from woodpecker.streaming.core.records import (

@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.app.backup.index import Backup, parse_index
@@ -25,6 +24,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     Unavailable,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.segments.prefetch import PrefetchLoad, in_order

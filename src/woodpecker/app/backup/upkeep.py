@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.app.backup.index import Meter
@@ -13,6 +12,7 @@ from woodpecker.codec import backup_place as form
 from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.storage.creating import ensure_object
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from copy import copy
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from datetime import datetime
 from typing import Any, BinaryIO
 
@@ -19,6 +19,7 @@ from woodpecker.cli.common.table_output import arguments_of, write_table
 from woodpecker.cli.common.templates import templated, time_bytes
 from woodpecker.cli.common.times import warn_of_early_end, warn_of_reversed_range
 from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.schemas.avro_types import RECORD_NAME

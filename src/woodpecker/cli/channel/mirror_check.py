@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 
 from woodpecker.cli.common.session import Session
 from woodpecker.core.text import one_line
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.findings import FINAL, GAPS, STOPPED
 from woodpecker.mirror.core.readiness import Verdict
 from woodpecker.mirror.core.rules import Selection

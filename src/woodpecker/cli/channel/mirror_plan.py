@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.cli.channel.mirror_check import as_json, joined, print_verdict
 from woodpecker.cli.channel.mirror_source import open_acls, open_link
 from woodpecker.cli.common.output import counted, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.client_config import ClientConfig
 from woodpecker.mirror.core.acls import ChosenAcls
 from woodpecker.mirror.core.facts import Stage

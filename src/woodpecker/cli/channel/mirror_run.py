@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from pathlib import Path
 
 from woodpecker.cli.channel.mirror_source import open_acls, open_link, remember
 from woodpecker.cli.common.output import bytes_text, counted, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.acls import AclCopier
 from woodpecker.mirror.client_config import ClientConfig
 from woodpecker.mirror.copier import Copier, Progress

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from woodpecker.cli.channel.mirror_check import CheckOptions, as_json, joined, print_verdict
 from woodpecker.cli.channel.mirror_source import find_source, open_acls, open_link
@@ -10,6 +10,7 @@ from woodpecker.cli.common.output import counted, print_json, print_table, time_
 from woodpecker.cli.common.stream_session import with_admin
 from woodpecker.core.text import one_line
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.readiness import Verdict
 from woodpecker.mirror.core.rules import Selection
 from woodpecker.mirror.status import (

@@ -7,7 +7,6 @@ import sys
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 
 from woodpecker.cli.channel.records import key_in, message_from_json
 from woodpecker.cli.common.cutting import Lines
@@ -18,6 +17,7 @@ from woodpecker.cli.common.output import counted, warn
 from woodpecker.cli.common.sources import Source
 from woodpecker.client.entry import Entry
 from woodpecker.errors import Overloaded, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.client.write.producer import Producer, Transaction

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
@@ -19,6 +18,7 @@ from woodpecker.core.durability import COPIES
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeState
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 
 if TYPE_CHECKING:
     from woodpecker.app.cluster import Cluster

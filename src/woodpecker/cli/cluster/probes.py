@@ -7,7 +7,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Awaitable, Coroutine
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from typing import Any
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import caches_missing_files, file_system_of, is_local
 from woodpecker.host.syncs import sync_file
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.base import Feature, ObjectStore
 from woodpecker.storage.creating import ensure_object

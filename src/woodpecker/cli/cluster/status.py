@@ -10,7 +10,6 @@ import asyncio
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -26,6 +25,7 @@ from woodpecker.core.costs import is_billed
 from woodpecker.core.durability import promise
 from woodpecker.core.ids import Kind
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.workers import member_of
 
 if TYPE_CHECKING:

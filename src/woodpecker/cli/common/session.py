@@ -7,13 +7,13 @@ import os
 import signal
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 from woodpecker.cli.common.exits import Terminated
 from woodpecker.cli.common.output import print_json
 from woodpecker.config import Config, Value, load
 from woodpecker.errors import InvalidRequest, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 
 if TYPE_CHECKING:
     from woodpecker.client.client import Client

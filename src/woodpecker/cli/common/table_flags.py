@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated
 
@@ -11,6 +10,7 @@ import typer
 
 from woodpecker.cli.common.formats import Output, Shape
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 
 class PayloadAs(StrEnum):

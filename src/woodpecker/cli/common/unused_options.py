@@ -7,12 +7,12 @@ combination that would write something other than what was asked for is refused 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from typing import Any
 
 from woodpecker.cli.common.output import warn
 from woodpecker.cli.common.session import Session
 from woodpecker.config import Value
+from woodpecker.lazy_dataclasses import dataclass
 
 
 class CommandLine:

@@ -7,7 +7,6 @@ import inspect
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -19,6 +18,7 @@ from woodpecker.core.costs import RequestPrices
 from woodpecker.core.text import decode_text
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.system import refuse_on_windows
+from woodpecker.lazy_dataclasses import dataclass
 
 if TYPE_CHECKING:
     from woodpecker.bench.report import Report, Row

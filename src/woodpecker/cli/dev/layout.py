@@ -6,7 +6,7 @@ import contextlib
 import os
 import sys
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -22,6 +22,7 @@ from woodpecker.host.programs import (
     find_weed,
     weed_alone,
 )
+from woodpecker.lazy_dataclasses import dataclass
 
 FILE = "cluster.json"
 BUCKET, STORE_DIR, LOGS_DIR = "woodpecker", "store", "logs"

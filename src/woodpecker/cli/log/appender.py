@@ -7,7 +7,7 @@ import sys
 from collections import deque
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.cli.common.cutting import Entries, cut_texts, make_cutter
 from woodpecker.cli.common.feed import Feed
@@ -22,6 +22,7 @@ from woodpecker.client.queue import MAX_BATCH_ENTRIES
 from woodpecker.client.writer import LogWriter
 from woodpecker.core.register import KEPT_RESULTS
 from woodpecker.errors import Conflict, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import SystemRuntime
 
 IN_FLIGHT = 8

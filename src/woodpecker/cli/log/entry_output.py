@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from datetime import datetime
 from typing import BinaryIO
 
@@ -21,6 +20,7 @@ from woodpecker.client.client import Client
 from woodpecker.client.entry import Entry
 from woodpecker.client.log import Log
 from woodpecker.core.reading import MAX_PAUSE_MS
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.segments.prefetch import closing
 
 

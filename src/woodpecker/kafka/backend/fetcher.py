@@ -11,7 +11,7 @@ end of a partition, and would otherwise wait forever.
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from woodpecker.codec.kafka_markers import commit_marker
 from woodpecker.errors import Corrupt
@@ -19,6 +19,7 @@ from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.views import PartitionView
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.ports import StoredBatch
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.offsets import delivered

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest, WoodpeckerError
@@ -14,6 +13,7 @@ from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core import records, refusals
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.node.leader import PchannelLeader

@@ -14,7 +14,7 @@ therefore writes nothing for members that it does not affect, and does not abort
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from msgspec import structs
 
@@ -22,6 +22,7 @@ from woodpecker.kafka.groups.assignors import Target, assign
 from woodpecker.kafka.groups.locality import LeaderZones, newer_zones
 from woodpecker.kafka.groups.values import MEMBERS_MAX, Leave, Tick
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.groups.members import (
     AWAY,
     ConsumerGroup,

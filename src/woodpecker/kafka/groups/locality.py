@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from itertools import zip_longest
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.groups.members import Partition
 
 

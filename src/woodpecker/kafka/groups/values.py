@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.groups import records as durable
 
 SESSION_MIN_MS, SESSION_MAX_MS = 6_000, 1_800_000

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Any
 
 from woodpecker.kafka.wire import acls_api as acls
@@ -20,6 +20,7 @@ from woodpecker.kafka.wire import topics_api as topics
 from woodpecker.kafka.wire import transaction_admin_api as txn_admin
 from woodpecker.kafka.wire import transactions_api as txn
 from woodpecker.kafka.wire import unsupported_api as unsupported
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.features import (
     CONSUMER_PROTOCOL,
     KAFKA_ADMIN_VERSIONS,

@@ -15,7 +15,6 @@ import linecache
 import struct
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any
 
 from woodpecker.kafka.wire.encoded import Encoded, Rows
@@ -27,6 +26,7 @@ from woodpecker.kafka.wire.varints import (
     skip_tags,
     varint,
 )
+from woodpecker.lazy_dataclasses import dataclass
 
 TEXT_MAX_BYTES = 0x7FFF  # as in Kafka, so that every text fits into the older versions too
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 import types
 import typing
 from collections.abc import Callable, Sequence
-from dataclasses import MISSING, dataclass, field, fields, replace
+from dataclasses import MISSING, field, fields, replace
 from typing import Annotated, Any, TypeVar, Union, dataclass_transform
 
 from woodpecker.kafka.wire.encoded import Part as Part  # noqa: PLC0414  offered here
@@ -28,6 +28,7 @@ from woodpecker.kafka.wire.generator import (
     generate_writer,
 )
 from woodpecker.kafka.wire.varints import Malformed as Malformed  # noqa: PLC0414  offered here
+from woodpecker.lazy_dataclasses import dataclass
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -18,6 +18,7 @@ from msgspec import structs
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.wire.acls_api import AclCreation
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.findings import Finding
 from woodpecker.streaming.core.access.acls import WILDCARD, Acl, Operation, Resource, address_of
 from woodpecker.streaming.core.access.permissions import check_effect

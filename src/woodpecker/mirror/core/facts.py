@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import Enum, auto
 from functools import cached_property
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.findings import Finding
 from woodpecker.mirror.core.rules import Comparison, copy_problem
 from woodpecker.mirror.core.settings import CopiedSettings

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 
 # The copy itself is incomplete. Only `promote --force` passes over these.
 STOPPED, MISSING, BEHIND, NO_ACLS = "stopped", "missing", "behind", "no-acls"

@@ -13,9 +13,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 
 from woodpecker.core.text import first_few
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core import findings as kinds
 from woodpecker.mirror.core.facts import Facts, GroupFacts, Key, Stage, TopicFacts, first_problem
 from woodpecker.mirror.core.findings import Finding

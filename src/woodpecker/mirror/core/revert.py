@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 
 from woodpecker.core.text import first_few
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.facts import Key
 from woodpecker.mirror.core.findings import FINAL
 from woodpecker.mirror.core.readiness import Judged, Verdict

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.findings import Finding
 
 START_AGAIN = "delete the topic here to copy it again"

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 
 from woodpecker.kafka.topic_settings import AFTER_MS, BEFORE_MS, OWN_LOG, SETTINGS, Effect, caveats
 from woodpecker.kafka.wire.topics_api import SettingResponse
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.protection import PROTECTED
 from woodpecker.streaming.core.channels.topic_attributes import (

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import math
 import re
-from dataclasses import dataclass, field
+from dataclasses import field
+
+from woodpecker.lazy_dataclasses import dataclass
 
 CONFIRM_MS = 5_000
 RECHECK_MS = 60_000

@@ -15,7 +15,7 @@ file's lock.
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass, field
+from dataclasses import field
 from pathlib import Path
 
 from woodpecker.codec.block import Block, BlockHeader, parse_header
@@ -38,6 +38,7 @@ from woodpecker.errors import Corrupt, Unavailable
 from woodpecker.host.direct_file import DataFile
 from woodpecker.host.locks import try_lock
 from woodpecker.host.syncs import sync_file
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.segments.base import Recovered
 from woodpecker.segments.file.aligned import Window
 from woodpecker.segments.file.side import Hint, SideFile, SideFileOwner

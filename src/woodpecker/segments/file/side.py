@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import os
 import struct
-from dataclasses import dataclass
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from zlib import crc32
@@ -22,6 +21,7 @@ from zlib import crc32
 from woodpecker.core.file_rules import Position
 from woodpecker.host.permissions import fit_in
 from woodpecker.host.syncs import sync_file
+from woodpecker.lazy_dataclasses import dataclass
 
 PAGE_BYTES = 4096
 _MAGIC = b"WPSIDE1\n"

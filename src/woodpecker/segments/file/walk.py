@@ -7,13 +7,13 @@ expected block is damage.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 from woodpecker.codec.block import HEADER_BYTES, Block, BlockHeader, parse_header
 from woodpecker.codec.header import verify_digest
 from woodpecker.core.file_rules import UNIT_BYTES, Identity, Position, padded
 from woodpecker.errors import Corrupt
 from woodpecker.host.direct_file import DataFile, make_buffer
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.segments.file.aligned import BUFFER_BYTES, Window
 from woodpecker.segments.file.index import Index
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
@@ -23,6 +22,7 @@ from woodpecker.errors import (
     OutcomeUnknown,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff, delay_ms
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator
-from dataclasses import dataclass
 
 from woodpecker.codec.block import Block
 from woodpecker.codec.messages import Blocks, Find, Found, Read
@@ -23,6 +22,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.base import Answer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from woodpecker.codec.block import Block
 from woodpecker.codec.messages import Fence, Repair, Upload, Voted
@@ -21,6 +21,7 @@ from woodpecker.core.quorum_recovery import Decided, Undecided
 from woodpecker.core.register import BlockFacts
 from woodpecker.core.replica import Tip, Vote
 from woodpecker.errors import Closed, Corrupt, NotFound, Unavailable, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from prometheus_client import CollectorRegistry
 
 from woodpecker.app.streaming import access_of
 from woodpecker.client.client import Client
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import Access
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.schemas.registry import SchemaRegistry

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from woodpecker.app.streaming import access_of, kafka_addresses, make_dialer
 from woodpecker.errors import Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.rpc.tls import client_context
 from woodpecker.server.console.backend import Backend

@@ -6,9 +6,9 @@ import asyncio
 import os
 import sys
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from woodpecker.errors import Unavailable
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import Access
 from woodpecker.server.console.backend import View
 

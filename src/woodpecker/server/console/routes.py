@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from typing import Any, get_type_hints
 
 import msgspec
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.server.console import (
     answers,
     asked,

@@ -7,7 +7,7 @@ import re
 from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass, field
+from dataclasses import field
 from datetime import datetime
 from math import ceil
 
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from woodpecker.app.positions import start_of
 from woodpecker.app.times import HINT
 from woodpecker.errors import InvalidRequest, OutOfRange
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.console import answers, messages, slow_reads
 from woodpecker.server.console.asked import Reading

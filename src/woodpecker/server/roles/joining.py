@@ -6,7 +6,6 @@ import asyncio
 import ipaddress
 import logging
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 
 from woodpecker import __version__
@@ -23,6 +22,7 @@ from woodpecker.core.joining import (
 )
 from woodpecker.core.membership import Sighting, looked
 from woodpecker.errors import Conflict, InvalidRequest, Unavailable, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.proofs import is_written
 from woodpecker.rpc.credentials import parse_address

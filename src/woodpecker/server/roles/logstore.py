@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -24,6 +24,7 @@ from woodpecker.core.node_disk import Progress
 from woodpecker.errors import Conflict, InvalidRequest
 from woodpecker.host.home import expanded
 from woodpecker.host.sockets import is_loopback
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.logstore.disk_files import DirectoryDisk
 from woodpecker.logstore.maintenance import NodeMaintenance
 from woodpecker.logstore.metrics import StatusCollector

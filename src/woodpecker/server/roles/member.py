@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -26,6 +26,7 @@ from woodpecker.core.joining import Manner
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.host.memory import available_bytes
 from woodpecker.kafka.server import Listener
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.logstore.replay import IDENTITY
 from woodpecker.rpc.credentials import ANY_HOST, parse_address
 from woodpecker.server import process

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from prometheus_client import CollectorRegistry
@@ -18,6 +18,7 @@ from woodpecker.errors import Conflict, InvalidRequest, Unavailable
 from woodpecker.host.memory import WINDOWS, available_bytes
 from woodpecker.host.sockets import is_loopback
 from woodpecker.kafka.backend.brokers import withdraw
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.rpc.credentials import Access, parse_address
 from woodpecker.rpc.keyring import Keyring

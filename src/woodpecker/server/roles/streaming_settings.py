@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import field, fields, replace
 from typing import Any
 
 from woodpecker.app.store.urls import as_url
@@ -14,6 +14,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.host.machine import usable_cores
 from woodpecker.host.memory import available_bytes
 from woodpecker.kafka.server import Listener, parse_listener
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
 from woodpecker.schemas.registry import SchemaRegistry, configured
 from woodpecker.server.console.origin_check import parse_hosts

@@ -14,7 +14,6 @@ from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from woodpecker.core import passes
@@ -32,6 +31,7 @@ from woodpecker.core.scram import (
     stored_of,
 )
 from woodpecker.host.sockets import is_loopback
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas

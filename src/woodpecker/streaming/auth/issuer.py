@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
-from dataclasses import dataclass
 from http.client import HTTPException
 from typing import Any, TypeVar
 from urllib.error import HTTPError, URLError
@@ -18,6 +17,7 @@ from woodpecker.host.direct_http import open_directly
 from woodpecker.host.home import expanded
 from woodpecker.host.pem import CERTIFICATE, openssl_file
 from woodpecker.host.sockets import is_loopback
+from woodpecker.lazy_dataclasses import dataclass
 
 DISCOVERY = "/.well-known/openid-configuration"
 TIMEOUT_S = 5.0

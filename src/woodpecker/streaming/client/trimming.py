@@ -6,9 +6,10 @@ A subscription that has nothing left below the new beginning is moved there firs
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.errors import Fenced, NotFound, OutOfRange
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.subscriptions.admin import SubscriptionAdmin
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import CursorState

@@ -9,13 +9,13 @@ Such a field is the size of a broadcast, which follows its offset and only matte
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from operator import attrgetter
 from typing import Annotated, Any
 
 import msgspec
 
 from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec import rows
 from woodpecker.streaming.core import batch_meta
 from woodpecker.streaming.core.archive import records as archive_records

@@ -6,7 +6,6 @@ all records (woodpecker/codec/envelope.py), under kinds of their own.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -15,6 +14,7 @@ from msgspec.json import Decoder
 from woodpecker.codec import envelope
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.records import (

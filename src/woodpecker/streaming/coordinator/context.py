@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.grants import Rules

@@ -6,10 +6,9 @@ entries of a batch have consecutive ticks: entry i has ``tick + i``.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from msgspec import Struct
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.records import ChangeArchives, SetPolicy
 from woodpecker.streaming.core.groups.members import MemberRecord
 from woodpecker.streaming.core.groups.records import Committed, Generation

@@ -13,10 +13,11 @@ The tables are in ``core/tables/``, and ``codec/checkpoint.py`` turns a fold int
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import field, fields
 from typing import Any
 
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core import batch_meta as kinds
 from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, SetPolicy
 from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits

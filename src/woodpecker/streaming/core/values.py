@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from enum import StrEnum
 from itertools import repeat, starmap
 from typing import Any
+
+from woodpecker.lazy_dataclasses import dataclass
 
 Properties = tuple[tuple[bytes, bytes], ...]
 

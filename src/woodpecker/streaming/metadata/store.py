@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from woodpecker.errors import (
@@ -15,6 +14,7 @@ from woodpecker.errors import (
     InvalidRequest,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.cas import CHANGE_TIMEOUT_MS, Swap, Write
 from woodpecker.runtime.runtime import Runtime

@@ -6,12 +6,12 @@ import asyncio
 import logging
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from weakref import WeakKeyDictionary
 
 from woodpecker.client.pacer import Pacer
 from woodpecker.client.writer import pacer_of
 from woodpecker.core.costs import MONTH_S, RequestPrices
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing, share, spacing_ms

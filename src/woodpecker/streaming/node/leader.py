@@ -6,13 +6,14 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Protocol
 
 from woodpecker import Client, Log, LogWriter
 from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.client.writer import growth_of
 from woodpecker.errors import InvalidRequest, NotWritten, OutOfRange, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.runtime import Runtime

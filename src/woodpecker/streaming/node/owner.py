@@ -7,7 +7,7 @@ import contextlib
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from woodpecker import Log, LogWriter
@@ -21,6 +21,7 @@ from woodpecker.errors import (
     Unavailable,
     WoodpeckerError,
 )
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability import names
 from woodpecker.observability.names import Counter, Histogram
 from woodpecker.runtime.tasks import cancel_and_wait

@@ -6,9 +6,10 @@ A request that cannot be done raises ``Refused``.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Generic, TypeVar
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus

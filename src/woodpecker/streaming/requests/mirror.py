@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.requests import Channel, Done, Request
 

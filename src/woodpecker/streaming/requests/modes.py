@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.requests import Request
 
 

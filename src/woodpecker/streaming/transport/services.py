@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer
 from woodpecker.streaming.auth.requests import ask_as, members_only
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

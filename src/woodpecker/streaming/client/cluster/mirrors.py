@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TypeVar
 
 from woodpecker.codec.kafka_records import from_offset
 from woodpecker.errors import AlreadyExists, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.connection.failures import as_error

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from itertools import count
 from typing import Generic, Protocol, Self, TypeVar
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.core.splits.slots import Holders
 

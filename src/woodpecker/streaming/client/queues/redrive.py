@@ -10,11 +10,11 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
 from hashlib import sha256
 
 from woodpecker.core.ids import MAX_NAME_CHARS, check_name
 from woodpecker.errors import InvalidRequest, OutOfRange
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Literal
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.pickles import loads_older_pickles
 from woodpecker.streaming.requests import QueueReport
 

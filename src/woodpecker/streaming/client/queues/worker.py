@@ -7,12 +7,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from itertools import repeat
 from typing import Protocol, Self
 
 from woodpecker.core.moved import mover
 from woodpecker.errors import WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.messages import Message
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.work_frames import (

@@ -6,7 +6,7 @@ import asyncio
 from array import array
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import repeat
 from operator import add
 
@@ -16,6 +16,7 @@ from woodpecker.arrow import rows as columns
 from woodpecker.arrow.rows import BATCH_BYTES, HEADERS, TIME, Rows
 from woodpecker.codec.kafka_columns import RecordColumns, unpack_columns
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import unpacking
 from woodpecker.streaming.client.read.consume_stream import ConsumeLane

@@ -6,9 +6,9 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 from woodpecker.errors import InvalidRequest, OutOfRange
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.calls import ask_owner
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.client.messages import Message

@@ -25,11 +25,12 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import Enum, auto
 from itertools import takewhile
 from typing import Any
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.connection.failures import ROUTING, WAITING
 from woodpecker.streaming.client.messages import Item, to_columns
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal

@@ -19,10 +19,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 
 from woodpecker.core.scram import StoredKey
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.acls import Acl
 
 MOST_USERS = 1_000

@@ -9,8 +9,9 @@ A rate is divided: members that want more than they get have equal parts of what
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from dataclasses import fields, replace
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import Quota, Rules, quotas_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from dataclasses import dataclass
 from enum import StrEnum
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.acls import CLUSTER_USER
 from woodpecker.streaming.core.access.grants import Rules, Who
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused

@@ -12,8 +12,7 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.records import Policy, Slice
 from woodpecker.streaming.core.tables.archive import Archive
 

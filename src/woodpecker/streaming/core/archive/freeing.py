@@ -14,9 +14,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 
 from woodpecker.core.space import Layout
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.retention import trim_point
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 

@@ -7,8 +7,7 @@ small portions, so that its producers meet an even load instead of a burst each 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.settings import StreamSettings
 

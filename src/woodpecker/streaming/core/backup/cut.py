@@ -22,9 +22,11 @@ readings of the records, which succeeds if the service is stopped or idle.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from enum import StrEnum
 from typing import TypeVar
+
+from woodpecker.lazy_dataclasses import dataclass
 
 # The first attempts keep every confirmation within 0.5 s. Only a cluster that is too slow for them
 # gets the longer pause.

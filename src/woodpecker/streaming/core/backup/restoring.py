@@ -19,10 +19,11 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from msgspec import structs
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.rules import name_of, needed_from
 from woodpecker.streaming.core.backup.history import History
 from woodpecker.streaming.core.fold import Fold

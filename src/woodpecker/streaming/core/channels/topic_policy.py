@@ -9,8 +9,8 @@ with writing the policy to the log of every partition.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY, Policy
 from woodpecker.streaming.core.channels.topic_attributes import (
     ACTIVE_PREFIX,

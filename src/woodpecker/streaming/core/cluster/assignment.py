@@ -20,8 +20,9 @@ whenever something changes, so the next call repairs a crash at any point.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, SplitState
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord

@@ -11,9 +11,9 @@ splits which that leader knows, so a client never takes it for the leader of a p
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from hashlib import blake2b
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.splits.slots import NO_SPLITS, Cession, Holders
 from woodpecker.streaming.frames import MapChange, MapEntry, MapVersion
 

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
 from types import MappingProxyType
+
+from woodpecker.lazy_dataclasses import dataclass
 
 GAIN_LEAST = 0.05
 WEIGHTS = (0.5, 0.3, 0.2)  # bytes/s, memory, count

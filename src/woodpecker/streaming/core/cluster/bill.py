@@ -7,9 +7,9 @@ node then spaces the blocks of its logs. All sums are dollars a month at the pre
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 
 from woodpecker.core.costs import block_every_ms
+from woodpecker.lazy_dataclasses import dataclass
 
 # No message waits longer for a fuller block, whatever that costs. Requests such as the creation of
 # a channel wait for two blocks in a row, and must finish well within their timeouts.

@@ -15,11 +15,12 @@ All times are milliseconds on the coordinator's own monotonic clock.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from enum import StrEnum
 from types import MappingProxyType
 
 from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.records import NodeRecord
 
 HEARD_MS = 3_000.0  # a Status stream sends a frame every second

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
 from woodpecker.core.ids import Kind
 from woodpecker.core.planning import USUAL_ZONES, Prices, replication_usd
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.requests import PchannelInfo
 
 

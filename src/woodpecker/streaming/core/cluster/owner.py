@@ -11,8 +11,10 @@ take the log back from its successor.)
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
+
+from woodpecker.lazy_dataclasses import dataclass
 
 
 class State(StrEnum):

@@ -10,8 +10,9 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
 from woodpecker.streaming.core.cluster.bill import Bill
 from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.splits.slots import slot_of
 
 # Stands for the vcid and the slot of traffic whose leader is too old to tell the slots apart.

@@ -10,8 +10,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from zlib import crc32
+
+from woodpecker.lazy_dataclasses import dataclass
 
 RECORD_ROOM_BYTES = 65_280  # a column holds 64 KiB, and its numbers take some of that
 MEMBER_BYTES = 24  # at most, without its strings

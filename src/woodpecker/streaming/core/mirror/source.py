@@ -10,8 +10,8 @@ Promotion moves the source into two other attributes, so that it can be reverted
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.channels.topic_attributes import Attributes
 
 MIRROR_PREFIX = "woodpecker.mirror."

@@ -6,8 +6,7 @@ sends it again, so it arrives at least once.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Properties
 
 PREFIX = b"woodpecker.dead."

@@ -8,11 +8,11 @@ The fields of every ``Struct`` below are a stored format.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from enum import StrEnum
 
 from msgspec import Struct
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.spans import Ranges
 from woodpecker.streaming.core.values import ANYTHING, Where
 

@@ -15,12 +15,13 @@ own position. A transaction is delivered whole, at the position of its commit.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Generic, TypeVar
 
 from msgspec import Struct
 
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import (
     AbortTxn,
     BatchMeta,

@@ -13,10 +13,11 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Container, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import field, replace
 from itertools import accumulate
 from typing import Protocol
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 

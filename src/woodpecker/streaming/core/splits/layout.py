@@ -19,8 +19,9 @@ Every change below is safe to repeat, as a compare-and-swap with an unknown outc
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.splits.slots import Cession, Holders
 
 # Children are numbered above all pchannels that can hold groups.

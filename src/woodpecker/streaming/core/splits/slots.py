@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from dataclasses import dataclass
+
+from woodpecker.lazy_dataclasses import dataclass
 
 # Placement deals vcids out to the logs in turn. With a prime, those of one log still use all slots.
 SLOTS = 251

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import OrderedDict
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.values import Position
 
 Range = tuple[Position, Position]  # first, last message; inclusive

@@ -14,9 +14,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from operator import itemgetter
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.subscriptions.acks import Range
 from woodpecker.streaming.core.values import ANYTHING, Position, Where

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast
 from woodpecker.streaming.core.tables.base import Table
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from heapq import nsmallest
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta, Create
 from woodpecker.streaming.core.features import BOUNDED_DELETIONS
 from woodpecker.streaming.core.tables.base import VcidTable

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator, Mapping
-from dataclasses import dataclass
 
 from msgspec import Struct, structs
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, TableLimits
 from woodpecker.streaming.core.tables.base import Table
 from woodpecker.streaming.core.values import Position

@@ -20,10 +20,9 @@ here changes the fold.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from msgspec import Struct, structs
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import NO_TXN, BatchMeta, Body, Data, StreamColumn
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import TABLE_FULL, ErrorCode, Refusal

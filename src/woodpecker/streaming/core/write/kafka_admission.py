@@ -9,8 +9,7 @@ connection, ``held_back`` makes later batches wait for the refused one.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.offsets import follows

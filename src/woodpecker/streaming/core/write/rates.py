@@ -7,8 +7,10 @@ for producers. So nothing waits in a circle.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
+
+from woodpecker.lazy_dataclasses import dataclass
 
 DOWN = 0.8  # a step down multiplies
 UP_BYTES_S = 4 << 20  # a step up adds

@@ -19,9 +19,11 @@ and grants of anonymous producers are never stored, so they need rules:
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from msgspec import Struct, structs
+
+from woodpecker.lazy_dataclasses import dataclass
 
 SLEW_DIVISOR = 100  # at most 1 % faster or slower than real time
 FAR_US = 60_000_000  # a tick clock further from the wall clock than this is reported

@@ -7,12 +7,12 @@ import logging
 import re
 from collections import deque
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
 from functools import partial
 
 from woodpecker.client.space import LogSpace
 from woodpecker.codec.compression import code_of
 from woodpecker.errors import WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter
 from woodpecker.streaming.core.archive import timing
 from woodpecker.streaming.core.archive.rules import is_archived

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
-from dataclasses import dataclass
 
 from woodpecker.errors import Corrupt, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import Entry, SliceWriter, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.compaction import (
     Due,

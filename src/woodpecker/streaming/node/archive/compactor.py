@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, aclosing
-from dataclasses import dataclass, field
+from dataclasses import field
 from itertools import groupby
 
 from msgspec import structs
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.compaction import NEVER, Due, what_is_due
 from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice
 from woodpecker.streaming.core.archive.rules import MOST_SLICES

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from msgspec import structs
 
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import check_block, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.merging import is_worth_rewriting, merges_of, sharing_objects
 from woodpecker.streaming.core.archive.records import Replacement, Slice

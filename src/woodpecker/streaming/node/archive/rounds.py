@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping
 from contextlib import ExitStack, aclosing
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import Entry, SliceWriter
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_after, limits_of, removed_end_of
 from woodpecker.streaming.core.archive.merging import sharing_objects, slice_bytes_of

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from woodpecker.errors import Corrupt, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.slices import BlockInfo, Entry, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.records import Slice

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Protocol
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.node.read.tail_listeners import TailListeners
 from woodpecker.streaming.node.serving import Serving
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 import msgspec
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.queues.dead_letters import ENCODING, Source, origin, original
 from woodpecker.streaming.core.queues.records import Rejection

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.read_rates import Rates, Reader
 from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim

@@ -5,9 +5,10 @@ Every error is a ``Refused`` or an error of the store.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import field
 
 from woodpecker.errors import OutOfRange
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core.batch_meta import Broadcast, Data, Records
 from woodpecker.streaming.core.queues.records import QueueSettings

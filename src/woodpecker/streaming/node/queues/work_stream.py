@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 
 from woodpecker.errors import WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming import frames, work_frames
 from woodpecker.streaming.core.access.permissions import Action

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import field
 
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.expiry import Expiry, slack_us
 from woodpecker.streaming.core.channels.topic_attributes import is_compact_only
 from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings

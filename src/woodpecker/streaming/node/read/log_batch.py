@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 
 from msgspec import Struct, structs
 
 from woodpecker import Batch
 from woodpecker.codec.kafka_records import record_count
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.column import decode_column, split_headers
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.values import Properties

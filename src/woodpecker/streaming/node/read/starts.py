@@ -5,9 +5,10 @@ A reader whose next message was removed is refused, so that none is skipped sile
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.errors import OutOfRange
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.search import read_low
 from woodpecker.streaming.core.backup.history import of_later_copy
 from woodpecker.streaming.core.fold import Vchannel

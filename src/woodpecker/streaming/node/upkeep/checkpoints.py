@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Generator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import TypeVar
 
 from woodpecker import Log
 from woodpecker.errors import Corrupt, NotFound, OutOfRange, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS

@@ -6,9 +6,9 @@ import logging
 from collections import Counter as Tally
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass
 
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.observability.refusals import Seldom

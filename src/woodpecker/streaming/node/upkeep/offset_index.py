@@ -7,10 +7,10 @@ import logging
 from bisect import bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import dataclass
 
 from woodpecker import Log
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.marks import decode_part, encode_part
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.fold import Fold

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from msgspec import structs
 
 from woodpecker import Log
 from woodpecker.errors import Corrupt
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.checkpoint import decoding
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.requests import own_name, strip_user_prefix
