@@ -11,10 +11,12 @@ import os
 import subprocess
 from collections.abc import Generator
 from pathlib import Path
+from typing import TypeVar
 
 import pytest
 
 ROOT = Path(__file__).parent
+T = TypeVar("T")
 
 # The tiers in order, each with the command that runs it.
 COMMANDS = {
@@ -39,6 +41,15 @@ FOLDERS = {
     "simulation": "deep",
     "kill": "kill",
 }
+
+
+def is_full_size() -> bool:
+    return os.environ.get("FULL_SIZE") == "1"
+
+
+def size(short: T, *, full: T) -> T:
+    """Chooses between a test's short form, which CI runs, and the one that takes much longer."""
+    return full if is_full_size() else short
 
 
 @functools.cache

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.exhaustive.large import check_large
 
 from woodpecker.testing.internal.model.cases import Mutant, World
 from woodpecker.testing.internal.model.quorum.cases import MUTANTS, WORLDS
@@ -28,8 +29,7 @@ def test_the_rules_hold_in_every_order_of_events(world: World) -> None:
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("world", LARGE, ids=name)
 def test_the_rules_hold_in_large_worlds(world: World) -> None:
-    result = world.explore()
-    assert result.is_complete, result.told()
+    check_large(world)
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=name)

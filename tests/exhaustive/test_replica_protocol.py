@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import pytest
+from tests.exhaustive.large import check_large
 
 from woodpecker.testing.internal.model.snapshots import SNAPSHOTS
 from woodpecker.testing.internal.model.standby import STANDBY
 
-WORLDS = [
-    pytest.param(world, id=world.name, marks=[pytest.mark.slow] if world.is_large else [])
-    for world in STANDBY.worlds + SNAPSHOTS.worlds
-]
+WORLDS = STANDBY.worlds + SNAPSHOTS.worlds
 
 
-@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize("world", [w for w in WORLDS if not w.is_large], ids=lambda w: w.name)
 def test_the_rules_hold_in_every_order_of_events(world):
     result = world.explore()
     assert result.is_complete, result.told()
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("world", [w for w in WORLDS if w.is_large], ids=lambda w: w.name)
+def test_the_rules_hold_in_large_worlds(world):
+    check_large(world)
 
 
 @pytest.mark.parametrize("mutant", STANDBY.mutants + SNAPSHOTS.mutants, ids=lambda one: one.name)

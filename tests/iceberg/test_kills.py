@@ -21,6 +21,7 @@ from tests.iceberg.spark import SparkError, spark_on
 from tests.iceberg.topics import PARTITIONS, topic_named
 from tests.kafka.conftest import pip_installed
 from tests.processes import COMMAND, clean_env, output_of
+from tests.tiers import size
 
 TABLE = "nyc.flights"
 FLAGS = "--payload", "json", "--commit-after"
@@ -167,11 +168,12 @@ async def maintain(spark, done):
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("open_lake", [sql_lake, rest_lake])
-async def test_flights_with_twenty_kills_a_second_sink_and_compaction(
+async def test_flights_with_kills_a_second_sink_and_compaction(
     open_lake, seaweed, tmp_path, rng, record_property
 ):
     flights = await asyncio.to_thread(read_flights)
     assert len(flights) == 336_776
+    flights, kills = size((flights.slice(0, 30_000), 3), full=(flights, 20))
     async with (
         open_lake(seaweed, tmp_path) as lake,
         topic_named("flights", tmp_path) as topic,
@@ -185,9 +187,9 @@ async def test_flights_with_twenty_kills_a_second_sink_and_compaction(
         ):
             await sinks.until(trial.count_appends, "the table exists")
             async with repeating(lambda: maintain(spark, done), 10):
-                await trial.kill(sinks, 20, rng)
+                await trial.kill(sinks, kills, rng)
                 await sinks.until(lambda: all(map(done.get, MAINTENANCE)), "Spark wins a commit")
-        assert len(trial.appends) >= 20 * COMMITS_BETWEEN_KILLS
+        assert len(trial.appends) >= kills * COMMITS_BETWEEN_KILLS
         record_property("notice", f"{len(trial.appends)} commits; beside them {dict(done)}")
 
         # The last sink must find its positions although no snapshot of a sink is left.

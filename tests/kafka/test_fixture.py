@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.docs.pages import ROOT, blocks
+from tests.tiers import size
 
 ORDERS = Path(__file__).parent / "user_project" / "orders.py"
 AS_MACOS = ROOT / "tests/portable/as_macos"
@@ -63,15 +64,9 @@ def test_without_the_extra_the_fixture_says_how_to_get_it(project):
     assert "pip install 'woodpecker-wal[kafka]'" in run_pytest(project, code=1)
 
 
-@pytest.mark.parametrize(
-    ("count", "system"),
-    [
-        (3, "macos"),
-        pytest.param(100, "macos", marks=pytest.mark.slow),
-        pytest.param(100, "linux", marks=pytest.mark.slow),
-    ],
-)
-def test_three_clients_under_xdist(project, count, system):
+@pytest.mark.parametrize("system", ["macos", pytest.param("linux", marks=pytest.mark.slow)])
+def test_three_clients_under_xdist(project, system):
+    count = size(3, full=100)
     shutil.copy(ORDERS, project / "test_orders.py")
     env = {"PYTHONPATH": str(AS_MACOS)} if system == "macos" else {}
     assert f"{count} passed" in run_pytest(project, "-n", "2", TESTS=str(count), **env)

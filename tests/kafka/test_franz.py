@@ -18,6 +18,7 @@ from tests.integration.cluster.test_members import Cluster
 from tests.kafka.conftest import built_by_go
 from tests.kafka.test_cluster import start_for_kafka
 from tests.processes import running_async
+from tests.tiers import size
 
 PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
 BALANCERS = ("range", "cooperative-sticky", "cooperative-sticky/static")
@@ -26,7 +27,7 @@ PAUSE_S = 3
 # The tests ignore it if a stopped member cannot leave its group in time. It then keeps its
 # partitions for a session. As in Kafka, each new coordinator starts that session again, so the
 # strikes must end for the tests to finish.
-OVERDUE_S = 150
+OVERDUE_S = size(20, full=150)
 ATTEMPTS = 4
 CUT_OFF = re.compile(
     "(unable to join group session|commit transaction offsets): (unable to dial|EOF)"
@@ -66,7 +67,7 @@ async def run_under_strikes(program, test, strike, directory, notify):
         seeds = ",".join(await start_for_kafka(cluster))
         logs = json.loads(await cluster.shell("--output", "json", "assignment", "list"))
         await cluster.shell("channel", "create", "probe", "--partitions", str(len(logs)))
-        env = os.environ | {"KGO_SEEDS": seeds, "KGO_TEST_RECORDS": "50000"}
+        env = os.environ | {"KGO_SEEDS": seeds, "KGO_TEST_RECORDS": size("10000", full="50000")}
         overdue_s = time.monotonic() + OVERDUE_S
         async with running_async(argv, env=env, stdout=output, stderr=output) as running:
             for strikes in itertools.count():

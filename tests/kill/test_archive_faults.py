@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import pytest
 from tests.kill.test_faults import AGAIN, assert_good
+from tests.tiers import size
 
 from woodpecker.testing.internal.faults.archive_kills import archive_kills
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 
 
-async def test_twenty_kills(tmp_path):
+async def test_kills_during_archiving_and_compaction(tmp_path):
     pytest.importorskip("confluent_kafka")
-    report = await archive_kills(tmp_path, kills=20, mode="quorum", seed=1, command=AGAIN)
+    kills = size(2, full=20)
+    report = await archive_kills(tmp_path, kills=kills, mode="quorum", seed=1, command=AGAIN)
     assert_good(report)
-    assert report.counts["kills"] == 20
-    assert report.counts["messages left in state"] < report.counts["messages sent to state"] / 10
+    assert report.counts["kills"] == kills
+    assert report.counts["messages left in state"] < report.counts["messages sent to state"] / size(
+        2, full=10
+    )

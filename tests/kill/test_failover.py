@@ -23,6 +23,7 @@ import pytest
 from examples import key_value_store
 from examples.key_value_store import LOG, Store
 from tests.processes import clean_env, running_async
+from tests.tiers import size
 
 import woodpecker as wp
 from woodpecker.testing.internal.faults.paused import _is_locked
@@ -138,13 +139,7 @@ async def run(directory: Path, mode: str, faults: int) -> None:
         )
 
 
-@pytest.mark.timeout(300)
-async def test_a_kill_and_a_pause(tmp_path):
-    await run(tmp_path, "file", 2)
-
-
-@pytest.mark.slow
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("mode", ["file", "object", "quorum"])
-async def test_fifty_kills_and_pauses(tmp_path, mode):
-    await run(tmp_path, mode, 50)
+async def test_kills_and_pauses(tmp_path, mode):
+    await run(tmp_path, mode, size(2, full=50))

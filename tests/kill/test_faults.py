@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.kill.fights import fight_until
+from tests.tiers import size
 
 from woodpecker.testing.internal.faults.arena import Report
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
@@ -37,12 +38,13 @@ async def test_smoke_a_few_kills(tmp_path: Path) -> None:
     "kind", ["file", *(pytest.param(one, marks=pytest.mark.slow) for one in STORES[1:])]
 )
 async def test_kills(tmp_path: Path, kind: str) -> None:
-    report = await kill_loop(tmp_path, kind=kind, kills=100, seed=1, command=AGAIN)
+    kills = size(40, full=100)
+    report = await kill_loop(tmp_path, kind=kind, kills=kills, seed=1, command=AGAIN)
     assert_good(report)
     counts = report.counts
-    assert counts["kills of writers"] >= 100
-    assert counts["take-overs"] > 50
-    assert counts["entries acknowledged"] > 200
+    assert counts["kills of writers"] >= kills
+    assert counts["take-overs"] > kills / 2
+    assert counts["entries acknowledged"] > 2 * kills
     assert counts["entries unknown"] > 0
     for what in ("trims", "kills of followers", "sleepers woken", "note segment_sealed"):
         assert counts[what] > 0, what

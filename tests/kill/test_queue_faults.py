@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.kill.test_faults import AGAIN, assert_good
+from tests.tiers import size
 
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import kafka_jars
@@ -31,14 +32,16 @@ async def test_a_member_and_a_worker_are_killed(tmp_path):
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("is_ordered", [False, True])
-async def test_three_minutes_with_workers_in_python_and_java(tmp_path, is_ordered):
+async def test_kills_with_workers_in_python_and_java(tmp_path, is_ordered):
     try:
         jars = await kafka_jars(cache_directory())
     except NotHere as error:
         pytest.skip(f"{error}; on Debian: apt install default-jdk-headless maven")
-    counts = await run(tmp_path, QueuePlan(is_ordered=is_ordered, kafka_jars=jars))
-    assert counts["kills of members"] >= 3
-    assert counts["kills of workers"] >= 30
+    seconds, workers = size((15, 3), full=(180, 10))
+    plan = QueuePlan(seconds=seconds, workers=workers, is_ordered=is_ordered, kafka_jars=jars)
+    counts = await run(tmp_path, plan)
+    assert counts["kills of members"] >= size(1, full=3)
+    assert counts["kills of workers"] >= size(1, full=30)
     assert counts["runs by workers in java"] > 0
     assert counts["runs by workers in python"] > 0
 

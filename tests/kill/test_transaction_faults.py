@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.kill.test_faults import AGAIN, assert_good
+from tests.tiers import size
 
 from woodpecker.testing.internal.faults.transaction_load import PLACES, violations
 from woodpecker.testing.internal.faults.transactions import STRIKES, transactions
@@ -11,12 +12,13 @@ from woodpecker.testing.internal.faults.transactions import STRIKES, transaction
 
 @pytest.mark.slow
 @pytest.mark.timeout(1500)
-async def test_twenty_kills_and_pauses(tmp_path):
-    report = await transactions(tmp_path, strikes=20, seed=1, command=AGAIN)
+async def test_kills_and_pauses(tmp_path):
+    rounds = size(1, full=4)
+    report = await transactions(tmp_path, strikes=rounds * len(STRIKES), seed=1, command=AGAIN)
     assert_good(report)
-    assert [report.counts[name] for name in STRIKES] == [4] * 5
-    assert report.counts["transactions committed"] > 50
-    assert report.counts["transactions aborted"] > 5
+    assert [report.counts[name] for name in STRIKES] == [rounds] * 5
+    assert report.counts["transactions committed"] > 12 * rounds
+    assert report.counts["transactions aborted"] > rounds
 
 
 @pytest.mark.slow

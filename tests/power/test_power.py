@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.processes import clean_env, running
+from tests.tiers import size
 
 from woodpecker.host.programs import require_program
 
@@ -103,4 +104,5 @@ def test_further_controls_hold(control, file_system):
 def test_many_cuts_lose_nothing(scenario, file_system, cuts):
     if scenario in ("buffer", "quorum"):
         require_program("minio")
-    check(scenario, file_system, cuts)
+    # The second cut is followed by another one during the recovery.
+    check(scenario, file_system, size(min(cuts, 2), full=cuts))

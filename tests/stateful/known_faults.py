@@ -2,6 +2,7 @@
 
 The search is the ordinary one. The table only recognizes a fault, by the rule that was broken and
 by the steps that are left after shrinking. ``test_channels.py`` runs this on that release's source.
+The short form ends at the first fault.
 """
 
 # ruff: noqa: T201  this is a command
@@ -15,6 +16,7 @@ import sys
 
 import tests.stateful.former_names  # noqa: F401  it must be imported first
 from tests.stateful.search import draw, run, shrink
+from tests.tiers import is_full_size
 
 MAX_SEEDS = 10_000
 
@@ -76,7 +78,7 @@ def main(release):
             if _is_fault(failure, *patterns) and _is_fault(shrunk := shrink(failure), *patterns):
                 print(f"{name}\n  seed {seed}: {shrunk}", flush=True)
                 del missing[name]
-        if not missing:
+        if not missing or (len(missing) < len(FAULTS[release]) and not is_full_size()):
             return None
     return f"Not found: {list(missing)}"
 

@@ -17,6 +17,7 @@ import aiohttp
 import pytest
 from tests.integration.streaming_kit import up
 from tests.processes import SRC, clean_env, spawn
+from tests.tiers import size
 
 import woodpecker as wp
 from woodpecker.host.ports import free_port
@@ -50,11 +51,9 @@ def start_python(tmp_path):
         yield start
 
 
-@pytest.mark.parametrize(
-    "restarts", [3, pytest.param(50, marks=[pytest.mark.slow, pytest.mark.timeout(600)])]
-)
 @pytest.mark.slow
-async def test_restarts_under_load_lose_and_repeat_no_job(server, start_python, tmp_path, restarts):
+@pytest.mark.timeout(600)
+async def test_restarts_under_load_lose_and_repeat_no_job(server, start_python, tmp_path):
     journal, errors = tmp_path / "journal", tmp_path / "stderr"
     journal.touch()
     styles = itertools.cycle(["threads", "loop", "single", "asyncio"])
@@ -81,7 +80,7 @@ async def test_restarts_under_load_lose_and_repeat_no_job(server, start_python, 
         async with channel.producer() as producer:
             await start_worker()
             await start_worker()
-            for _ in range(restarts):
+            for _ in range(size(3, full=50)):
                 await stop_worker()
                 await start_worker()
         while (await channel.lag("w")).messages:
