@@ -1,7 +1,7 @@
 """Gives every commit its own seeds, so that randomized tests keep trying new cases.
 
 The seeds of a commit are consecutive, and begin at a number that is taken from its hash.
-``WOODPECKER_FIRST_SEED`` overrides that number, and ``python -m tests.seeds`` prints it.
+``FIRST_SEED`` overrides that number, and ``python -m tests.seeds`` prints it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,8 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-VARIABLE = "WOODPECKER_FIRST_SEED"
+# Servers inherit it, and they refuse unknown variables that begin with WOODPECKER_.
+VARIABLE = "FIRST_SEED"
 
 
 def first_seed_of(revision: str, root: Path = ROOT) -> int:
