@@ -21,7 +21,7 @@ from pathlib import Path
 import psutil
 from tests.processes import COMMAND, SRC, clean_env, running
 
-ANY_PORTS = ("--port", "0", "--kafka", "127.0.0.1:0", "--http", "127.0.0.1:0")
+ANY_PORTS = ("--port", "0", "--kafka", "127.0.0.1:0")
 
 
 def cpu_s_of(argv, env):

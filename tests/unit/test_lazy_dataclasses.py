@@ -9,6 +9,7 @@ import pickle
 import pprint
 import typing
 from dataclasses import KW_ONLY, FrozenInstanceError, InitVar, field
+from itertools import product
 from pathlib import Path
 from typing import ClassVar, Generic, TypeVar
 
@@ -44,6 +45,17 @@ def define(decorator):
     return Sample
 
 
+def define_plain(decorator):
+    @decorator
+    class Sample:
+        name: str
+        tags: tuple[str, ...] = field(default=(), kw_only=True)
+        path: Path | None = None
+        secret: str = field(default="", repr=False, compare=False)
+
+    return Sample
+
+
 def define_subclass(cls):
     @dataclasses.dataclass(frozen=cls.__dataclass_params__.frozen)
     class Longer(cls):
@@ -69,7 +81,7 @@ USES = {
     "init": lambda cls: dataclasses.asdict(cls(name="a", tags=("x",))),
     "positional": lambda cls: dataclasses.astuple(cls("a", Path("b"))),
     "missing argument": lambda cls: cls(),
-    "post init": lambda cls: cls(name=""),
+    "post init": lambda cls: cls(name="").name,
     "init var": lambda cls: cls(name="", is_checked=False).name,
     "repr": lambda cls: repr(cls(name="a", secret="s")),
     "pprint": lambda cls: pprint.pformat(cls(name="a" * 90)),
@@ -101,9 +113,9 @@ def outcome(use, cls):
 
 @pytest.mark.parametrize("name", USES)
 def test_a_class_behaves_like_a_standard_one_at_first_use_and_later(name):
-    for options in OPTIONS:
-        ours = define(lazy_dataclasses.dataclass(**options))
-        expected = outcome(USES[name], define(dataclasses.dataclass(**options)))
+    for make, options in product((define, define_plain), OPTIONS):
+        ours = make(lazy_dataclasses.dataclass(**options))
+        expected = outcome(USES[name], make(dataclasses.dataclass(**options)))
         assert [outcome(USES[name], ours) for _ in range(2)] == [expected, expected], options
 
 

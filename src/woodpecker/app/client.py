@@ -45,7 +45,6 @@ from woodpecker.segments.file.store import FileSegments
 from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.storage import cloud_forbidding
 from woodpecker.storage.base import ObjectStore
-from woodpecker.storage.cloud_config import place_of
 from woodpecker.storage.instrumented import InstrumentedStore
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url, without_secrets
@@ -372,6 +371,8 @@ class _Parts:
             raise InvalidRequest(
                 "this client has no access to buckets: change the storage from a client that has credentials"
             )
+        from woodpecker.storage.cloud_config import place_of
+
         settings = parse_store_url(storage)
         if place_of(settings, os.environ) == place_of(self._settings, os.environ):
             return ""

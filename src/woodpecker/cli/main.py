@@ -19,13 +19,17 @@ from woodpecker.cli.catalog import SECTIONS, LazyCommands
 from woodpecker.cli.common.exits import Debug, guarded
 from woodpecker.cli.common.global_options import Buffer, Metadata, Output, Store, Trace
 from woodpecker.cli.common.help import help_text
+from woodpecker.cli.common.plain_values import PlainValues
 from woodpecker.errors import NotFound
 from woodpecker.host.system import print_in_utf8
 
 TYPED = "woodpecker.typed"  # where the context keeps the words of the command line
+YOUNG_OBJECTS = 50_000
+# Imports create many objects and little garbage, so the first collection waits until they are done.
+FIRST_COLLECTION_OBJECTS = 500_000
 
 
-class Commands(TyperGroup):
+class Commands(PlainValues, TyperGroup):
     """The root command group. It turns any command's error into one line and an exit code."""
 
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401  as TyperGroup
@@ -113,11 +117,18 @@ def _globals(
     ctx.obj = Session({"store": store, "metadata": metadata, "buffer": buffer, "output": output})
 
 
+def _collect_as_usual(_phase: str, _facts: object) -> None:
+    if gc.get_threshold()[0] == FIRST_COLLECTION_OBJECTS:
+        gc.set_threshold(YOUNG_OBJECTS)
+    gc.callbacks.remove(_collect_as_usual)
+
+
 def main() -> None:
     """Entry point of the installed command."""
     if os.environ.get("_WOODPECKER_COMPLETE") is None:
         gc.freeze()  # What is loaded now stays, so collections need not look at it again.
-        gc.set_threshold(50_000)
+        gc.set_threshold(FIRST_COLLECTION_OBJECTS)
+        gc.callbacks.append(_collect_as_usual)
     # We report broken connections ourselves, so gRPC need not log them.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     print_in_utf8()

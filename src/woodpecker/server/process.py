@@ -36,6 +36,9 @@ from woodpecker.server.http_tls import HttpTls
 from woodpecker.server.pauses import measure_loop_lag
 from woodpecker.server.tally import Tally
 
+# A request may be the first to open a bucket, and must not wait for its adapter to be imported.
+from woodpecker.storage import cloud  # noqa: F401
+
 CLOSE_TIMEOUT_S = 20.0
 METRICS_TYPE = "text/plain; version=0.0.4; charset=utf-8"
 

@@ -1,24 +1,45 @@
-"""A command imports only what it uses, because imports take most of a short command's time."""
+"""A command imports only what it uses, because imports take most of a short command's time.
+
+The limits leave a little room. Before you raise one, measure with `python -m tests.startup`.
+"""
 
 from __future__ import annotations
 
+import signal
 import subprocess
 import sys
 
 from tests.integration.streaming_kit import up
-from tests.processes import clean_env
+from tests.processes import COMMAND, clean_env
 
 PROGRAM = """
-import atexit, sys
-atexit.register(lambda: print(*sys.modules, file=sys.stderr))
+import atexit, sys, types
+
+@atexit.register
+def report():
+    ours = [module for name, module in sys.modules.items() if name.startswith("woodpecker")]
+    classes = {each for module in ours for each in vars(module).values() if isinstance(each, type)}
+    compiled = [
+        method
+        for each in classes
+        for method in vars(each).values()
+        if isinstance(method, types.FunctionType) and method.__code__.co_filename == "<string>"
+    ]
+    print(len(compiled), *sys.modules, file=sys.stderr)
+
 from woodpecker.__main__ import main
 main()
 """
 NOT_FOR_LISTING = (
-    "rich", "pyarrow", "woodpecker.bench", "woodpecker.testing", "woodpecker.server",
+    "rich", "pyarrow", "pydantic", "obstore", "crc32c",
+    "woodpecker.bench", "woodpecker.testing", "woodpecker.server",
     "woodpecker.kafka", "woodpecker.logstore", "woodpecker.streaming.node",
     "woodpecker.streaming.coordinator", "woodpecker.streaming.client.write.producer",
     "woodpecker.streaming.client.read.consumer", "woodpecker.cli.cluster", "woodpecker.cli.dev",
+)  # fmt: skip
+NOT_FOR_SERVING = (
+    "rich", "pyarrow", "pydantic", "woodpecker.bench", "woodpecker.testing", "woodpecker.mirror",
+    "pyiceberg", "woodpecker.blocking", "woodpecker.cli.channel", "woodpecker.cli.log",
 )  # fmt: skip
 
 
@@ -27,7 +48,13 @@ def imported(*words, **variables):
         [sys.executable, "-c", PROGRAM, *words],
         env=clean_env(**variables), capture_output=True, text=True, timeout=50, check=True,
     )  # fmt: skip
-    return set(done.stderr.splitlines()[-1].split())
+    return loaded(done.stderr)
+
+
+def loaded(stderr):
+    """Returns the program's modules, and how many methods were compiled for its dataclasses."""
+    compiled, *modules = stderr.splitlines()[-1].split()
+    return set(modules), int(compiled)
 
 
 def within(modules, *packages):
@@ -35,7 +62,7 @@ def within(modules, *packages):
 
 
 def test_help_imports_no_command():
-    modules = imported("--help")
+    modules, _ = imported("--help")
     assert "woodpecker.cli.catalog" in modules
     assert not within(modules, "asyncio", "rich", "msgspec", "grpc", "obstore", "woodpecker.config")
     commands = (f"woodpecker.cli.{each}" for each in ("channel", "cluster", "dev", "log"))
@@ -46,10 +73,26 @@ async def test_channel_list_imports_neither_servers_nor_other_commands(tmp_path)
     service = up(tmp_path)
     try:
         store = (await service.start())["store"]
-        by_store = imported("channel", "list", "--store", store)
-        by_address = imported("channel", "list", WOODPECKER_STREAMING_ADDRESS=service.address)
+        by_store, compiled = imported("channel", "list", "--store", store)
+        by_address, _ = imported("channel", "list", WOODPECKER_STREAMING_ADDRESS=service.address)
     finally:
         service.cleanup()
     assert "woodpecker.cli.channel.channels" in by_store & by_address
     assert not within(by_store, *NOT_FOR_LISTING)
-    assert not within(by_address, *NOT_FOR_LISTING, "obstore", "sqlite3", "woodpecker.client.log")
+    assert not within(by_address, *NOT_FOR_LISTING, "sqlite3", "woodpecker.client.log")
+    assert len(within(by_store, "woodpecker")) <= 380
+    assert compiled <= 150
+
+
+async def test_a_server_loads_little(tmp_path):
+    service = up(tmp_path)
+    service.argv[: len(COMMAND)] = [sys.executable, "-c", PROGRAM]
+    try:
+        await service.start()
+        assert await service.end(signal.SIGTERM) == 0
+    finally:
+        service.cleanup()
+    modules, compiled = loaded(service.log)
+    assert not within(modules, *NOT_FOR_SERVING)
+    assert len(within(modules, "woodpecker")) <= 920
+    assert compiled <= 350, "take the decorator from woodpecker.lazy_dataclasses"

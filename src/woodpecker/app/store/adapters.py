@@ -11,7 +11,6 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import ObjectStore
-from woodpecker.storage.cloud import CloudObjectStore
 from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.storage.url import StoreSettings
@@ -24,6 +23,8 @@ def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bo
         return LocalObjectStore(Path(settings.path) / OBJECTS_DIR, runtime, read_only=read_only)
     if settings.scheme == "memory":
         return MemoryObjectStore()
+    from woodpecker.storage.cloud import CloudObjectStore
+
     return CloudObjectStore(settings, runtime)
 
 

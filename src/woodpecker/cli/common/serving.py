@@ -65,6 +65,8 @@ def run_server(
 async def _serve(
     make: Callable[[], Server[Facts_co]], say_ready: Callable[[Facts_co], None], until: Until
 ) -> None:
+    # Collecting the little garbage that imports leave would take a tenth of the start.
+    gc.freeze()
     server, supervisor = make(), Supervisor()
 
     async def start() -> None:

@@ -27,9 +27,7 @@ from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.schemas.registry import SchemaRegistry
 from woodpecker.server import process
-from woodpecker.server.console.backend import View
 from woodpecker.server.console.login import UsersOnly
-from woodpecker.server.console.site import Console
 from woodpecker.server.http import Site
 from woodpecker.server.memory import pchannels_to_fit, streaming_within
 from woodpecker.server.named_metrics import NamedCollector
@@ -57,6 +55,7 @@ from woodpecker.streaming.transport.memory import MemoryNetwork
 from woodpecker.streaming.transport.nearby import NearbyDialer
 
 if TYPE_CHECKING:
+    from woodpecker.server.console.backend import View
     from woodpecker.streaming.transport.grpc_server import GrpcServer
 
 OPEN = (
@@ -357,6 +356,9 @@ async def _warn_of_unapplied(
 
 def console_of(process: process.Process[Any], role: StreamingRole) -> Site:
     """Create a member's console, which the process closes. Call this on the event loop."""
+    from woodpecker.server.console.backend import View
+    from woodpecker.server.console.site import Console
+
     base = process.base
     assert base.http is not None
     named = {"--store": base.store, "--metadata": base.metadata, "--buffer": base.buffer}

@@ -6,6 +6,7 @@ all records (woodpecker/codec/envelope.py), under kinds of their own.
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -144,8 +145,10 @@ class _Body(Generic[R]):
     record: R
 
 
-# mypy takes no variable as the argument of a generic class; msgspec needs the real one.
-_DECODERS: dict[type[object], Decoder[Any]] = {one: Decoder(_Body[one]) for one in _KINDS}  # type: ignore[valid-type]
+@cache
+def _decoder(kind: type[object]) -> Decoder[Any]:
+    # mypy takes no variable as the argument of a generic class; msgspec needs the real one.
+    return Decoder(_Body[kind])  # type: ignore[valid-type]
 
 
 def encode(record: object, *, nonce: str) -> bytes:
@@ -172,8 +175,9 @@ def size_of(record: object) -> int:
 def decode(data: bytes, type_: type[R], *, where: str) -> R:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     newest = _NEWEST_FORMATS.get(type_, 1)
+    kind: type = type_
     body: _Body[R] = envelope.decode(
-        _KINDS[type_], data, _DECODERS[type_], MAX_RECORD_BYTES, where, newest=newest
+        _KINDS[kind], data, _decoder(kind), MAX_RECORD_BYTES, where, newest=newest
     )
     return body.record
 

@@ -11,15 +11,16 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
+from functools import cached_property
 from itertools import chain
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
-from google.protobuf.descriptor_pb2 import DescriptorProto, FieldDescriptorProto
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from woodpecker.core.moved import mover
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.core import refusals, values
 from woodpecker.streaming.core.queues.records import Disposition
@@ -242,10 +243,11 @@ def _is_plain(field: FieldDescriptor) -> bool:
 
 
 def _is_many(field: FieldDescriptor) -> bool:
-    whole, owner = DescriptorProto(), field.containing_type  # works with every version of protobuf
-    assert owner is not None, field.name
-    owner.CopyToProto(whole)
-    return whole.field[field.index].label == FieldDescriptorProto.LABEL_REPEATED
+    # Newer versions of protobuf have replaced `label` with `is_repeated`.
+    described: Any = field
+    if hasattr(described, "is_repeated"):
+        return bool(described.is_repeated)
+    return bool(described.label == described.LABEL_REPEATED)
 
 
 def _scalar(name: str) -> tuple[Put, Get]:
@@ -446,7 +448,7 @@ class FrameCodec:
         return None
 
 
-@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class StreamMethod:
     """A streaming method of the services. ``up`` is the direction from client to server."""
 
@@ -463,8 +465,16 @@ class UnaryMethod:
         self.request_message: type[Message] = GetMessageClass(request)
         self.parse_request = Parser(self.request_message)
         self.reply_message: type[Message] = GetMessageClass(reply)
-        self._request = shape_of(request)
-        self._reply = shape_of(reply)
+        self._descriptors = request, reply
+
+    # A command uses one or two of the many methods, so the converters are made on first use.
+    @cached_property
+    def _request(self) -> Shape:
+        return shape_of(self._descriptors[0])
+
+    @cached_property
+    def _reply(self) -> Shape:
+        return shape_of(self._descriptors[1])
 
     def encode_request(self, request: Request[Any]) -> Message:
         """Convert a request to its protobuf message."""

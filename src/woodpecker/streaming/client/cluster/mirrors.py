@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeVar
 
-from woodpecker.codec.kafka_records import from_offset
 from woodpecker.errors import AlreadyExists, NotFound
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import together
@@ -310,6 +309,9 @@ class Mirrors:
 
 
 def _without_overlap(copied: CopiedRange) -> CopiedRange:
+    # Every administrative command imports this module, but only a mirror needs Kafka's codecs.
+    from woodpecker.codec.kafka_records import from_offset  # noqa: PLC0415
+
     first = max(copied.expected_end, copied.start)
     batches = [rest for batch in copied.batches if (rest := from_offset(batch, first))]
     return replace(copied, batches=batches)
