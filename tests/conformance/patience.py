@@ -8,7 +8,7 @@ from woodpecker.storage.url import parse_store_url
 def patient_settings(url, **options):
     """Give the first try the whole time limit.
 
-    SeaweedFS delays racing writes by seconds, and its second write by 20. The callers of a store
-    would repeat such a write, but these tests use the store directly.
+    SeaweedFS delays racing writes by seconds. The callers of a store would repeat such a write, but
+    these tests use the store directly.
     """
     return parse_store_url(url, first_timeout_ms=60_000, **options)

@@ -23,7 +23,7 @@ from woodpecker.testing.servers.process import (
 
 GRPC_BESIDE = 10_000  # each port P also takes P + 10,000
 SOCKETS = Path("/tmp")  # no flag moves all of its Unix sockets
-BUCKETS_TIMEOUT_S = 30
+BUCKETS_TIMEOUT_S = 60
 UNTYPED = ("Content-Type",)  # any would mean a file
 
 
@@ -58,6 +58,8 @@ class SeaweedServer(ServerProcess):
         ]
         self._buckets = tuple(buckets)
         self._filer = f"http://{host.address}:{others['filer.port']}"
+        self._master = f"http://{host.address}:{others['master.port']}"
+        self._is_new = True
         super().__init__(
             argv,
             ready_url=f"http://{host.address}:{self.port}/healthz",
@@ -76,6 +78,24 @@ class SeaweedServer(ServerProcess):
                     reply.raise_for_status()
                 while not await self._has(bucket):  # noqa: ASYNC110  nothing tells us
                     await asyncio.sleep(0.05)
+            if self._is_new and self._buckets:
+                await self._warm_up(session)
+        self._is_new = False
+
+    async def _warm_up(self, session: aiohttp.ClientSession) -> None:
+        """Wait until it accepts writes without delay.
+
+        Once version 4.18 has a volume, it assigns no space until it has run for 15 seconds. The first
+        write creates a volume, so the second one would wait. Later versions have no such pause.
+        """
+        assigned = 0
+        while assigned < 2:
+            asked = session.get(
+                f"{self._master}/dir/assign", params={"collection": self._buckets[0]}
+            )
+            async with asked as reply:
+                assigned += reply.ok
+            await asyncio.sleep(0.1)
 
     async def stop(self) -> None:
         """End it at once: asked to end, it takes more than ten seconds, and keeps no more."""
