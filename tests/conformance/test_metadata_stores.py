@@ -8,6 +8,7 @@ from typing import ClassVar
 
 import pytest
 from tests.conformance.patience import patient_settings
+from tests.conformance.stepped import SteppedRuntime
 
 from woodpecker.errors import Conflict
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
@@ -25,68 +26,77 @@ from woodpecker.testing.servers.etcd import EtcdCluster
 RUNTIME = SystemRuntime()
 
 
-class TestMemory(MetadataStoreSuite):
+class _OwnLeases(MetadataStoreSuite):
+    """For stores whose leases we time ourselves. The tests of those leases move the clock."""
+
     @pytest.fixture
-    def open_store(self):
+    def runtime(self, request):
+        return SteppedRuntime() if "pass_ms" in request.fixturenames else RUNTIME
+
+    @pytest.fixture
+    def pass_ms(self, runtime):
+        return runtime.pass_ms
+
+
+class TestMemory(_OwnLeases):
+    @pytest.fixture
+    def open_store(self, runtime):
         records = MemoryRecords()
-        return lambda: MemoryMetadata(RUNTIME, records)
+        return lambda: MemoryMetadata(runtime, records)
 
 
-class TestSqlite(MetadataStoreSuite):
+class TestSqlite(_OwnLeases):
     @pytest.fixture
-    def open_store(self, tmp_path):
-        return lambda: SqliteMetadata(tmp_path / "new" / "metadata.db", RUNTIME)
+    def open_store(self, runtime, tmp_path):
+        return lambda: SqliteMetadata(tmp_path / "new" / "metadata.db", runtime)
 
 
-class TestObjects(MetadataStoreSuite):
+class TestObjects(_OwnLeases):
     removes: ClassVar[bool] = False
 
     @pytest.fixture
-    def open_store(self):
+    def open_store(self, runtime):
         bucket = MemoryBucket()
-        return lambda: ObjectMetadata(MemoryObjectStore(bucket, RUNTIME), RUNTIME)
+        return lambda: ObjectMetadata(MemoryObjectStore(bucket, RUNTIME), runtime)
 
 
 @pytest.mark.integration
-class TestObjectsInDirectory(MetadataStoreSuite):
+class TestObjectsInDirectory(_OwnLeases):
     removes: ClassVar[bool] = False
-    lease_ttl_ms: ClassVar[int] = 1500  # a renewal syncs, or is a request
 
     @pytest.fixture
-    def open_store(self, tmp_path):
-        return lambda: ObjectMetadata(LocalObjectStore(tmp_path / "objects", RUNTIME), RUNTIME)
+    def open_store(self, runtime, tmp_path):
+        return lambda: ObjectMetadata(LocalObjectStore(tmp_path / "objects", RUNTIME), runtime)
 
 
 @pytest.mark.integration
-class TestObjectsOnS3(MetadataStoreSuite):
+class TestObjectsOnS3(_OwnLeases):
     removes: ClassVar[bool] = False
-    lease_ttl_ms: ClassVar[int] = 1500  # a renewal syncs, or is a request
     has_folders: ClassVar[bool] = True  # SeaweedFS keeps objects as files
     contenders: ClassVar[int] = 2  # and has each wait for seconds when many write one key
     prefixes = itertools.count()
 
     @pytest.fixture
-    def open_store(self, seaweed):
+    def open_store(self, runtime, seaweed):
         url = seaweed.url(prefix=f"metadata/{next(self.prefixes)}")
         keys = {"access_key_id": seaweed.ACCESS_KEY, "secret_access_key": seaweed.SECRET_KEY}
         return lambda: ObjectMetadata(
-            CloudObjectStore(patient_settings(url, **keys), RUNTIME), RUNTIME
+            CloudObjectStore(patient_settings(url, **keys), RUNTIME), runtime
         )
 
 
 @pytest.mark.slow
-class TestObjectsOnMinio(MetadataStoreSuite):
+class TestObjectsOnMinio(_OwnLeases):
     removes: ClassVar[bool] = False
-    lease_ttl_ms: ClassVar[int] = 1500
     has_folders: ClassVar[bool] = True  # MinIO keeps objects as folders
     prefixes = itertools.count()
 
     @pytest.fixture
-    def open_store(self, minio):
+    def open_store(self, runtime, minio):
         url = minio.url(prefix=f"metadata/{next(self.prefixes)}")
         keys = {"access_key_id": minio.ACCESS_KEY, "secret_access_key": minio.SECRET_KEY}
         return lambda: ObjectMetadata(
-            CloudObjectStore(patient_settings(url, **keys), RUNTIME), RUNTIME
+            CloudObjectStore(patient_settings(url, **keys), RUNTIME), runtime
         )
 
     async def test_put_refuses_any_other_version(self, store):
@@ -101,7 +111,7 @@ class TestObjectsOnMinio(MetadataStoreSuite):
 
 @pytest.mark.integration
 class _Etcd(MetadataStoreSuite):
-    lease_ttl_ms: ClassVar[int] = 1000
+    lease_ttl_ms: ClassVar[int] = 2000
     prefixes = itertools.count()
 
     def opener(self, cluster: EtcdCluster):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import ClassVar
 
 import pytest
@@ -29,11 +29,10 @@ from woodpecker.metadata.base import Lease, MetadataStore
 from woodpecker.testing.conformance.store_fixtures import StoreFixtures
 
 OpenStore = Callable[[], MetadataStore]
+PassTime = Callable[[float], Awaitable[None]]
 
 KEY = "meta/log/orders"
 PATIENCE_S = 20
-# A short lease is rightly lost if a busy machine pauses its holder.
-LEASE_TRIES = 4
 
 
 class MetadataStoreSuite(StoreFixtures):
@@ -41,14 +40,14 @@ class MetadataStoreSuite(StoreFixtures):
 
     Attributes:
         removes: False if ``remove`` answers False.
-        lease_ttl_ms: the shortest the store can keep.
+        lease_ttl_ms: a lease that the store can keep, even while the machine is busy.
         has_folders: True if a key cannot also be the folder of others. Ours never are.
         contenders: how many write one key at once.
     """
 
     pytestmark: ClassVar = [pytest.mark.asyncio]
     removes: ClassVar[bool] = True
-    lease_ttl_ms: ClassVar[int] = 300
+    lease_ttl_ms: ClassVar[int] = 1500
     has_folders: ClassVar[bool] = False
     contenders: ClassVar[int] = 12
 
@@ -56,6 +55,11 @@ class MetadataStoreSuite(StoreFixtures):
     async def store(self, opened: OpenStore) -> MetadataStore:
         """One open store."""
         return opened()
+
+    @pytest.fixture
+    def pass_ms(self) -> PassTime:
+        """Return how the tests of leases let time pass. Override it if you control the store's clock."""
+        return lambda duration_ms: asyncio.sleep(duration_ms / 1000)
 
     # ---------------------------------------------------------------------------- records
 
@@ -286,42 +290,34 @@ class MetadataStoreSuite(StoreFixtures):
 
     # ---------------------------------------------------------------------------- leases
 
-    async def test_a_lease_has_one_holder_while_it_is_renewed(self, opened: OpenStore) -> None:
+    async def test_a_lease_has_one_holder_while_it_is_renewed(
+        self, opened: OpenStore, pass_ms: PassTime
+    ) -> None:
         one, other = opened(), opened()
-        for attempt in range(LEASE_TRIES):
-            key = f"{KEY}-{attempt}"
-            lease = await one.acquire_lease(key, "one", self.lease_ttl_ms)
-            assert lease is not None
-            for _ in range(10):  # for three times its ttl
-                for store, holder in ((other, "other"), (one, "one")):
-                    second = await store.acquire_lease(key, holder, self.lease_ttl_ms)
-                    assert second is None or lease.lost
-                await asyncio.sleep(0.3 * self.lease_ttl_ms / 1000)
-                if lease.lost:
-                    break
-            else:
-                await lease.release()
-                return
-        pytest.fail("the lease was lost every time, although its holder was alive")
+        lease = await one.acquire_lease(KEY, "one", self.lease_ttl_ms)
+        assert lease is not None
+        for _ in range(10):  # for three times its ttl
+            assert await other.acquire_lease(KEY, "other", self.lease_ttl_ms) is None
+            assert await one.acquire_lease(KEY, "one", self.lease_ttl_ms) is None
+            await pass_ms(0.3 * self.lease_ttl_ms)
+        assert not lease.lost
+        await lease.release()
 
-    async def test_what_is_announced_goes_with_its_process(self, opened: OpenStore) -> None:
+    async def test_what_is_announced_goes_with_its_process(
+        self, opened: OpenStore, pass_ms: PassTime
+    ) -> None:
         one, other = opened(), opened()
         if not one.can_announce:
             with pytest.raises(InvalidRequest):
                 await one.announce(KEY, b"here", self.lease_ttl_ms)
             return
-        for _ in range(LEASE_TRIES):
-            lease = await one.announce(KEY, b"here", self.lease_ttl_ms)
-            first = await other.get(KEY)
-            await asyncio.sleep(3 * self.lease_ttl_ms / 1000)
-            later = await other.get(KEY)
-            if not lease.lost:
-                break
-        else:
-            pytest.fail("the announcement was lost every time, although its process was alive")
+        lease = await one.announce(KEY, b"here", self.lease_ttl_ms)
+        first = await other.get(KEY)
         assert first is not None
         assert first.value == b"here"
-        assert later == first  # nothing was written meanwhile
+        await pass_ms(3 * self.lease_ttl_ms)
+        assert await other.get(KEY) == first  # nothing was written meanwhile
+        assert not lease.lost
         await other.announce(KEY, b"there", self.lease_ttl_ms)  # a later process of that name
         await lease.release()
         found = await one.get(KEY)
@@ -329,8 +325,8 @@ class MetadataStoreSuite(StoreFixtures):
         assert found.value == b"there"
         await other.close()
         async with asyncio.timeout(PATIENCE_S):
-            while await one.get(KEY) is not None:  # noqa: ASYNC110  nothing tells us
-                await asyncio.sleep(0.1)
+            while await one.get(KEY) is not None:
+                await pass_ms(100)
 
     async def test_one_of_many_gets_the_lease(self, opened: OpenStore) -> None:
         stores = [opened() for _ in range(4)]
@@ -355,12 +351,12 @@ class MetadataStoreSuite(StoreFixtures):
             await lease.release()  # no error the second time
             one, other = other, one
 
-    async def test_a_dead_holder_is_followed(self, opened: OpenStore) -> None:
+    async def test_a_dead_holder_is_followed(self, opened: OpenStore, pass_ms: PassTime) -> None:
         one, other = opened(), opened()
         lease = await one.acquire_lease(KEY, "one", self.lease_ttl_ms)
         assert lease is not None
         await one.close()  # renewal ends, nothing is released
-        follower = await _acquire_in_time(other, self.lease_ttl_ms)
+        follower = await _acquire_in_time(other, self.lease_ttl_ms, pass_ms)
         assert lease.lost
         assert not follower.lost
         await lease.release()  # does not disturb who has it now
@@ -400,10 +396,10 @@ class MetadataStoreSuite(StoreFixtures):
         assert "://" in store.url
 
 
-async def _acquire_in_time(store: MetadataStore, ttl_ms: int) -> Lease:
+async def _acquire_in_time(store: MetadataStore, ttl_ms: int, pass_ms: PassTime) -> Lease:
     async with asyncio.timeout(PATIENCE_S):
         while True:
             lease = await store.acquire_lease(KEY, "follower", 60_000)
             if lease is not None:
                 return lease
-            await asyncio.sleep(ttl_ms / 10_000)
+            await pass_ms(ttl_ms / 10)
