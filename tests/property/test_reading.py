@@ -9,6 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.unit.client.reading_kit import Follower, LogKit
 
+from woodpecker.testing import virtual
+
 # a log is a list of steps; blocks are small so that borders are everywhere
 step = st.one_of(
     st.integers(0, 4).map(lambda n: ("block", n)),  # 0: a block without entries
@@ -55,7 +57,7 @@ def test_any_range_of_any_layout_is_the_slice(
             == kit.entries[max(0, len(kit.entries) - ends[1]) :]
         )
 
-    asyncio.run(run())
+    virtual.run(run())
 
 
 @pytest.mark.deep
@@ -77,7 +79,7 @@ def test_a_follower_sees_every_entry_once_whatever_happens_around_it(
             for one, pause in after:
                 await carry_out(kit, [one])
                 if pause:
-                    await asyncio.sleep(0.001)
+                    await asyncio.sleep(1)
             await follower.has(len(kit.entries))
             assert follower.seen == kit.entries
             assert follower.seqs == list(range(len(kit.entries)))
@@ -85,4 +87,4 @@ def test_a_follower_sees_every_entry_once_whatever_happens_around_it(
             await follower.cancel()
         assert kit.runtime.running() == []
 
-    asyncio.run(run())
+    virtual.run(run())

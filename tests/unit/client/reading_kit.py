@@ -40,35 +40,12 @@ from woodpecker.metadata.base import Record
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.observability.base import SILENT
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.segments.base import SegmentRef
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
+from woodpecker.testing.virtual import VirtualRuntime
 
 LOG_ID = "0123456789abcdef" * 2
 NAME = "orders"
-
-
-class FastRuntime(SystemRuntime):
-    """The real one, but a minute of waiting passes in a moment; it counts the tasks that run."""
-
-    def __init__(self, speed: float = 1_000.0) -> None:
-        super().__init__()
-        self.speed = speed
-        self.tasks: list[asyncio.Task[object]] = []
-
-    def monotonic_ms(self) -> float:
-        return super().monotonic_ms() * self.speed
-
-    async def sleep_ms(self, delay_ms: float) -> None:
-        await asyncio.sleep(delay_ms / 1000 / self.speed)
-
-    def spawn(self, work, name):
-        task = super().spawn(work, name)
-        self.tasks.append(task)
-        return task
-
-    def running(self) -> list[str]:
-        return [task.get_name() for task in self.tasks if not task.done()]
 
 
 class OpenPart:
@@ -130,7 +107,7 @@ class OpenSource:
         if await self.visible_end() > seq:
             return
         try:
-            async with asyncio.timeout(timeout_ms / 1000 / self._kit.runtime.speed):
+            async with asyncio.timeout(timeout_ms / 1000):
                 await moved.wait()
         except TimeoutError:
             return
@@ -182,8 +159,8 @@ class Metadata(MemoryMetadata):
 class LogKit:
     """The log, and hands on all of its levers."""
 
-    def __init__(self, runtime: FastRuntime | None = None) -> None:
-        self.runtime = runtime or FastRuntime()
+    def __init__(self) -> None:
+        self.runtime = VirtualRuntime()
         self.parts: dict[int, OpenPart] = {}
         self.stores: dict[str, MemoryObjectStore] = {}
         self.metadata = Metadata(self.runtime)
@@ -202,8 +179,8 @@ class LogKit:
         self.clock_us = 1_000
 
     @classmethod
-    async def create(cls, runtime: FastRuntime | None = None) -> LogKit:
-        kit = cls(runtime)
+    async def create(cls) -> LogKit:
+        kit = cls()
         await kit.change(
             CreateLog(name=NAME, log_id=LOG_ID, now_ms=0, options=Options(), attributes={})
         )
@@ -418,7 +395,7 @@ class Follower:
 
     async def has(self, count: int) -> list[bytes]:
         """Wait until that many were seen."""
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(600):
             while len(self.seen) < count:
                 self._moved.clear()
                 if self.task.done():
@@ -429,13 +406,13 @@ class Follower:
 
     async def idle(self) -> None:
         """Wait until it waits for more at the tail."""
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(600):
             waits = self.kit.waits
             while self.kit.waits == waits:
-                await asyncio.sleep(0.001)
+                await asyncio.sleep(0.1)
 
     async def ends(self) -> list[bytes]:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(600):
             await self.task
         return self.seen
 

@@ -1,4 +1,7 @@
-"""Readers through everything that happens to a log while they read; each trap is a test by name."""
+"""Readers through everything that happens to a log while they read; each trap is a test by name.
+
+All tests here run on virtual time (see ``conftest.py``).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ import gc
 from datetime import UTC, datetime
 
 import pytest
-from tests.unit.client.reading_kit import LOG_ID, NAME, FastRuntime, Follower, LogKit
+from tests.unit.client.reading_kit import LOG_ID, NAME, Follower, LogKit
 
 from woodpecker.client.entry import Entry
 from woodpecker.client.reader import seq_at, tail
@@ -27,7 +30,7 @@ from woodpecker.errors import (
 async def kit():
     kit = await LogKit.create()
     yield kit
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(10)
     assert kit.runtime.running() == [], "a reader left tasks behind"
     assert kit.open_sources == 0, "a reader left a source open"
 
@@ -236,7 +239,7 @@ async def test_follow_with_end_tail_ends_there(kit: LogKit) -> None:
 
 async def test_follower_of_a_log_without_any_segment_waits_for_the_first(kit: LogKit) -> None:
     follower = Follower(kit)
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(10)
     await kit.open()
     await kit.show([b"a"])
     assert await follower.has(1) == [b"a"]
@@ -333,7 +336,7 @@ async def test_a_take_over_that_stops_half_way_is_waited_for(kit: LogKit) -> Non
     await follower.has(3)
     kit.parts[0].is_gone = True
     kit.parts[0].wake()
-    await asyncio.sleep(0.05)
+    await asyncio.sleep(50)
     assert not follower.task.done()
     await kit.take_over()
     kit.parts[0].is_gone = False
@@ -401,7 +404,7 @@ async def test_segments_without_entries_trimmed_between_place_and_next_segment(k
     await follower.has(2)
     kit.metadata.is_away = True
     kit.env.hub.moved(LOG_ID)
-    await asyncio.sleep(0.01)  # the follower is deaf now
+    await asyncio.sleep(10)  # the follower is deaf now
     kit.metadata.is_away = False
     kit.parts[0].is_away = True
     await kit.close(roll=True)
@@ -576,9 +579,9 @@ async def test_metadata_away_a_follower_bears_it_and_warns(kit: LogKit, caplog) 
     await follower.has(1)
     kit.metadata.is_away = True
     kit.env.hub.moved(LOG_ID)
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(600):
         while "still trying" not in caplog.text:
-            await asyncio.sleep(0.001)
+            await asyncio.sleep(1)
     kit.metadata.is_away = False
     await kit.show([b"b"])
     assert await follower.has(2) == [b"a", b"b"]
@@ -595,14 +598,12 @@ async def test_metadata_away_a_plain_reader_gives_up_after_a_minute(kit: LogKit)
 
 
 async def test_blocks_away_for_a_while_are_borne(kit: LogKit) -> None:
-    # At the usual speed, a short pause of this process would use up the reader's minute.
-    kit.runtime.speed = 10
     await three_segments(kit)
     reader = kit.read(10)
     assert (await anext(reader)).seq == 10
     kit.parts[2].is_away = True
     task = asyncio.get_running_loop().create_task(_rest(reader))
-    await asyncio.sleep(0.1)
+    await asyncio.sleep(30)
     assert not task.done()
     kit.parts[2].is_away = False
     assert await task == list(range(11, 30))
@@ -625,19 +626,15 @@ async def test_a_sealed_object_that_is_gone_for_good_is_corrupt(kit: LogKit) -> 
 async def test_an_idle_follower_reads_the_manifest_ever_more_rarely(kit: LogKit) -> None:
     await kit.open()
     await kit.show([b"a"])
-    kit.runtime.speed = 100
     follower = Follower(kit)
     await follower.has(1)
     gets = kit.metadata.gets
-    start_ms = kit.runtime.monotonic_ms()
-    while kit.runtime.monotonic_ms() - start_ms < 30_000:
-        await asyncio.sleep(0.01)
+    await asyncio.sleep(30)
     assert kit.metadata.gets - gets <= 12
     await follower.cancel()
 
 
-async def test_a_roll_in_this_process_is_seen_at_once_not_at_the_next_poll() -> None:
-    kit = await LogKit.create(FastRuntime(speed=0.001))  # a poll would take an hour
+async def test_a_roll_in_this_process_is_seen_at_once_not_at_the_next_poll(kit: LogKit) -> None:
     kit.metadata.wait_change = lambda *_: asyncio.sleep(3600)  # type: ignore[method-assign]
     await kit.open()
     follower = Follower(kit)
@@ -646,13 +643,14 @@ async def test_a_roll_in_this_process_is_seen_at_once_not_at_the_next_poll() -> 
     await kit.close(roll=True)
     await kit.show([b"b"])
     assert await follower.has(2) == [b"a", b"b"]
+    assert kit.runtime.monotonic_ms() == 0, "the follower has waited for a poll"
     await follower.cancel()
 
 
 async def test_a_roll_in_another_process_is_seen_through_the_metadata_store(
+    kit: LogKit,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    kit = await LogKit.create(FastRuntime(speed=0.001))
     await kit.open()
     follower = Follower(kit)
     await kit.show([b"a"])
@@ -661,6 +659,7 @@ async def test_a_roll_in_another_process_is_seen_through_the_metadata_store(
     await kit.close(roll=True)
     await kit.show([b"b"])
     assert await follower.has(2) == [b"a", b"b"]
+    assert kit.runtime.monotonic_ms() == 0, "the follower has waited for a poll"
     await follower.cancel()
 
 
@@ -675,7 +674,7 @@ async def test_leaving_the_loop_releases_everything(kit: LogKit) -> None:
         if entry.seq == 22:
             break
     gc.collect()
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(10)
     assert kit.runtime.running() == []
     assert kit.open_sources == 0
 
@@ -694,7 +693,7 @@ async def test_two_tasks_cannot_share_one_reader(kit: LogKit) -> None:
     await kit.open()
     reader = kit.read(0, follow=True)
     first = asyncio.get_running_loop().create_task(anext(reader))
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(10)
     with pytest.raises(InvalidRequest, match="a reader of its own"):
         await anext(reader)
     with pytest.raises(InvalidRequest, match="cancel that task"):
@@ -714,7 +713,7 @@ async def test_cancelled_at_any_step_leaves_nothing_behind(kit: LogKit) -> None:
         with pytest.raises(asyncio.CancelledError):
             await task
         del task
-    await asyncio.sleep(0.01)
+    await asyncio.sleep(10)
     assert kit.runtime.running() == []
     assert kit.open_sources == 0
 
