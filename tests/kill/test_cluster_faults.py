@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from tests.kill.fights import fight_until
 from tests.kill.test_faults import AGAIN, assert_good
 
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
@@ -38,7 +37,7 @@ async def test_no_append_fails_when_nodes_are_lost(tmp_path: Path) -> None:
 
 
 async def test_fight(tmp_path: Path) -> None:
-    report = await fight_until(tmp_path, kind="quorum", takeovers=2, command=AGAIN)
+    report = await fight(tmp_path, kind="quorum", seconds=10, seed=2, command=AGAIN)
     assert_good(report)
     assert report.counts["take-overs"] > 2
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.kill.fights import fight_until
 from tests.tiers import size
 
 from woodpecker.testing.internal.faults.arena import Report
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
+from woodpecker.testing.internal.faults.fight import fight
 from woodpecker.testing.internal.faults.kill import kill_loop
 from woodpecker.testing.internal.faults.outage import outages
 from woodpecker.testing.internal.faults.paused import paused
@@ -55,7 +55,9 @@ async def test_kills(tmp_path: Path, kind: str) -> None:
     ("kind", "least"), [("file", 20), ("object", 5)]
 )  # losers wait at SeaweedFS
 async def test_fight(tmp_path: Path, kind: str, least: int) -> None:
-    report = await fight_until(tmp_path, kind=kind, takeovers=least, command=AGAIN)
+    report = await fight(
+        tmp_path, kind=kind, seconds=10, takeovers=least + 1, seed=2, command=AGAIN
+    )
     assert_good(report)
     assert report.counts["take-overs"] > least
 
