@@ -6,8 +6,10 @@ import asyncio
 import http.client
 import json
 import os
+import signal
 import threading
 from base64 import b64encode
+from contextlib import closing
 from pathlib import Path
 
 import msgspec
@@ -246,6 +248,22 @@ async def test_the_live_tail_of_a_deleted_channel_ends_with_the_reason(service):
         await client.delete_channel("short")
     ((name, found),) = await events
     assert (name, found["code"]) == ("end", "not_found")
+
+
+async def test_a_server_that_stops_closes_its_live_tails(tmp_path):
+    service = up(tmp_path)
+    try:
+        await service.start()
+        async with connect([service.address]) as client:
+            await client.create_channel("orders")
+        with closing(http.client.HTTPConnection(service.http, timeout=60)) as connection:
+            connection.request("GET", "/api/v1/channels/orders/tail")
+            with connection.getresponse() as reply:
+                assert reply.status == 200
+                assert await service.end(signal.SIGTERM) == 0
+        assert "Traceback" not in service.log
+    finally:
+        service.cleanup()
 
 
 async def test_users_see_what_they_may_read_and_nobody_else_sees_anything(tmp_path):

@@ -87,6 +87,7 @@ class Console:
         self._backend = Backend(view, runtime)
         self._closed = closed
         self._tasks: list[asyncio.Task[None]] = []
+        self._streaming: set[Visit] = set()
         if view.has_service and not closed:
             self._tasks.append(runtime.spawn(record_history(self._backend), "record history"))
 
@@ -95,8 +96,10 @@ class Console:
         return self._backend.reception.logins.begin(visitor)
 
     async def close(self) -> None:
-        """Stop recording the history, and disconnect from the service."""
+        """Stop recording the history, close the live tails, and disconnect from the service."""
         await cancel_and_wait(*self._tasks)
+        while self._streaming:
+            await self._leave(next(iter(self._streaming)))
         await self._backend.close()
 
     def answer(self, request: Request) -> Page | Stream:
@@ -135,8 +138,9 @@ class Console:
                 visit = Visit(
                     self._backend, route, wanted, request.headers.get("authorization", "")
                 )
-                found = self._run(visit.work())
-                return self._stream(visit, found) if route.is_stream else _json(found)
+                if route.is_stream:
+                    return self._stream(visit, self._run(self._enter(visit)))
+                return _json(self._run(visit.work()))
         raise NotFound(f"{request.method} {request.path} is not a route: see {ROOT}/openapi.json")
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
@@ -152,11 +156,22 @@ class Console:
             future.cancel()
             raise Unavailable(f"no response within {ANSWER_S:.0f} s: try again") from error
 
+    async def _enter(self, visit: Visit) -> LiveTail:
+        live: LiveTail = await visit.work()
+        self._streaming.add(visit)
+        return live
+
+    async def _leave(self, visit: Visit) -> None:
+        try:
+            await visit.leave()
+        finally:
+            self._streaming.discard(visit)
+
     def _stream(self, visit: Visit, live: LiveTail) -> Stream:
         events = _Events(
             take=lambda: self._run(visit.look(live)),
             why_ended=lambda: live.error,
-            leave=lambda: self._run(visit.leave()),
+            leave=lambda: self._run(self._leave(visit)),
         )
         return Stream(chunks=events, content_type=STREAM_TYPE, headers=STREAM_HEADERS)
 
@@ -178,6 +193,7 @@ class Visit:
         )
         self._topic = ""
         self._context: AbstractAsyncContextManager[LiveTail] | None = None
+        self._leaving = asyncio.Lock()
 
     async def work(self) -> Any:  # noqa: ANN401  what the route gives
         """Return the response or the live tail. Raises: AccessDenied, or the route's error."""
@@ -203,9 +219,11 @@ class Visit:
         return live.take()
 
     async def leave(self) -> None:
-        """Close the live tail."""
-        if self._context is not None:
-            await self._context.__aexit__(None, None, None)
+        """Close the live tail. The reader's thread and the closing console may both call this."""
+        async with self._leaving:
+            context, self._context = self._context, None
+            if context is not None:
+                await context.__aexit__(None, None, None)
 
     async def _resolve(self) -> None:
         """Find what a name like ``orders:1`` opens: a partition, or a channel of its own."""
