@@ -87,7 +87,7 @@ STAND_INS = {
 }
 
 CASES = covering_set(CHOICES, IMPOSSIBLE)
-CI_CASES = with_every_value(CASES)
+FEW_CASES = with_every_value(CASES)
 
 
 def name_of(case):

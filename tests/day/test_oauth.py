@@ -1,4 +1,4 @@
-"""A user's whole day with OAuth tokens. In the table, this value would add a case to CI."""
+"""A user's whole day with OAuth tokens. In the table, this value would add many cases."""
 
 from __future__ import annotations
 

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import importlib
 import itertools
-from pathlib import Path
 
 import pytest
 from tests.day.clients.base import STEPS
 from tests.day.covering import covering_set
 from tests.day.scenario import KEYS
-from tests.day.table import CASES, CHOICES, CI_CASES, IMPOSSIBLE, STAND_INS
+from tests.day.table import CASES, CHOICES, FEW_CASES, IMPOSSIBLE, STAND_INS
 
 from woodpecker.streaming.core.channels.partitioning import partition_of
 
@@ -44,13 +42,10 @@ def test_impossible_pairs_name_values_of_the_table():
         assert all(name in CHOICES[choice] for choice, name in pair.items())
 
 
-def test_ci_runs_every_value_in_few_cases():
-    files = sorted(Path(__file__).parent.glob("test_ci_part_*.py"))
-    tests = [importlib.import_module(f"tests.day.{file.stem}").test_day for file in files]
-    run = [case for test in tests for case in test.pytestmark[0].args[1]]
+def test_the_short_form_has_every_value_in_few_cases():
     values = {(choice, name) for choice, names in CHOICES.items() for name in names}
-    assert {value for case in run for value in case.items()} == values
-    assert len(run) == len(CI_CASES) <= max(map(len, CHOICES.values())) + 1
+    assert {value for case in FEW_CASES for value in case.items()} == values
+    assert len(FEW_CASES) <= max(map(len, CHOICES.values())) + 1
 
 
 @pytest.mark.parametrize("name", CHOICES["client"])

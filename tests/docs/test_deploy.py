@@ -28,6 +28,7 @@ from tests.docs.pages import ROOT
 from tests.processes import clean_env, running
 
 from woodpecker.host.direct_http import open_directly
+from woodpecker.host.programs import MADE
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.tls import client_context
 from woodpecker.testing.servers.certificates import make_certificates
@@ -262,22 +263,24 @@ def test_the_manuals_bucket_rules_keep_deleted_data_for_a_day_at_most():
     ("file", "command", "install"),
     [
         ("systemd/woodpecker.service", "systemd-analyze verify {}", "apt install systemd"),
-        ("container/compose.yaml", "docker-compose -f {} config", "docker-compose 2 or newer"),
+        ("container/compose.yaml", "docker-compose -f {} config", "make servers"),
         (
             "container/compose.console.yaml",
             "docker-compose -f container/compose.yaml -f {} config",
-            "docker-compose 2 or newer",
+            "make servers",
         ),
         *(
-            (file, "kubernetes-validate --strict {}", "pip install kubernetes-validate")
+            (file, "kubernetes-validate --strict {}", "make servers")
             for file in ("kubernetes/woodpecker.yaml", "kubernetes/outside.yaml")
         ),
     ],
 )
 def test_validators_accept_it(file, command, install, tmp_path) -> None:
     argv = command.format(file).split()
-    if shutil.which(argv[0]) is None:
+    program = shutil.which(argv[0]) or shutil.which(MADE / argv[0])
+    if program is None:
         pytest.skip(f"needs {argv[0]}: {install}")
+    argv[0] = program
     copy = shutil.copytree(DEPLOY, tmp_path / "deploy")
     # systemd wants to see the program.
     text = (copy / file).read_text().replace("/opt/woodpecker/bin/woodpecker", sys.executable)

@@ -26,9 +26,9 @@ from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
 from woodpecker.testing.sim_disk import SimDisk
 
-IN_CI = {("object", "seal", "one"), ("quorum", "decision", "all")}
+DEEP = {("object", "seal", "one"), ("quorum", "decision", "all")}
 CASES = [
-    pytest.param(*case, marks=pytest.mark.deep if case in IN_CI else pytest.mark.slow)
+    pytest.param(*case, marks=pytest.mark.deep if case in DEEP else pytest.mark.slow)
     for case in (
         (mode, step, victims)
         for mode in ("object", "quorum")

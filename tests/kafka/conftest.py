@@ -16,6 +16,7 @@ from tests.integration.streaming_kit import up
 
 from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import kafka_server
+from woodpecker.host.programs import MADE
 from woodpecker.testing.servers.process import free_port
 
 # The records have times of the past: Kafka would delete them after a few minutes.
@@ -100,9 +101,9 @@ def built_by_javac(jars, *sources):
 
 def built_by_go(program, *words):
     """``program``, made by ``go WORDS`` of what is in the directory ``go``."""
-    go = shutil.which("go")
+    go = shutil.which("go") or shutil.which(MADE / "go")
     if go is None:
-        pytest.skip("franz-go and sarama need Go 1.26: see go.dev/dl")
+        pytest.skip("franz-go and sarama need Go 1.26: make servers")
     argv = [go, words[0], "-o", str(program), *words[1:]]
     subprocess.run(argv, cwd=Path(__file__).with_name("go"), check=True, timeout=600)
     return str(program)

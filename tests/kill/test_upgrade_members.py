@@ -24,6 +24,10 @@ from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 pytestmark = pytest.mark.timeout(600)
 
 BACKUP_TRIES = 10
+# The feature level of each release.
+RELEASES = {"27bd2caa": 4, "6b252928": 5, "e1653240": 6}
+# From this level on, the members help a backup to find one moment.
+HELPS_BACKUPS = 6
 
 
 class Cluster:
@@ -113,9 +117,9 @@ async def check_readers(channel, transactions, subscription, queue):
         assert by_partition(reader.received) == [[last]] * PARTITIONS
 
 
-@pytest.mark.parametrize("release", [pytest.param("27bd2caa", marks=pytest.mark.slow), "6b252928"])
+@pytest.mark.parametrize("release", RELEASES)
 async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
-    cluster = Cluster(tmp_path, release)
+    cluster, level = Cluster(tmp_path, release), RELEASES[release]
     async with AsyncExitStack() as stack:
         for member in cluster.members:
             stack.push_async_callback(member.kill)
@@ -145,16 +149,19 @@ async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
         for number in range(BACKUP_TRIES):
             await make_progress()
             backups[mixed := tmp_path / f"mixed-{number}"] = len(committed)
-            if "not one moment" in (printed := await cluster.run("backup", mixed)):
+            is_one_moment = "not one moment" not in await cluster.run("backup", mixed)
+            if level >= HELPS_BACKUPS or not is_one_moment:
                 break
-        assert "not one moment" in printed
-        assert "upgrade them first" in await cluster.run("cluster", "upgrade", code=3)
+        assert is_one_moment == (level >= HELPS_BACKUPS)
+        if level < LEVEL:
+            assert "upgrade them first" in await cluster.run("cluster", "upgrade", code=3)
         for member in cluster.members[1:]:
             await cluster.upgrade(member)
             await make_progress()
 
-        async with cluster.released_standby():
-            assert "coordinator on standby" in await cluster.run("cluster", "upgrade", code=3)
+        if level < LEVEL:
+            async with cluster.released_standby():
+                assert "coordinator on standby" in await cluster.run("cluster", "upgrade", code=3)
         assert await cluster.run("cluster", "upgrade") == f"the store is at feature level {LEVEL}\n"
         await make_progress()
         backups[tmp_path / "upgraded"] = len(committed)

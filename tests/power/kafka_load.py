@@ -15,7 +15,14 @@ import traceback
 from collections import Counter
 from contextlib import closing
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    Producer,
+    TopicPartition,
+)
 from confluent_kafka.admin import AdminClient, NewTopic
 from tests.power.disk import PATIENCE_S
 from tests.power.history import History, expect_between, expect_none
@@ -107,12 +114,17 @@ def create_and_delete(history):
     admin, producer = AdminClient(OPTIONS), Producer(OPTIONS)
     while True:
         deleted, kept = new_name(), new_name()
-        create_topics(history, {deleted: {}, kept: {}})
-        send(history, producer, kept)
-        producer.flush()
-        history.note("deleted topic?", deleted)
-        admin.delete_topics([deleted], request_timeout=PATIENCE_S)[deleted].result()
-        history.note("deleted topic", deleted)
+        try:
+            create_topics(history, {deleted: {}, kept: {}})
+            send(history, producer, kept)
+            producer.flush()
+            history.note("deleted topic?", deleted)
+            admin.delete_topics([deleted], request_timeout=PATIENCE_S)[deleted].result()
+            history.note("deleted topic", deleted)
+        except KafkaException as error:
+            # The outcome is unknown, as it is for a request that the cut interrupts.
+            if error.args[0].code() != KafkaError.REQUEST_TIMED_OUT:
+                raise
         time.sleep(1)
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 from contextlib import asynccontextmanager
 
 import pytest
-from tests.processes import COMMAND, output_of
+from tests.kafka.conftest import pip_installed
+from tests.processes import COMMAND, clean_env, output_of
 from typer.testing import CliRunner
 
 from woodpecker.bench import overview
@@ -52,11 +54,13 @@ def test_a_server_of_the_users_choice_is_refused():
 @pytest.mark.slow
 @pytest.mark.timeout(1500)
 async def test_it_starts_kafka_pulsar_and_minio_and_measures_all(tmp_path):
-    pytest.importorskip("pulsar", reason="needs Pulsar's client: pip install '.[peers]'")
     require_program("minio")
     if shutil.which("mvn") is None:
         pytest.skip("needs mvn and java: apt install maven")
-    output = await output_of([*COMMAND, "bench", "overview", "--store", str(tmp_path), *TINY])
+    env = clean_env()
+    env["PYTHONPATH"] += os.pathsep + pip_installed("pulsar-client==3.13.0")["PYTHONPATH"]
+    argv = [*COMMAND, "bench", "overview", "--store", str(tmp_path), *TINY]
+    output = await output_of(argv, env=env)
     on_disk = ("Kafka, synced", "Kafka, not synced", "Pulsar, synced", "Plain writes and syncs")
     on_buckets = ("Woodpecker, mode `object`", "Plain PUTs")
     assert ROW.findall(output) == [

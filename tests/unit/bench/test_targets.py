@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import pkgutil
 
 import pytest
@@ -55,7 +56,14 @@ async def test_an_unknown_part_is_refused(tmp_path):
     "part",
     [pytest.param(one, marks=() if one == "lone" else pytest.mark.slow) for one in targets.PARTS],
 )
-async def test_a_part_makes_rows_of_the_table(part, tmp_path):
+async def test_a_part_makes_rows_of_the_table(part, tmp_path, monkeypatch):
+    if part in ("jobs", "queues"):
+        # These compare with Redis, whose client is in the extra `peers`.
+        from tests.kafka.conftest import pip_installed
+
+        packages = pip_installed("redis==8.2.1")["PYTHONPATH"]
+        monkeypatch.syspath_prepend(packages)
+        monkeypatch.setenv("PYTHONPATH", packages, prepend=os.pathsep)
     async with open_target(str(tmp_path)) as target:
         rows = await targets.run(target, PLAN, lambda _: None, only=(part,))
     measured = [row for row in rows if row.figures]

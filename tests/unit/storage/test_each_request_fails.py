@@ -51,7 +51,7 @@ async def live(life, fault=None, number=None):
 def cases():
     for fault in FAULTS:
         yield pytest.param(life_of_a_log, fault, marks=pytest.mark.deep)
-        # A service takes several times as long, so CI runs only the fault that hides an outcome.
+        # A service takes several times as long, so its deep tier has only the fault that hides an outcome.
         tier = pytest.mark.deep if fault == "lost response" else pytest.mark.slow
         yield pytest.param(life_of_a_service, fault, marks=tier)
 
