@@ -6,11 +6,13 @@ PYTHON ?= python3
 VENV := $(if $(wildcard .venv/.made),.venv,$(if $(wildcard .venv),.venv-make,.venv))
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
-# Use more workers than cores, because tests spend time waiting for disks and servers.
 CORES := $(shell getconf _NPROCESSORS_ONLN)
+# The fast tests get one more worker than there are cores, because they also wait for the disk.
 JOBS ?= $(shell expr $(CORES) + 1)
-WAITING_JOBS ?= $(shell expr $(JOBS) + 2)
-PINS ?= -c constraints-dev.txt
+# Tests with processes hold real leases, which expire if a worker has no core of its own.
+WAITING_JOBS ?= $(CORES)
+# Compiling every module would take most of an installation's time, and few of them are imported.
+PINS ?= -c constraints-dev.txt --no-compile
 KILLS ?= 500
 SEEDS ?= 400
 FIRST ?= 0
@@ -28,6 +30,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
+.PHONY: test-promises test-share shares durations kafka-jars lint-macos demo-macos test-newest-short
 .PHONY: servers installed sim kill-short kill bench-guard check lint proto openapi reference docs manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
@@ -39,7 +42,11 @@ help:
 	@echo 'make test-integration  run the tests with processes, real servers, Kafka clients and a browser'
 	@echo 'make test-deep  run the model checks, the simulator tests and the long variants of fast tests'
 	@echo 'make kill-short run the tests that kill, pause and disconnect real processes'
-	@echo 'make test-slow  run the tests that take too long for CI'
+	@echo 'make test-slow  run the longest tests in their short form (FULL_SIZE=1 for the long one)'
+	@echo 'make test-promises  run one test with real processes for each promise about data'
+	@echo "make test-share run this commit's share of the long tests (SHARE=3 or SHARE=all for others)"
+	@echo 'make shares     list the shares'
+	@echo 'make durations  enter files with long tests into the shares (ARGS=tests/kill/test_new.py)'
 	@echo 'make test-all   run all five tiers of tests, and make sim'
 	@echo 'make test-newest  run the fast tests with the newest dependencies and without uvloop'
 	@echo 'make kill       kill, pause and disconnect real processes for hours (KILLS=500)'
@@ -58,12 +65,17 @@ help:
 demo: $(DEMO)
 	@$(BIN)/python demo/flights.py
 
+demo-macos: $(DEMO)
+	@PYTHONPATH=$(CURDIR)/tests/portable/as_macos $(BIN)/python demo/flights.py
+
 demo-channels: $(DEMO)
 	@$(PIP) install --quiet $(PINS) -e '.[grpc]' $(OR_SAY_PIP)
 	@$(BIN)/python demo/channels.py
 
 # If a test hangs despite its timeout, print its stack and end the run. Each target appends the seconds.
 HUNG = --max-worker-restart=0 -o faulthandler_exit_on_timeout=true -o faulthandler_timeout=
+# On a new machine, a test may first have to wait for downloads.
+PATIENT = --timeout 600 $(HUNG)1900
 PYTEST = $(BIN)/python -m pytest --durations=10
 
 test: $(TESTS)
@@ -77,10 +89,25 @@ test-deep: $(DEV)
 	@$(PYTEST) --tier deep -n $(JOBS) --dist worksteal $(HUNG)360 $(ARGS)
 
 kill-short: $(DEV)
-	@$(PYTEST) --tier kill -n $(JOBS) --dist worksteal $(HUNG)660 tests/kill $(ARGS)
+	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(HUNG)660 tests/kill $(ARGS)
 
 test-slow: $(DEV)
-	@$(PYTEST) --tier slow -n $(JOBS) --dist worksteal $(HUNG)1900 $(ARGS)
+	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist worksteal $(HUNG)1900 $(ARGS)
+
+test-promises: $(DEV)
+	@$(PYTEST) --promises -n $(WAITING_JOBS) --dist load --maxschedchunk 1 $(PATIENT) $(ARGS)
+
+# With exit code 5, pytest says that the share has only steps of make.
+test-share: $(DEV)
+	@$(PYTEST) --share -n $(WAITING_JOBS) --no-loadscope-reorder $(PATIENT) $(ARGS) || test $$? = 5
+	@steps=$$($(BIN)/python -m tests.shares steps) && for step in $$steps; do \
+	    $(MAKE) --no-print-directory $$step ARGS= || exit; done
+
+shares: $(DEV)
+	@$(BIN)/python -m tests.shares $(ARGS)
+
+durations: $(DEV)
+	@$(PYTEST) --record-durations -n $(WAITING_JOBS) --dist loadfile $(PATIENT) $(ARGS)
 
 test-all: test test-integration test-deep sim kill-short test-slow
 
@@ -90,8 +117,21 @@ test-newest:
 	@rm -rf .cache/newest
 	@$(MAKE) --no-print-directory test VENV=.cache/newest PINS='--only-binary :all:'
 
+# These tests depend most on the versions of Python and of the libraries. Their long tests are in the
+# deep tier, whose search would also import uvloop's folder.
+NEAR_DEPENDENCIES := $(addprefix tests/,smoke conformance golden) \
+    $(addprefix tests/unit/,arrow cli codec rpc runtime schemas) --tier=deep --ignore=tests/conformance/uvloop
+
+# `.ci/install python` installs this interpreter.
+test-newest-short:
+	@$(MAKE) --no-print-directory test-newest PYTHON=.cache/newest-python/bin/python ARGS="$(NEAR_DEPENDENCIES)"
+
 servers:
 	@.ci/get-servers
+
+# Tests fetch them too, but would keep a worker waiting meanwhile.
+kafka-jars: $(DEV)
+	@$(BIN)/python -m tests.kafka.jars
 
 installed: $(DEV)
 
@@ -129,15 +169,17 @@ kill: $(DEV)
 bench-guard: $(DEV)
 	@$(BIN)/python -m woodpecker bench guard --baseline .ci/bench-baseline.json
 
-check: lint
+check: lint lint-macos
 	@$(BIN)/python -m pytest -q tests/architecture tests/docs
 
 lint: $(DEV)
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
-	@$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin & \
-	    $(BIN)/mypy; failed=$$?; wait $$! && exit $$failed
+	@$(BIN)/mypy
 	@$(BIN)/lint-imports --no-logo --cache-dir .cache/import-linter
+
+lint-macos: $(DEV)
+	@$(BIN)/mypy --platform darwin --cache-dir .cache/mypy-darwin
 
 # `make proto` pins an older compiler, whose output works with every protobuf that the `grpc` extra allows.
 PROTO := src/woodpecker/streaming/proto

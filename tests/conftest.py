@@ -30,6 +30,7 @@ pytest_plugins = [
     "tests.garbage",
     "tests.seeds",
     "tests.tiers",
+    "tests.rotation",
     "woodpecker.testing.kafka_plugin",
     "woodpecker.testing.pytest_plugin",
 ]

@@ -1,4 +1,4 @@
-# Runs on real macOS and Windows what .ci/run and the slow tier can only imitate.
+# Runs on real macOS and Windows what .ci/run can only imitate.
 name: portable
 
 on:

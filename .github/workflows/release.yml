@@ -16,19 +16,62 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # tests read the sources of earlier releases
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - name: Check the tag, and build and check the package
         run: .ci/build-release "$GITHUB_REF_NAME" dist
-      - run: make test
       - uses: actions/upload-artifact@v4
         with:
           name: package
           path: dist
           if-no-files-found: error
+
+  shares:
+    needs: package
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    outputs:
+      numbers: ${{ steps.list.outputs.numbers }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: make installed
+      - id: list
+        run: |
+          numbers=$(make --silent shares SHARE=all ARGS=numbers)
+          echo "numbers=[$(paste -sd, <<<"$numbers")]" >>"$GITHUB_OUTPUT"
+
+  # The first job runs all steps of CI, and each of the others runs one more share.
+  test:
+    needs: shares
+    strategy:
+      fail-fast: false
+      matrix:
+        share: ${{ fromJSON(needs.shares.outputs.numbers) }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    container:
+      image: debian:12
+      # The tests mount file systems, make loop devices and enter namespaces.
+      options: --privileged --init --volume /dev:/dev
+    env:
+      SHARE: ${{ matrix.share }}
+      STEPS: ${{ matrix.share != 1 && 'install share' || '' }}
+    steps:
+      - run: apt-get update -qq && apt-get install -y -qq bzip2 ca-certificates curl git procps
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # tests read the sources of earlier releases
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+      - name: Run CI
+        run: |
+          git config --global --add safe.directory "$PWD"
+          # shellcheck disable=SC2086
+          .ci/run $STEPS
 
   image:
     needs: package
@@ -54,7 +97,7 @@ jobs:
 
   # The jobs that may publish run none of the project's code.
   publish-package:
-    needs: [package, image]
+    needs: [package, test, image]
     runs-on: ubuntu-latest
     timeout-minutes: 10
     environment: pypi

@@ -67,7 +67,7 @@ def test_the_readmes_first_commands_are_targets_that_ci_runs() -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("name", [".ci/run"])
+@pytest.mark.parametrize("name", [".ci/run", ".ci/install", ".ci/get-servers"])
 def test_scripts_are_valid_bash_and_executable(name: str) -> None:
     assert (ROOT / name).stat().st_mode & 0o111
     subprocess.run(["bash", "-n", ROOT / name], check=True)
