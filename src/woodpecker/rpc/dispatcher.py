@@ -108,6 +108,8 @@ class Dispatcher:
         self._load.bytes -= self.unanswered_bytes
         self.unanswered_bytes = 0
         self._is_closed = True
+        # The callbacks refer to the connection, which would then stay until a garbage collection.
+        self._send = self._relieved = _ignore
 
     def _failed(self, message: AnyMessage, error: Exception, answer: DispatchResponder) -> None:
         if not isinstance(error, WoodpeckerError):
@@ -143,6 +145,10 @@ class DispatchResponder:
             parts = (payload,) if len(payload) else ()
         self._dispatcher.send(message, self._number, parts)
         self._dispatcher.answered(self._weight)
+
+
+def _ignore(*_: object) -> None:
+    pass
 
 
 def _refusal(error: Exception) -> RefusedReply:

@@ -204,6 +204,7 @@ class TcpServer:
                 self.forget(connection)
             if not connection.stream.is_made:
                 sock.close()
+                connection.stream.connection_lost(None)
 
     def _reject(self, sock: socket.socket) -> None:
         most = self.settings.max_connections

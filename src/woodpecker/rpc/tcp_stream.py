@@ -33,6 +33,18 @@ class ConnectionUser(Protocol):
         """Handle the end of the connection. ``error`` is its cause, such as a bad frame or TLS."""
 
 
+class _Nobody:
+    """The owner of a connection that has ended."""
+
+    def connected(self) -> None: ...
+
+    def took(self, frame: Frame) -> None: ...
+
+    def drained(self) -> None: ...
+
+    def broken(self, why: str, error: Exception | None) -> None: ...
+
+
 class TcpStream(asyncio.BufferedProtocol):
     """Sends and receives frames, and aborts the connection if the peer stops responding.
 
@@ -45,6 +57,7 @@ class TcpStream(asyncio.BufferedProtocol):
     Attributes:
         parser: the frame parser, whose limits may be changed.
         is_paused: whether reading is paused.
+        is_made: whether there ever was a connection.
     """
 
     def __init__(
@@ -62,6 +75,7 @@ class TcpStream(asyncio.BufferedProtocol):
         self._has_heard = False
         self._silent_ms = 0
         self.is_paused = False
+        self.is_made = False
         self._is_lost = False
 
     # --- for the owner ---
@@ -76,11 +90,6 @@ class TcpStream(asyncio.BufferedProtocol):
     def unsent_bytes(self) -> int:
         """Bytes that the network has not taken."""
         return 0 if self._outbox is None or self._is_lost else self._outbox.unsent_bytes
-
-    @property
-    def is_made(self) -> bool:
-        """Whether there ever was a connection."""
-        return self._transport is not None
 
     def pause(self, *, should: bool) -> None:
         """Pause or resume reading."""
@@ -119,6 +128,7 @@ class TcpStream(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Set up the connection and notify its owner."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's has another base
+        self.is_made = True
         _tune(transport.get_extra_info("socket"))
         self._outbox = TcpOutbox(self._transport, self._cannot_send)
         self._set_timer()
@@ -171,7 +181,11 @@ class TcpStream(asyncio.BufferedProtocol):
             self._timer.cancel()
         if self._outbox is not None:
             self._outbox.close()
-        self._owner.broken(self._why or _text(exc), self._error or exc)
+        owner, error = self._owner, self._error or exc
+        # Each of these refers to this stream, which would then stay until a garbage collection.
+        self._owner = _Nobody()
+        self._transport = self._outbox = self._timer = self._error = None
+        owner.broken(self._why or _text(exc), error)
 
     # --- heartbeats ---
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterator
+from contextlib import suppress
 from typing import Any, TypeVar
 
 from woodpecker.runtime.runtime import Runtime
@@ -24,6 +25,12 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
         task.cancel()
     if started:
         await asyncio.gather(*started, return_exceptions=True)
+    for task in started:
+        # Until it is asked for it, a cancelled task keeps its error and the frames in it. Those
+        # usually refer to the task's owner, which would then stay until a garbage collection.
+        if task.cancelled():
+            with suppress(asyncio.CancelledError):
+                task.result()
 
 
 def mark_error_seen(future: asyncio.Future[Any]) -> None:

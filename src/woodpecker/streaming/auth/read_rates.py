@@ -181,6 +181,11 @@ class Reader:
         self._left[rate] = size_bytes
         self._on_turn()
 
+    def close(self) -> None:
+        """Leave for good, and forget ``on_turn``, whose owner refers to this reader."""
+        self.leave()
+        self._on_turn = lambda: None
+
     def leave(self, rates: Rates | None = None) -> None:
         """Stop waiting for these quotas, or for all."""
         for rate in list(self._lines) if rates is None else rates:

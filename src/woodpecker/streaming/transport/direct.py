@@ -149,11 +149,12 @@ class Direct(asyncio.BufferedProtocol):
     # --- callbacks of the event loop ---
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast("asyncio.Transport", transport)
+        made = cast("asyncio.Transport", transport)
         self._writable.set()
         if self.lost.is_set():
-            self._transport.abort()
+            made.abort()
         else:
+            self._transport = made
             # A firewall may drop this connection while that of gRPC stays open.
             keep_alive(transport.get_extra_info("socket"), after_s=PROBE_S, dead_ms=DEAD_MS)
 
@@ -192,6 +193,8 @@ class Direct(asyncio.BufferedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         if self._shrinking is not None:
             self._shrinking.cancel()
+        # A transport with TLS refers to this object, which would then stay until a garbage collection.
+        self._transport = None
         for event in (self.lost, self._readable, self._writable):
             event.set()
 

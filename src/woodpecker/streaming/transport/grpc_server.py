@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Any
 from urllib.parse import unquote
@@ -331,6 +331,23 @@ class _Methods(grpc.GenericRpcHandler):
         return self._found.get(handler_call_details.method)
 
 
+def _without_cycles(behave: Callable[..., Awaitable[None]]) -> Callable[..., Awaitable[None]]:
+    """Wrap a handler, so that a call that it aborts is freed without the garbage collector.
+
+    gRPC keeps the error in the call's state, and the frames in the error refer to that state.
+    """
+
+    async def wrapped(*arguments: Any) -> None:
+        try:
+            await behave(*arguments)
+        except grpc.aio.AbortError as error:
+            del arguments
+            error.__traceback__ = error.__context__ = None
+            raise
+
+    return wrapped
+
+
 def _stream_handler(server: GrpcServer, kind: StreamKind) -> grpc.RpcMethodHandler[Any, Any]:
     async def behave(_: Any, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         await server.admit(context, STREAMS[kind].path)
@@ -338,7 +355,7 @@ def _stream_handler(server: GrpcServer, kind: StreamKind) -> grpc.RpcMethodHandl
 
     make: Any = grpc.stream_stream_rpc_method_handler
     found: grpc.RpcMethodHandler[Any, Any] = make(
-        behave,
+        _without_cycles(behave),
     )
     return found
 
@@ -360,7 +377,7 @@ def _unary_handler(server: GrpcServer, method: UnaryMethod) -> grpc.RpcMethodHan
 
     make: Any = grpc.stream_stream_rpc_method_handler
     found: grpc.RpcMethodHandler[Any, Any] = make(
-        behave,
+        _without_cycles(behave),
         response_serializer=method.reply_message.SerializeToString,
     )
     return found

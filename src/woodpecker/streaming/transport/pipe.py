@@ -113,6 +113,7 @@ class Pipe(Generic[Frame]):
     def cut(self) -> None:
         """End both sides at once. Idempotent."""
         self._is_cut = self.is_closed = True
+        self._reason = None  # Once raised, it refers to this pipe.
         self.refuse()
 
     def wake(self) -> None:

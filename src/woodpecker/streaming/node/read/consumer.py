@@ -177,7 +177,7 @@ class ServedConsumer:
             return
         self.is_ended = True
         self._held = None
-        self._quota.leave()
+        self._quota.close()
         if last is not None:
             self._outbox.put(last)
         self._wake.set()
