@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec.marks import decode_part, encode_part
 from woodpecker.streaming.core.batch_meta import BatchMeta, Records, StreamColumn
-from woodpecker.streaming.core.offsets import Offsets, counted
+from woodpecker.streaming.core.offsets import Offsets, counted, newest_of
 from woodpecker.streaming.core.read import marks as rules
 from woodpecker.streaming.core.read.marks import (
     Marking,
@@ -43,7 +43,7 @@ def counted_at(facts: list[BatchMeta], seq: int) -> dict[int, Offsets]:
     known: dict[int, Offsets] = {}
     for one in facts[:seq]:
         vcid = one.column.vcid
-        known[vcid] = counted(known.get(vcid, Offsets()), one, one.messages)
+        known[vcid] = counted(known.get(vcid, Offsets()), one.messages, newest_of(one))
     return known
 
 
@@ -81,7 +81,7 @@ def test_all_cuts_of_all_logs(batches: list[Batch], cuts: list[int], apart: int,
 
     def add(end: int) -> int:
         for one in facts[added:end]:
-            marking.add(one, 10)
+            marking.add([one], 10)
         return max(added, min(end, len(facts)))
 
     with patch.object(rules, "APART_BYTES", apart):
@@ -103,7 +103,7 @@ def test_all_cuts_of_all_logs(batches: list[Batch], cuts: list[int], apart: int,
 def test_damaged_bytes_are_found():
     marking = Marking(0, {})
     for one in facts_of([(1, 2, 3), (2, 1, 4), (1, 1, 1)]):
-        marking.add(one, 10)
+        marking.add([one], 10)
     marking.cut(3)
     data = encode_part(marking.part())
     for end in range(len(data)):

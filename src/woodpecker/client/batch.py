@@ -123,11 +123,9 @@ class Batch:
 
         Reading this property does not require decoding the entries' payloads.
         """
-        base = self._block.header.base_seq
         return [
-            CallerColumn(first_seq=base + mark.first, count=mark.count, data=mark.column)
-            for mark in self._block.batches
-            if mark.column and mark.first < self._end and mark.first + mark.count > self._begin
+            CallerColumn(first_seq=seq, count=count, data=data)
+            for seq, count, data in columns_of(self)
         ]
 
     def __iter__(self) -> Iterator[Entry]:
@@ -146,6 +144,17 @@ class Batch:
     def __reduce__(self) -> tuple[object, ...]:
         # A block holds memoryviews, which cannot be pickled.
         return _unpickle, (bytes(self._block.buffer), self._block.where, self._begin, self._end)
+
+
+def columns_of(batch: Batch) -> list[tuple[int, int, bytes]]:
+    """Return ``Batch.columns`` as plain tuples, which cost far less to make."""
+    block, begin, end = batch._block, batch._begin, batch._end  # noqa: SLF001  the class's own module
+    base = block.header.base_seq
+    return [
+        (base + mark.first, mark.count, mark.column)
+        for mark in block.batches
+        if mark.column and begin - mark.count < mark.first < end
+    ]
 
 
 def _unpickle(stored: bytes, where: str, begin: int, end: int) -> Batch:

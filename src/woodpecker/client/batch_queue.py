@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from copy import copy
 from typing import Any
 
 from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, cost_of
@@ -12,34 +13,41 @@ from woodpecker.codec.columns import Headers
 
 
 class BatchQueue:
-    """Offers ``reserve`` and ``submit_many`` of a writer to a caller that counts seqs by itself.
+    """Gives a writer many batches in one call, for a caller that counts seqs by itself.
 
-    The first batch of a block is submitted as usual, which also reserves disk space for the rest of
-    that block. Later batches join it for as long as the block is neither full nor sent. The log's
-    bytes are the same as if each batch had been submitted alone.
+    The first call for a block reserves disk space for the rest of that block. Later batches join it
+    for as long as the block is neither full nor sent. The log's bytes are the same as if each batch
+    had been given to ``LogWriter.submit_many``.
     """
 
     def __init__(self, writer: LogWriter) -> None:
-        self._writer = writer
         self._committer = writer._committer  # noqa: SLF001  this class is a part of the writer
         self._queue = self._committer.queue
         self._newest: asyncio.Future[Any] | None = None
+        self._joins = False  # whether the reserved batches fit into the newest item
         # Whether the space of the newest block was reserved without using the disk's headroom.
         self._leaves_headroom = False
 
-    def reserve(self, size_bytes: int, *, leave_headroom: bool = False) -> None:
-        """Check that a batch would be accepted now. Raises: as ``LogWriter.reserve``.
+    def reserve(self, size_bytes: int, count: int, *, leave_headroom: bool = False) -> None:
+        """Make sure that ``submit`` accepts up to ``count`` entries of this total size.
 
-        With ``leave_headroom``, it is also refused if a local disk is nearly full.
+        With ``leave_headroom``, they are also refused if a local disk is nearly full.
+
+        Raises: as ``LogWriter.reserve``.
         """
-        joins = self._can_join(size_bytes + ENTRY_OVERHEAD_BYTES)
-        if not joins:
-            self._leaves_headroom = False
-        if leave_headroom and not self._leaves_headroom and self._committer.shut is None:
-            self._committer.reserve(size_bytes, leave_headroom=True)
-            self._leaves_headroom = True
-        if not joins:
-            self._writer.reserve(size_bytes)
+        committer, queue = self._committer, self._queue
+        if committer.shut is not None:
+            raise copy(committer.shut)
+        cost = size_bytes + ENTRY_OVERHEAD_BYTES * count
+        self._joins = queue.can_join(self._newest, cost)
+        if not self._joins:
+            # Do not overtake appends that are waiting for queue space.
+            if committer.room.is_contended or not queue.has_room(cost):
+                raise queue.overloaded(cost)
+        elif self._leaves_headroom or not leave_headroom:
+            return
+        committer.reserve(size_bytes, leave_headroom=leave_headroom)
+        self._leaves_headroom = leave_headroom
 
     @property
     def next_seq(self) -> int:
@@ -47,26 +55,27 @@ class BatchQueue:
         return self._queue.next_seq
 
     def submit(
-        self,
-        payloads: Sequence[bytes],
-        headers: Sequence[Headers] | None,
-        timestamps_us: range,
-        column: bytes,
-    ) -> asyncio.Future[Any]:
-        """Queue a batch with its column, and return the future that completes when it is durable.
+        self, payloads: Sequence[bytes], headers: Sequence[Headers] | None, timestamps_us: range,
+        counts: Sequence[int], columns: Sequence[bytes],
+    ) -> asyncio.Future[Any]:  # fmt: skip
+        """Queue what was just reserved, and return the future that completes when it is durable.
 
-        This may be the future of the previous batch, and its result has no meaning. Nobody may
-        cancel it or change the payloads. Raises: as ``LogWriter.submit_many``.
+        This may be the future of the previous call, and its result has no meaning. Nobody may
+        cancel it.
+
+        Args:
+            counts, columns: the number of entries and the column of each batch.
+
+        Raises: InvalidRequest: a block cannot hold them, or the log rejects their timestamps.
         """
         size = sum(map(len, payloads))
         cost = cost_of(size, len(payloads), headers)
-        if self._newest is not None and self._can_join(cost):
-            self._queue.join(payloads, size, cost, headers, timestamps_us, column)
-        else:
-            self._newest = self._writer.submit_many(
-                payloads, headers=headers, timestamps_us=timestamps_us, column=column
-            )
+        future = None if self._joins else self._committer.loop.create_future()
+        self._queue.put_batches(
+            future, payloads, size, cost, headers, timestamps_us, counts, columns
+        )
+        if future is not None:
+            self._newest = future
+            self._committer.kick()
+        assert self._newest is not None
         return self._newest
-
-    def _can_join(self, cost_bytes: int) -> bool:
-        return self._queue.can_join(self._newest, cost_bytes) and self._committer.shut is None

@@ -17,6 +17,7 @@ from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.segment_roller import SegmentRoller
 from woodpecker.client.sessions import Sessions
 from woodpecker.client.takeover import TakenOver
+from woodpecker.client.writer_metrics import WriterMetrics
 from woodpecker.codec.block import Block, BlockHeader, PackedBlock
 from woodpecker.core.batcher import may_cut
 from woodpecker.core.ids import NO_BLOCK, Kind
@@ -33,7 +34,7 @@ from woodpecker.core.window import (
 from woodpecker.errors import Closed, Fenced, LogEnded, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.host.memory import Loan
 from woodpecker.observability.base import SILENT
-from woodpecker.observability.names import Counter, Event, Gauge, Histogram
+from woodpecker.observability.names import Counter, Event
 from woodpecker.segments.base import SegmentWriter
 
 BLOCK_OVERHEAD_BYTES = 8192  # header and padding of one more block
@@ -72,16 +73,17 @@ class GroupCommitter:
         self.doubts: list[Doubt] = []
         self.is_kicked = False
         self.streak = LoneStreak()
-        self._metrics = None if env.observer is SILENT else WriterMetrics(env)
         self._roller = SegmentRoller(self)
         self._in_flight: deque[InFlight] = deque()
+        self._metrics = None if env.observer is SILENT else self._new_metrics()
         self._last_timestamp_us = manifest.timestamp_us
         self._segment: SegmentWriter | None = None  # the one that ``settle`` saw last
         self._drained: asyncio.Future[None] | None = None  # completes when no block is in flight
-        self._is_gone = False
         self._dropped_count = 0
         env.senders.add(self)
-        self._show_levels()
+
+    def _new_metrics(self) -> WriterMetrics:
+        return WriterMetrics(self.env, self.chain.kind, self.queue, self._in_flight)
 
     @property
     def what(self) -> str:
@@ -145,14 +147,13 @@ class GroupCommitter:
             if segment is None:
                 self._roller.open()
                 return
-            draft = queue.drafts[0]
-            if not may_cut(
+            if (self._in_flight or not segment.slots or self.pacer.may_wait) and not may_cut(
                 full=queue.is_full(),
                 in_flight=len(self._in_flight),
                 slots=segment.slots,
                 partial_slots=segment.partial_slots,
-                flushing=draft.is_urgent,
-                linger_over=self.pacer.is_due(draft.first_ms),
+                flushing=queue.drafts[0].is_urgent,
+                linger_over=self.pacer.is_due(queue.drafts[0].first_ms),
             ):
                 return
             now_ms = self.env.runtime.monotonic_ms()
@@ -209,7 +210,8 @@ class GroupCommitter:
             self._answered(sent, future)
         else:
             future.add_done_callback(partial(self._answered, sent))
-            self._show_levels()
+            if self._metrics is not None and not self._metrics.is_sampled:
+                self._metrics.show_levels()
 
     def block_time_us(self) -> int:
         """Return the timestamp for entries that take the time of their block."""
@@ -218,10 +220,12 @@ class GroupCommitter:
     def _pack(self, draft: Pending) -> PackedBlock | None:
         """Pack a draft into a block. Return None if that failed and ended the writer."""
         # A block without entries must not advance the timestamps of later entries.
-        time_us = self.block_time_us() if draft.payloads else self._last_timestamp_us
+        time_us = self._last_timestamp_us
         try:
-            if draft.timestamps is not None:
-                draft.timestamps = raised(draft.timestamps, self._last_timestamp_us)
+            if draft.timestamps:
+                draft.timestamps = raised(draft.timestamps, time_us)
+            elif draft.payloads:
+                time_us = self.block_time_us()
             return self.chain.pack(draft, base_timestamp_us=time_us, lac=self.visible - 1)
         except BaseException as error:
             # This is a limit of the format that admission did not check, or a bug.
@@ -262,15 +266,17 @@ class GroupCommitter:
             raise error  # a bug must not be swallowed
 
     def _acknowledge(self, sent: InFlight) -> None:
-        self.queue.release(sent.draft)
+        draft, header = sent.draft, sent.block.header
+        took_ms = self.env.runtime.monotonic_ms() - sent.sent_ms
+        self.queue.release(draft)
         if self.growth.is_on:
-            self.growth.acknowledged(sent.draft.queued_bytes)
-        self.made_durable(sent.block.header, sent.draft.payload_bytes, sent.sent_ms)
+            self.growth.acknowledged(draft.queued_bytes)
+        self.made_durable(header, draft.payload_bytes, took_ms)
         self.streak.acknowledged(
-            is_alone=sent.block.header.count == 1 and not (self._in_flight or self.queue.drafts),
-            took_ms=self.env.runtime.monotonic_ms() - sent.sent_ms,
+            is_alone=header.count == 1 and not (self._in_flight or self.queue.drafts),
+            took_ms=took_ms,
         )
-        sent.draft.resolve()
+        draft.resolve()
         if sent.facts is not None:
             self.sessions.acknowledged(sent.draft.batches, sent.facts)
         if self.queue.has_waiters:
@@ -280,21 +286,11 @@ class GroupCommitter:
         if self.queue.drafts:
             self.kick()
 
-    def made_durable(self, header: BlockHeader, payload_bytes: int, sent_ms: float) -> None:
+    def made_durable(self, header: BlockHeader, payload_bytes: int, took_ms: float) -> None:
         """Record that the next block in order is durable."""
         self.visible = header.end_seq
         if self._metrics is not None:
-            took_ms = self.env.runtime.monotonic_ms() - sent_ms
-            self._metrics.count_block(str(self.chain.kind), header, payload_bytes, took_ms)
-            self._show_levels()
-
-    def _show_levels(self) -> None:
-        """Report this writer's share of the gauges, which is zero once it is closed."""
-        if self._metrics is not None:
-            levels = (
-                (0, 0, 0) if self._is_gone else (1, self.queue.taken_bytes, len(self._in_flight))
-            )
-            self._metrics.show_levels(str(self.chain.kind), *levels)
+            self._metrics.count_block(header, payload_bytes, took_ms)
 
     def _failed(self, sent: InFlight, cause: WoodpeckerError) -> None:
         """Fail one block's entries and end the writer. Other blocks get their own results."""
@@ -424,6 +420,9 @@ class GroupCommitter:
     def _take_options(self) -> None:
         """Apply the log's current options, which take effect at the start of a segment."""
         options, queue = self.chain.options, self.queue
+        if self._metrics is not None and self._metrics.kind is not self.chain.kind:
+            self._metrics.close()
+            self._metrics = self._new_metrics()
         queue.close_fast_path()
         queue.cut_bytes = self.chain.cut_bytes
         self.growth.take_options()
@@ -475,9 +474,10 @@ class GroupCommitter:
             raise failure
 
     async def _release(self, *, is_drained: bool) -> None:
-        self._is_gone = True
         self.env.senders.discard(self)
-        self._show_levels()
+        if self._metrics is not None:
+            self._metrics.close()
+            self._metrics = None
         self.pacer.cancel()
         await self._roller.stop(at_once=not is_drained)
         self.queue.refuse_all(
@@ -533,40 +533,6 @@ class QueueGrowth:
         """Give the memory back, because the writer has ended."""
         self.is_on = False
         self.extra_bytes = self._loan.resize(0)
-
-
-class WriterMetrics:
-    """Reports to the client's observer. A writer without an observer has no such object."""
-
-    def __init__(self, env: Environment) -> None:
-        self._observer = env.observer
-        self._levels = env.levels
-        self._open_writers = self._queue_bytes = -1
-        self._in_flight = (-1, "")
-
-    def count_block(
-        self, kind: str, header: BlockHeader, payload_bytes: int, latency_ms: float
-    ) -> None:
-        """Count a block that has become durable."""
-        observer = self._observer
-        observer.count(Counter.APPENDS, header.count, kind=kind)
-        observer.count(Counter.APPENDED_BYTES, payload_bytes, kind=kind)
-        observer.count(Counter.BLOCKS, kind=kind)
-        observer.count(Counter.BLOCK_BYTES, header.size_bytes, kind=kind)
-        observer.observe(Histogram.BLOCK_SIZE, header.size_bytes, kind=kind)
-        observer.observe(Histogram.APPEND_LATENCY, latency_ms, kind=kind)
-
-    def show_levels(self, kind: str, open_writers: int, queue_bytes: int, in_flight: int) -> None:
-        """Report this writer's share of each gauge, if it has changed."""
-        if open_writers != self._open_writers:
-            self._open_writers = open_writers
-            self._levels.put(self, Gauge.OPEN_WRITERS, open_writers)
-        if queue_bytes != self._queue_bytes:
-            self._queue_bytes = queue_bytes
-            self._levels.put(self, Gauge.QUEUE_BYTES, queue_bytes)
-        if (in_flight, kind) != self._in_flight:
-            self._in_flight = (in_flight, kind)
-            self._levels.put(self, Gauge.IN_FLIGHT_BLOCKS, in_flight, kind=kind)
 
 
 def error_of_unsent(name: str, cause: WoodpeckerError) -> WoodpeckerError:

@@ -63,7 +63,7 @@ class LoneAppender:
             committer.follow(sent, written)
             committer.look_ahead(now_ms)
             return future
-        committer.made_durable(block.header, size, now_ms)
+        committer.made_durable(block.header, size, self._now_ms() - now_ms)
         committer.look_ahead(now_ms)
         if self._streak.hold(task, now_ms):
             committer.loop.call_soon(self._streak.release)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import accumulate
 
-from msgspec import structs
+from msgspec import field, structs
 
 from woodpecker.client.entry import NO_TIME, Entry
 from woodpecker.codec.columns import Headers
@@ -28,19 +29,15 @@ _WITHOUT_STAMPS = ("prefer", "arrival")
 _CLOSED = -1
 
 
-class Pending(Draft):
+class Pending(Draft, kw_only=True):
     """A draft of a block, together with the futures that wait for it to become durable."""
 
-    __slots__ = ("before_us", "first_ms", "futures", "is_urgent", "queued_bytes", "results")
-
-    def __init__(self, base_seq: int, first_ms: float, before_us: int) -> None:
-        super().__init__(base_seq)
-        self.first_ms = first_ms  # when its first entry arrived, for linger
-        self.before_us = before_us  # the newest supplied timestamp before its entries
-        self.futures: list[asyncio.Future[Result]] = []
-        self.results: list[Result] = []
-        self.queued_bytes = 0
-        self.is_urgent = False  # a flush is waiting, so do not linger
+    first_ms: float  # when its first entry arrived, for linger
+    before_us: int  # the newest supplied timestamp before its entries
+    futures: list[asyncio.Future[Result]] = field(default_factory=list)
+    results: list[Result] = field(default_factory=list)
+    queued_bytes: int = 0
+    is_urgent: bool = False  # a flush is waiting, so do not linger
 
     def attach(self, future: asyncio.Future[Result], result: Result) -> None:
         """Register ``future`` to receive ``result`` once the draft is durable."""
@@ -140,7 +137,9 @@ class AppendQueue:
 
     def begin_plain(self) -> None:
         """Open the fast path for an entry that ``admits_plain`` has accepted."""
-        self._filling = Pending(self._next_seq, self._now_ms(), self.last_timestamp_us)
+        self._filling = Pending(
+            self._next_seq, first_ms=self._now_ms(), before_us=self.last_timestamp_us
+        )
         self.drafts.append(self._filling)
         self._open_fast_path()
 
@@ -153,7 +152,7 @@ class AppendQueue:
     ) -> Pending:
         """Return a draft for the entry of the last ``skip_seq``, as if ``pop`` had removed it."""
         seq = self._next_seq - 1
-        draft = Pending(seq, now_ms, self.last_timestamp_us)
+        draft = Pending(seq, first_ms=now_ms, before_us=self.last_timestamp_us)
         draft.payloads.append(payload)
         draft.payload_bytes = len(payload)
         draft.queued_bytes = len(payload) + ENTRY_OVERHEAD_BYTES
@@ -270,21 +269,45 @@ class AppendQueue:
             and not self.has_waiters
         )
 
-    def join(
-        self, payloads: Sequence[bytes], payload_bytes: int, size_bytes: int,
-        headers: Sequence[HeaderList] | None, timestamps: range, column: bytes,
+    def put_batches(
+        self, future: asyncio.Future[Result] | None, payloads: Sequence[bytes], payload_bytes: int,
+        size_bytes: int, headers: Sequence[HeaderList] | None, timestamps: range,
+        counts: Sequence[int], columns: Sequence[bytes],
     ) -> None:  # fmt: skip
-        """Add a batch to the newest item, after ``can_join`` has allowed ``size_bytes``.
+        """Queue batches in one block. The caller has checked that there is room for ``size_bytes``.
+
+        Args:
+            future: starts a new item. With None they join the newest, as ``can_join`` must allow.
+            counts, columns: the number of entries and the column of each batch.
 
         Raises: InvalidRequest: the policy rejects a timestamp. Nothing was queued.
         """
-        draft, count = self._filling, len(payloads)
-        assert draft is not None
-        self._add_columns(draft, count, headers, self._stamps(count, timestamps))
-        draft.batches.append(BatchMark(first=len(draft.payloads), count=count, column=column))
-        draft.payloads.extend(payloads)
-        draft.payload_bytes += payload_bytes
-        draft.queued_bytes += size_bytes
+        count, before_us = len(payloads), self.last_timestamp_us
+        stamps = self._stamps(count, timestamps)
+        draft = self._filling
+        if draft is not None and future is not None:
+            self.close_fast_path()
+            if self._must_cut(draft, payload_bytes, is_stamped=True):
+                draft = None
+            else:
+                draft.attach(future, 0)
+        firsts = accumulate(counts, initial=0 if draft is None else len(draft.payloads))
+        marks = list(map(BatchMark, firsts, counts, columns))
+        if draft is None:
+            assert future is not None
+            draft = Pending(
+                self._next_seq, [*payloads], payload_bytes, None if headers is None else [*headers], stamps, marks,
+                first_ms=self._now_ms(), before_us=before_us, futures=[future], results=[0],
+                queued_bytes=size_bytes,
+            )  # fmt: skip
+            self.drafts.append(draft)
+        else:
+            self._add_columns(draft, count, headers, stamps)
+            draft.batches += marks
+            draft.payloads += payloads
+            draft.payload_bytes += payload_bytes
+            draft.queued_bytes += size_bytes
+        self._filling = draft if payload_bytes < self.cut_bytes else None
         self._next_seq += count
         self._bytes += size_bytes
 
@@ -303,19 +326,14 @@ class AppendQueue:
 
     def _stamps(self, count: int, supplied: Sequence[int | None] | None) -> list[int] | None:
         """Return the timestamps to store, or None if all entries take the time of their block."""
-        if supplied is None and self.policy in _WITHOUT_STAMPS:
-            return None
         previous = self.last_timestamp_us
         # An ascending range is valid if both of its ends are, so skip the check of each value.
-        if (
-            self.policy == "exact"
-            and isinstance(supplied, range)
-            and supplied.step == 1
-            and previous <= supplied[0]
-            and supplied[-1] < 1 << 63
-        ):
-            self.last_timestamp_us = supplied[-1]
-            return list(supplied)
+        if type(supplied) is range and self.policy == "exact":
+            if supplied.step == 1 and previous <= supplied.start and supplied.stop <= 1 << 63:
+                self.last_timestamp_us = supplied[-1]
+                return [*supplied]
+        elif supplied is None and self.policy in _WITHOUT_STAMPS:
+            return None
         clock = self._now_us()
         stamps = []
         for value in supplied if supplied is not None else [None] * count:
@@ -325,24 +343,27 @@ class AppendQueue:
         return stamps
 
     def _draft_for(self, payload_bytes: int, *, is_stamped: bool) -> Pending:
-        """Return a draft with space for ``payload_bytes``. An oversized item gets its own draft.
+        """Return a draft with space for ``payload_bytes``. An oversized item gets its own draft."""
+        draft = self._filling
+        if draft is None or self._must_cut(draft, payload_bytes, is_stamped=is_stamped):
+            draft = Pending(
+                self._next_seq, first_ms=self._now_ms(), before_us=self.last_timestamp_us
+            )
+            self.drafts.append(draft)
+        self._filling = draft if payload_bytes < self.cut_bytes else None
+        return draft
+
+    def _must_cut(self, draft: Pending, payload_bytes: int, *, is_stamped: bool) -> bool:
+        """Whether an item needs a new draft.
 
         Entries without a timestamp take the time of their block, so the first entry with its own
         timestamp starts a new draft.
         """
-        draft = self._filling
-        if draft is None or (
-            (draft.payloads or draft.batches)
-            and (
-                draft.payload_bytes + payload_bytes > self.cut_bytes
-                or draft.queued_bytes >= self.cut_bytes * 2
-                or (is_stamped and draft.timestamps is None)
-            )
-        ):
-            draft = Pending(self._next_seq, self._now_ms(), self.last_timestamp_us)
-            self.drafts.append(draft)
-        self._filling = draft if payload_bytes < self.cut_bytes else None
-        return draft
+        return bool(draft.payloads or draft.batches) and (
+            draft.payload_bytes + payload_bytes > self.cut_bytes
+            or draft.queued_bytes >= self.cut_bytes * 2
+            or (is_stamped and draft.timestamps is None)
+        )
 
     def _add_columns(
         self,
@@ -352,14 +373,14 @@ class AppendQueue:
         stamps: list[int] | None,
     ) -> None:
         """Extend the draft's header and timestamp columns, keeping one item per entry in each."""
-        if headers is not None and draft.headers is None:
-            draft.headers = [()] * draft.count
         if draft.headers is not None:
             draft.headers.extend(headers if headers is not None else [()] * count)
-        if stamps is not None and draft.timestamps is None:
-            draft.timestamps = []
+        elif headers is not None:
+            draft.headers = [*[()] * draft.count, *headers]
         if draft.timestamps is not None:
             draft.timestamps.extend(stamps if stamps is not None else [self._now_us()] * count)
+        else:
+            draft.timestamps = stamps
 
     # --- removing drafts ---
 

@@ -78,7 +78,8 @@ class Walk:
 
     async def batches(self) -> AsyncGenerator[Batch, None]:
         """Yield all batches of the range, in order."""
-        self._env.levels.put(self, Gauge.OPEN_READERS, 1)
+        readers, share = self._env.levels.of(Gauge.OPEN_READERS), lambda: 1
+        readers.add(share)
         try:
             await self._begin()
             while not self._is_done:
@@ -97,7 +98,7 @@ class Walk:
             self._env.observer.event(Event.CORRUPT, log=self._name, where=error.where)
             raise
         finally:
-            self._env.levels.put(self, Gauge.OPEN_READERS, 0)
+            readers.remove(share)
             await self._wait.close()
             await self._close_source()
 

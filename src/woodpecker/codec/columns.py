@@ -9,7 +9,10 @@ from __future__ import annotations
 import struct
 from array import array
 from collections.abc import Iterable, Sequence
-from itertools import accumulate, pairwise
+from itertools import accumulate, chain, pairwise, starmap
+from operator import add, le
+
+from msgspec.structs import astuple
 
 from woodpecker.codec.compression import Buffer
 from woodpecker.core.batcher import BatchMark, HeaderList
@@ -123,29 +126,19 @@ def decode_headers(column: Input, count: int) -> list[Headers]:
 
 def encode_batches(batches: Sequence[BatchMark], count: int) -> bytes:
     """Batch marks of a block of ``count`` entries as one column. Raises: InvalidRequest."""
-    fixed: list[bytes] = [_U32.pack(len(batches))]
-    variable: list[bytes] = []
-    free = 0
-    for batch in batches:
-        if batch.first < free or batch.count < 1 or batch.first + batch.count > count:
-            raise InvalidRequest(f"a batch of {batch.count} entries at {batch.first} does not fit")
-        free = batch.first + batch.count
-        fixed.append(_batch_row(batch))
-        variable += (_producer(batch.producer), batch.column)
-    return _column(*fixed, *variable)
-
-
-def _batch_row(batch: BatchMark) -> bytes:
-    id_bytes, column_bytes = len(_producer(batch.producer)), len(batch.column)
-    if column_bytes > MAX_CALLER_COLUMN_BYTES:
+    firsts, counts, columns, producers, epochs, sequences = zip(*map(astuple, batches), strict=True)
+    if not _fit(firsts, counts, count):
+        raise InvalidRequest(f"the batches of a block do not fit into its {count} entries")
+    if (largest_bytes := max(map(len, columns))) > MAX_CALLER_COLUMN_BYTES:
         raise InvalidRequest(
-            f"caller column of {column_bytes} bytes: at most {MAX_CALLER_COLUMN_BYTES} are allowed"
+            f"caller column of {largest_bytes} bytes: at most {MAX_CALLER_COLUMN_BYTES} are allowed"
         )
-    row = (batch.first, batch.count, batch.producer_epoch, batch.sequence)
+    ids = list(map(_producer, producers)) if any(producers) else [b""] * len(batches)
+    rows = map(_BATCH.pack, firsts, counts, epochs, sequences, map(len, ids), map(len, columns))
     try:
-        return _BATCH.pack(*row, id_bytes, column_bytes)
+        return _column(_U32.pack(len(batches)), *rows, *map(add, ids, columns))
     except struct.error as error:
-        raise InvalidRequest(f"batch of producer {batch.producer!r}: {error}") from error
+        raise InvalidRequest(f"a batch of the producers {set(producers)}: {error}") from error
 
 
 def _producer(producer: str) -> bytes:
@@ -163,25 +156,25 @@ def _producer(producer: str) -> bytes:
 def decode_batches(column: Input, count: int) -> tuple[BatchMark, ...]:
     """Batch marks of a block of ``count`` entries; they lie one after another."""
     rows = list(_BATCH.iter_unpack(column.take(_BATCH.size * column.u32())))
-    result = []
-    free = 0  # first entry that a batch may begin at
-    for first, size, epoch, sequence, id_bytes, column_bytes in rows:
-        if id_bytes > MAX_PRODUCER_BYTES or column_bytes > MAX_CALLER_COLUMN_BYTES:
-            raise column.corrupt("a producer id or caller column above its limit")
-        if first < free or size == 0 or first + size > count:
-            raise column.corrupt(f"a batch of {size} entries at {first} does not fit")
-        free = first + size
-        mark = BatchMark(
-            first=first,
-            count=size,
-            producer=_text(column, id_bytes),
-            producer_epoch=epoch,
-            sequence=sequence,
-            column=bytes(column.take(column_bytes)),
-        )
-        result.append(mark)
-    column.done()
-    return tuple(result)
+    if not rows:
+        column.done()
+        return ()
+    firsts, counts, epochs, sequences, id_sizes, column_sizes = zip(*rows, strict=True)
+    if max(id_sizes) > MAX_PRODUCER_BYTES or max(column_sizes) > MAX_CALLER_COLUMN_BYTES:
+        raise column.corrupt("a producer id or caller column above its limit")
+    if not _fit(firsts, counts, count):
+        raise column.corrupt(f"its batches do not fit into {count} entries")
+    parts = _split(column, chain.from_iterable(zip(id_sizes, column_sizes, strict=True)))
+    try:
+        producers = list(map(bytes.decode, parts[::2]))
+    except UnicodeDecodeError as error:
+        raise column.corrupt(f"a producer id is not UTF-8: {error}") from error
+    return tuple(map(BatchMark, firsts, counts, parts[1::2], producers, epochs, sequences))
+
+
+def _fit(firsts: Sequence[int], counts: Sequence[int], count: int) -> bool:
+    """Whether batches are not empty, and lie one after another in a block of ``count`` entries."""
+    return min(counts) > 0 and all(map(le, map(add, firsts, counts), (*firsts[1:], count)))
 
 
 def encode_controls(controls: Sequence[Control]) -> bytes:
@@ -245,5 +238,5 @@ def _split(column: Input, lengths: Iterable[int]) -> list[bytes]:
     data = bytes(column.take(len(column.view) - column.pos))
     ends = list(accumulate(lengths, initial=0))
     if ends[-1] != len(data):
-        raise column.corrupt("header lengths do not add up")
-    return [data[start:end] for start, end in pairwise(ends)]
+        raise column.corrupt("the lengths in a column do not add up")
+    return list(map(data.__getitem__, starmap(slice, pairwise(ends))))

@@ -172,10 +172,12 @@ def _is_sound(header: BlockHeader) -> bool:
         and header.count <= MAX_ENTRIES
         and payloads_at <= MAX_COLUMN_BYTES
         and 0 <= raw_bytes - payloads_at <= MAX_BODY_BYTES
-        and header.segment_id < _LIMIT
-        and header.epoch < _LIMIT
-        and header.number < _LIMIT
-        and header.end_seq < _LIMIT
-        and header.base_timestamp_us < _LIMIT
+        # None of them is negative, and the limit is a power of two.
+        and header.segment_id
+        | header.epoch
+        | header.number
+        | header.end_seq
+        | header.base_timestamp_us
+        < _LIMIT
         and header.lac >= NO_ENTRY
     )

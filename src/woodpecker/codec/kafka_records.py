@@ -24,6 +24,8 @@ _UNCOVERED = struct.Struct(">qiibI")  # what the CRC does not cover, and the CRC
 _COVERED = struct.Struct(">hiqqqhii")
 _PATCH = struct.Struct(">qii")  # base offset, length, leader epoch
 _CRC_FROM = 21
+_RECORDS_FROM = HEAD.size
+_COUNT = slice(HEAD.size - 4, HEAD.size)
 _LAST_DELTA_AT = 23
 _NEWEST_AT = 35
 _LENGTH_FROM = 12
@@ -59,7 +61,7 @@ class BadBatch(Exception):
         self.defect = defect
 
 
-class BatchHead(Struct, frozen=True, kw_only=True):
+class BatchHead(Struct, frozen=True):
     """Holds the fields of a batch's header, which takes its first 61 bytes.
 
     Attributes:
@@ -81,6 +83,7 @@ class BatchHead(Struct, frozen=True, kw_only=True):
     producer_id: int
     producer_epoch: int
     sequence: int
+    checksum: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,10 +104,10 @@ def check(
     data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES, allows_gaps: bool = False
 ) -> BatchHead:
     """Return the header if ``data`` is exactly one acceptable batch, or raise BadBatch."""
-    if len(data) > max_bytes:
-        raise BadBatch(Defect.TOO_LARGE, f"a batch of {len(data)} bytes, the limit is {max_bytes}")
+    if (size := len(data)) > max_bytes:
+        raise BadBatch(Defect.TOO_LARGE, f"a batch of {size} bytes, the limit is {max_bytes}")
     head = read_head(data)
-    if head.size != len(data):
+    if head.size != size:
         raise BadBatch(
             Defect.INVALID, "a request must hold exactly one record batch for each partition"
         )
@@ -112,59 +115,59 @@ def check(
         raise BadBatch(
             Defect.INVALID, f"a batch of {head.count} records whose last is {head.span - 1}"
         )
-    if head.attributes & CONTROL:
-        raise BadBatch(Defect.INVALID, "a control batch from a producer")
-    if head.attributes & TRANSACTIONAL and head.producer_id < 0:
-        raise BadBatch(Defect.INVALID, "a transactional batch without a producer id")
-    if head.attributes & 7 >= len(CODECS):
-        raise BadBatch(Defect.UNKNOWN_CODEC, f"codec {head.attributes & 7}")
     if head.producer_id >= 0 and (head.sequence < 0 or head.producer_epoch < 0):
         raise BadBatch(Defect.INVALID, "a producer id without sequence or epoch")
-    if crc32c(data[_CRC_FROM:]) != struct.unpack_from(">I", data, 17)[0]:
+    if attributes := head.attributes:
+        _check_attributes(attributes, head.producer_id)
+    if crc32c(data[_CRC_FROM:]) != head.checksum:
         raise BadBatch(Defect.WRONG_CHECKSUM, "the checksum of a record batch is wrong")
-    if exceeds(head.attributes & 7, data[HEAD.size :], UNPACKED_MAX_BYTES):
+    may_exceed = attributes or size > UNPACKED_MAX_BYTES
+    if may_exceed and exceeds(attributes & 7, data[_RECORDS_FROM:], UNPACKED_MAX_BYTES):
         text = f"a batch may hold at most {UNPACKED_MAX_BYTES >> 20} MiB before compression"
         raise BadBatch(Defect.TOO_LARGE, f"{text}: lower the producer's batch.size")
     return head
 
 
+def _check_attributes(attributes: int, producer_id: int) -> None:
+    if attributes & CONTROL:
+        raise BadBatch(Defect.INVALID, "a control batch from a producer")
+    if attributes & TRANSACTIONAL and producer_id < 0:
+        raise BadBatch(Defect.INVALID, "a transactional batch without a producer id")
+    if attributes & 7 >= len(CODECS):
+        raise BadBatch(Defect.UNKNOWN_CODEC, f"codec {attributes & 7}")
+
+
 def record_count(data: memoryview | bytes) -> int:
     """Return the number of records in a batch, which is the last field of its header."""
-    return int.from_bytes(data[HEAD.size - 4 : HEAD.size])
+    return int.from_bytes(data[_COUNT])
 
 
 def read_head(data: memoryview | bytes) -> BatchHead:
     """Parse the header at the start of ``data`` and ignore the rest. Raises: BadBatch."""
-    if len(data) < HEAD.size:
-        raise BadBatch(Defect.INVALID, f"{len(data)} bytes are not a valid record batch")
-    base, length, epoch, magic, _, attributes, last, first_ms, newest_ms, *producer, count = (
-        HEAD.unpack_from(data)
-    )
+    try:
+        (
+            base, length, leader_epoch, magic, checksum, attributes, last, first_ms, newest_ms,
+            producer, epoch, sequence, count,
+        ) = HEAD.unpack_from(data)  # fmt: skip
+    except struct.error:
+        raise BadBatch(Defect.INVALID, f"{len(data)} bytes are not a valid record batch") from None
     if magic != MAGIC:
         text = f"records of format {magic}: send format {MAGIC}, as clients since 2017 do"
         raise BadBatch(Defect.UNKNOWN_FORMAT, text)
-    size = _LENGTH_FROM + length
-    if count < 1 or last < count - 1 or size < HEAD.size:
+    size, span = _LENGTH_FROM + length, last + 1
+    if count < 1 or span < count or size < _RECORDS_FROM:
         raise BadBatch(Defect.INVALID, f"a batch of {count} records whose last is {last}")
+    if newest_ms < first_ms and not attributes & _WITHOUT_FIRST_TIME:
+        newest_ms = first_ms
     return BatchHead(
-        base_offset=base,
-        size=size,
-        leader_epoch=epoch,
-        attributes=attributes,
-        count=count,
-        span=last + 1,
-        base_ms=first_ms,
-        newest_ms=newest_ms if attributes & _WITHOUT_FIRST_TIME else max(first_ms, newest_ms),
-        producer_id=producer[0],
-        producer_epoch=producer[1],
-        sequence=producer[2],
-    )
+        base, size, leader_epoch, attributes, count, span, first_ms, newest_ms, producer, epoch,
+        sequence, checksum,
+    )  # fmt: skip
 
 
 def head_with(base_offset: int, leader_epoch: int, data: bytes | memoryview) -> bytes:
     """Return the first 16 bytes of a batch as consumers get it. The rest is sent unchanged."""
-    _, length, _ = _PATCH.unpack_from(data)
-    return _PATCH.pack(base_offset, length, leader_epoch)
+    return _PATCH.pack(base_offset, _PATCH.unpack_from(data)[1], leader_epoch)
 
 
 def with_append_time(data: bytes, time_ms: int) -> bytes:

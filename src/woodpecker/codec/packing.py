@@ -77,16 +77,16 @@ def pack(
     Raises:
         InvalidRequest: above a limit of this format, or a field out of range.
     """
-    parts, flags = _columns(draft)
-    flags |= FACTS_BEFORE if facts_before else 0
-    payloads, optional = draft.payloads, b"".join(parts)
-    count, column_bytes = len(payloads), len(optional)
-    lengths = _lengths(draft, column_bytes)
+    optional, flags = _columns(draft)
+    if facts_before:
+        flags |= FACTS_BEFORE
+    count, column_bytes = len(draft.payloads), len(optional)
+    lengths = _lengths(draft, 4 * count + column_bytes)
     raw_bytes = 4 * count + column_bytes + draft.payload_bytes
     buffer = None
     if compression != "none":
         code = code_of(compression)
-        buffer = _fill_compressed(code, [lengths, optional, *payloads], raw_bytes, allocate)
+        buffer = _fill_compressed(code, [lengths, optional, *draft.payloads], raw_bytes, allocate)
         flags |= code if buffer is not None else 0
     if buffer is None:
         buffer = _fill(draft, lengths, optional, raw_bytes, allocate)
@@ -118,31 +118,26 @@ def pack_one(
     return PackedBlock(header=header, buffer=buffer.toreadonly(), last_timestamp_us=timestamp_us)
 
 
-def _columns(draft: Draft) -> tuple[list[bytes], int]:
+def _columns(draft: Draft) -> tuple[bytes, int]:
     """Optional columns in their fixed order, and the flags that say which are there."""
-    parts: list[bytes] = []
-    flags = 0
+    optional, flags, count = b"", 0, len(draft.payloads)
     if draft.timestamps is not None:
-        parts.append(columns.encode_timestamps(draft.timestamps, len(draft.payloads)))
-        flags |= HAS_TIMESTAMPS
+        optional, flags = columns.encode_timestamps(draft.timestamps, count), HAS_TIMESTAMPS
     if draft.headers is not None:
-        parts.append(columns.encode_headers(draft.headers, len(draft.payloads)))
+        optional += columns.encode_headers(draft.headers, count)
         flags |= HAS_HEADERS
     if draft.batches:
-        parts.append(columns.encode_batches(draft.batches, len(draft.payloads)))
-        flags |= HAS_BATCHES
-        flags |= HAS_PRODUCERS if any(map(_PRODUCER, draft.batches)) else 0
+        optional += columns.encode_batches(draft.batches, count)
+        flags |= HAS_BATCHES | HAS_PRODUCERS if any(map(_PRODUCER, draft.batches)) else HAS_BATCHES
     if draft.controls:
-        parts.append(columns.encode_controls(draft.controls))
+        optional += columns.encode_controls(draft.controls)
         flags |= HAS_CONTROLS
-    return parts, flags
+    return optional, flags
 
 
 def _lengths(draft: Draft, column_bytes: int) -> array[int]:
     """Return the payloads' lengths. Raises: InvalidRequest: a limit of the format is exceeded."""
-    count = len(draft.payloads)
-    column_bytes += 4 * count
-    if count > MAX_ENTRIES:
+    if (count := len(draft.payloads)) > MAX_ENTRIES:
         raise InvalidRequest(f"a block of {count} entries: at most {MAX_ENTRIES} are allowed")
     if draft.payload_bytes > MAX_BODY_BYTES:
         raise InvalidRequest(

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from woodpecker.core.register import Control
 
 HeaderList = Sequence[tuple[bytes, bytes]]
 
 
-class BatchMark(Struct, frozen=True, kw_only=True, gc=False):
+class BatchMark(Struct, frozen=True, gc=False):
     """Describes a batch within a draft: ``count`` entries from index ``first``, and its producer.
 
     ``producer`` is "" for a batch that only carries the caller's opaque ``column``.
@@ -25,37 +25,26 @@ class BatchMark(Struct, frozen=True, kw_only=True, gc=False):
 
     first: int
     count: int
+    column: bytes = b""
     producer: str = ""
     producer_epoch: int = 0
     sequence: int = 0
-    column: bytes = b""
 
 
-class Draft:
+class Draft(Struct, eq=False):
     """The entries of a future block, in order. It is mutable and owned by one writer.
 
     ``headers`` and ``timestamps`` stay None until an entry needs them, so a plain entry costs only
     two list appends and an addition. Once they exist, they have one item per entry.
     """
 
-    __slots__ = (
-        "base_seq",
-        "batches",
-        "controls",
-        "headers",
-        "payload_bytes",
-        "payloads",
-        "timestamps",
-    )
-
-    def __init__(self, base_seq: int) -> None:
-        self.base_seq = base_seq
-        self.payloads: list[bytes | bytearray | memoryview] = []
-        self.payload_bytes = 0
-        self.headers: list[HeaderList] | None = None
-        self.timestamps: list[int] | None = None  # the values to store, never decreasing
-        self.batches: list[BatchMark] = []
-        self.controls: list[Control] = []
+    base_seq: int
+    payloads: list[bytes | bytearray | memoryview] = field(default_factory=list)
+    payload_bytes: int = 0
+    headers: list[HeaderList] | None = None
+    timestamps: list[int] | None = None  # the values to store, never decreasing
+    batches: list[BatchMark] = field(default_factory=list)
+    controls: list[Control] = field(default_factory=list)
 
     @property
     def count(self) -> int:

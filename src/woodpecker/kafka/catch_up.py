@@ -34,8 +34,9 @@ class CatchUpPace:
 
     def begin_fetch(self) -> None:
         """Forget the partitions that the previous request did not read from the log."""
-        self._earlier_places, self._places = self._places, {}
-        self._earlier_waits, self._waits = self._waits, {}
+        if self._places or self._earlier_places:
+            self._earlier_places, self._places = self._places, {}
+            self._earlier_waits, self._waits = self._waits, {}
         self._first_slice_ms = None
 
     def may_wait_for_slice(self, now_ms: float) -> bool:

@@ -1,4 +1,4 @@
-"""Routes each Kafka request to its handler, once the client has logged in."""
+"""Routes each Kafka request but Produce to its handler, once the client has logged in."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from woodpecker.kafka.api import (
     offset_fetch,
     offsets,
     passwords,
-    produce,
     reassignments,
     share_admin,
     share_fetch,
@@ -28,7 +27,6 @@ from woodpecker.kafka.api import (
     transactions,
     unsupported,
 )
-from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.wire import (
     acls_api,
@@ -52,7 +50,6 @@ Answer = Callable[[RequestContext, Any], Awaitable[object]]
 
 
 _ANSWERS: dict[type[Any], Answer] = {
-    records_api.ProduceRequest: produce.produce,
     records_api.InitProducerIdRequest: transactions.init_producer_id,
     transactions_api.AddPartitionsToTxnRequest: transactions.add_partitions,
     transactions_api.AddOffsetsToTxnRequest: transactions.add_offsets,
@@ -113,23 +110,16 @@ _BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest
 
 
 async def answer(context: RequestContext, request: Request) -> object:
-    """Handle a request and return the response body, ``Later``, ``Last`` or ``Silence``.
+    """Handle a request and return the response body, ``Later`` or ``Last``.
 
     Raises:
         HangUp: The connection must be closed, for example because the client has not logged in.
     """
-    if request.body is None or isinstance(request.body, session_api.ApiVersionsRequest):
+    kind = type(request.body)
+    if request.body is None or kind is session_api.ApiVersionsRequest:
         return versions_offered(request, await context.feature_level())
-    if (
-        context.session.principal is None
-        and type(request.body) not in _BEFORE
-        and not context.authorizer.is_open
-        and not login.by_certificate(context)
-    ):
-        login.note(context, "connect to Kafka's port", "", refused="a request came before a login")
-        raise HangUp(f"{request.api.name} came before a login: see `woodpecker user`")
-    if type(request.body) not in _BEFORE:
-        login.check_session(context)
+    if kind not in _BEFORE:
+        login.admit_request(context, request.api.name)
     if request.api.key in REFUSED:
         return unsupported.refuse(context, request.api)
-    return await _ANSWERS[type(request.body)](context, request.body)
+    return await _ANSWERS[kind](context, request.body)

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from itertools import compress, count
-from operator import ne
-from typing import cast
+from operator import attrgetter, itemgetter, ne
 
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.encoded import Rows
@@ -25,6 +24,7 @@ INT32_MAX = 0x7FFFFFFF
 SESSION_MAX_BYTES = 1 << 20
 _ROW_BYTES = 28
 _UNSENT = b""
+_NAME_AND_ROWS, _ROWS = attrgetter("topic", "partitions"), itemgetter(1)
 
 Asked = Sequence[tuple[str, Rows[FetchPartition]]]
 """The topics of a Fetch by name, each with at least one partition."""
@@ -60,14 +60,11 @@ class FetchSession:
         Raises:
             KafkaRefusal: FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH.
         """
-        named = [
-            (topic.topic, cast("Rows[FetchPartition]", topic.partitions))
-            for topic in request.topics
-            if topic.partitions
-        ]
+        named: Asked = [*filter(_ROWS, map(_NAME_AND_ROWS, request.topics))]
         epoch = request.session_epoch
         if epoch in (NEW_EPOCH, NO_EPOCH):
-            self._close()
+            if self.id:
+                self._close()
             if epoch == NO_EPOCH or not _fits((name, len(rows)) for name, rows in named):
                 return named
             self.id = self._last_id = _following(self._last_id)

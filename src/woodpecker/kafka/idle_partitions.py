@@ -6,40 +6,65 @@ costs one lookup in a dict.
 
 Three things can make an entry wrong. A change of the partition calls its watcher, which drops the
 entry. A change of its whole log shows in ``PartitionLog.revision``, which ``revalidate`` compares.
-Permissions are never cached.
+Permissions are not cached here.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable
+from functools import partial
+from operator import methodcaller
 
-from woodpecker.kafka.ports import Fetched, Partition, PartitionLog
+from msgspec import Struct
 
-_NO_RESPONSES: Mapping[bytes, bytes] = {}
+from woodpecker.kafka.ports import Partition, PartitionLog
+
+OWNERSHIP_MS = 1_000  # how often a log is told that its partitions are served from this cache
+_REVISION = methodcaller("revision")
 
 
-class Watched:
-    """Follows one partition from just before it is read until its next change.
+class Changes:
+    """Wakes the one Fetch of a connection. It costs less than an ``asyncio.Event``."""
+
+    def __init__(self) -> None:
+        self.is_set = False
+        self._waiter: asyncio.Future[None] | None = None
+
+    def set(self) -> None:
+        """Note that something has changed."""
+        self.is_set = True
+        if self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
+
+    def next(self, loop: asyncio.AbstractEventLoop) -> asyncio.Future[None]:
+        """Return a future that completes at the next call of ``set``."""
+        self._waiter = loop.create_future()
+        return self._waiter
+
+
+class AtEnd(Struct, frozen=True):
+    """The offsets at which a partition has nothing for a client, and the encoded response for them."""
+
+    offsets: range
+    response: bytes
+
+
+class Watched(Struct, eq=False):
+    """Follows one partition from just before it is read.
 
     Attributes:
-        is_current: Whether the partition is still as it was when the watch began.
-        at_end: What a fetch at the partition's end returns, or None until it has been read.
+        is_current: Whether the partition is still as it was when it was last read.
+        at_end: What that read found, for as long as it is current.
         row: The encoded request for which a response is cached, if there is one.
     """
 
-    def __init__(self, owner: IdlePartitions, topic: str, index: int, partition: Partition) -> None:
-        self.topic, self.index = topic, index
-        self.leader_epoch = partition.leader_epoch
-        self.is_current = True
-        self.at_end: Fetched | None = None
-        self.row: bytes | None = None
-        self._owner = owner
-        self.unwatch = partition.watch(self._changed)
-
-    def _changed(self) -> None:
-        self._owner.forget(self)
-        self._owner.changed.set()
+    topic: str
+    partition: Partition
+    unwatch: Callable[[], None] = lambda: None
+    is_current: bool = True
+    at_end: AtEnd | None = None
+    row: bytes | None = None
 
 
 class IdlePartitions:
@@ -49,39 +74,49 @@ class IdlePartitions:
 
     Attributes:
         changed: Is set when a watched partition changes.
+        watched: The partitions that were read, by topic and index.
+        responses: By topic, the encoded responses of idle partitions by their encoded requests.
     """
 
     def __init__(self) -> None:
-        self.changed = asyncio.Event()
-        self._watched: dict[tuple[str, int], Watched] = {}
-        self._responses: dict[str, dict[bytes, bytes]] = {}  # by topic and encoded request
+        self.changed = Changes()
+        self.watched: dict[tuple[str, int], Watched] = {}
+        self.responses: dict[str, dict[bytes, bytes]] = {}
         self._revisions: dict[PartitionLog, object] = {}
         self._form: object = None
+        self._ownership_ms = 0.0
         self._is_closed = False
 
-    def revalidate(self, version: int, isolation_level: int) -> None:
-        """Forget everything if a log, the version of Fetch or the isolation level has changed."""
-        form, revisions = (version, isolation_level), self._revisions.items()
-        if form != self._form or any(log.revision() != known for log, known in revisions):
+    def begin_fetch(self, form: object, now_ms: float) -> None:
+        """Forget everything if the version of Fetch or the isolation level has changed."""
+        if form != self._form:
             self._form = form
             self._clear()
+        if now_ms >= self._ownership_ms:
+            self._ownership_ms = now_ms + OWNERSHIP_MS
+            for log in self._revisions:
+                log.check_ownership()
 
-    def responses(self, topic: str) -> Mapping[bytes, bytes]:
-        """Return the encoded responses for a topic's idle partitions, by their encoded requests."""
-        return self._responses.get(topic, _NO_RESPONSES)
-
-    def watched(self, topic: str, index: int) -> Watched | None:
-        """Return the partition's watch, if it has not changed since it was last read."""
-        return self._watched.get((topic, index))
+    def revalidate(self) -> None:
+        """Forget everything if a log has changed, and begin to wait for the next change."""
+        self.changed.is_set = False
+        if [*map(_REVISION, self._revisions)] != [*self._revisions.values()]:
+            self._clear()
 
     def watch(self, topic: str, index: int, partition: Partition) -> Watched:
         """Start watching a partition. Call this before reading it, so that no change is missed."""
-        earlier = self._watched.get((topic, index))
-        if earlier is not None:
-            self.forget(earlier)
+        watched = self.watched.get((topic, index))
+        if watched is not None and watched.partition is partition:
+            self._invalidate(watched)
+            watched.is_current = True
+            return watched
+        if watched is not None:
+            self._forget((topic, index))
         if partition.log not in self._revisions:
             self._revisions[partition.log] = partition.log.revision()
-        watched = self._watched[topic, index] = Watched(self, topic, index, partition)
+        self.responses.setdefault(topic, {})
+        watched = self.watched[topic, index] = Watched(topic, partition)
+        watched.unwatch = partition.watch(partial(self._changed, (topic, index)))
         if self._is_closed:
             self._clear()
         return watched
@@ -89,32 +124,37 @@ class IdlePartitions:
     def remember(self, watched: Watched, row: bytes, response: bytes) -> None:
         """Cache the response to ``row`` for as long as the partition stays unchanged."""
         if watched.is_current:
-            self._drop_response(watched)
-            watched.row = row
-            self._responses.setdefault(watched.topic, {})[row] = response
-
-    def forget(self, watched: Watched) -> None:
-        """Stop watching a partition, and drop its response."""
-        if watched.is_current:
-            watched.is_current = False
-            watched.unwatch()
-            del self._watched[watched.topic, watched.index]
-            self._drop_response(watched)
+            responses = self.responses[watched.topic]
+            if watched.row is not None:
+                del responses[watched.row]
+            watched.row, responses[row] = row, response
 
     def close(self) -> None:
         """Stop watching, also for a Fetch that is still in progress."""
         self._is_closed = True
         self._clear()
 
-    def _clear(self) -> None:
-        for watched in list(self._watched.values()):
-            self.forget(watched)
-        self._revisions.clear()
+    def _changed(self, name: tuple[str, int]) -> None:
+        watched = self.watched[name]
+        if watched.is_current:
+            self._invalidate(watched)
+            self.changed.set()
+        else:
+            # The client has not read it since its last change, and may have given it up.
+            self._forget(name)
 
-    def _drop_response(self, watched: Watched) -> None:
+    def _invalidate(self, watched: Watched) -> None:
         if watched.row is not None:
-            responses = self._responses[watched.topic]
-            del responses[watched.row]
-            watched.row = None
-            if not responses:
-                del self._responses[watched.topic]
+            del self.responses[watched.topic][watched.row]
+        watched.is_current, watched.at_end, watched.row = False, None, None
+
+    def _forget(self, name: tuple[str, int]) -> None:
+        watched = self.watched.pop(name)
+        watched.unwatch()
+        self._invalidate(watched)
+
+    def _clear(self) -> None:
+        for name in list(self.watched):
+            self._forget(name)
+        self._revisions.clear()
+        self.responses.clear()

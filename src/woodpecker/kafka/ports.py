@@ -46,6 +46,7 @@ __all__ = [
     "Groups",
     "KafkaRefusal",
     "NewBatch",
+    "Outcome",
     "Partition",
     "PartitionInfo",
     "PartitionLog",
@@ -204,15 +205,23 @@ class Topics(Protocol):
 # --- Partitions ---
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Connection:
     """Keeps the batches of one connection's producers in order. Create one for each connection.
 
-    ``refused`` maps (vcid, producer id) to the (epoch, sequence) of the first batch that got a
-    retriable error. Later batches are refused too, until it is retried or a new epoch begins.
+    Attributes:
+        refused: Maps (vcid, producer id) to the (epoch, sequence) of the first batch that got a
+            retriable error. Later batches are refused too, until it is retried or a new epoch begins.
+        watchers: Are called when outcomes have become known. They must not raise or produce a batch.
     """
 
     refused: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
+    watchers: list[Callable[[], object]] = field(default_factory=list)
+
+    def notify(self) -> None:
+        """Call the watchers, once for all outcomes that have become known together."""
+        for watcher in self.watchers:
+            watcher()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -233,7 +242,7 @@ class BatchRules:
     needs_keys: bool = False
 
 
-class NewBatch(Struct, frozen=True, kw_only=True):
+class NewBatch(Struct, frozen=True):
     """Holds a produced record batch (magic 2) that ``codec/kafka_records.py`` has validated.
 
     Attributes:
@@ -255,7 +264,7 @@ class NewBatch(Struct, frozen=True, kw_only=True):
     verified: Verified | Refusal | None = None
 
 
-class StoredBatch(Struct, frozen=True, kw_only=True, gc=False):
+class StoredBatch(Struct, frozen=True, gc=False):
     """Holds a record batch for a Fetch response.
 
     ``data`` still has the producer's base offset (bytes 0 to 8) and leader epoch (bytes 12 to 16),
@@ -301,18 +310,21 @@ class TimedOffset:
 
 
 class Outcome(Protocol):
-    """The future of a produced batch. It resolves to the base offset or raises KafkaRefusal."""
+    """What becomes of a produced batch. Awaiting it gives the base offset or raises KafkaRefusal.
+
+    Whoever sets ``is_done`` notifies the batch's connection. The other fields mean nothing until then.
+
+    Attributes:
+        error: Why the batch was refused. Anything but a KafkaRefusal is a bug.
+        append_time_ms: The time that the broker gave its records, or -1.
+    """
+
+    is_done: bool
+    offset: int
+    error: Exception | None
+    append_time_ms: int
 
     def __await__(self) -> Generator[Any, None, int]: ...
-
-    def done(self) -> bool:
-        """Return whether the outcome is known."""
-
-    def result(self) -> int:
-        """Return the base offset once the outcome is known. Raises: KafkaRefusal."""
-
-    def add_done_callback(self, told: Callable[[Any], object], /) -> None:
-        """Call ``told`` when the outcome is known. It must not raise or produce a batch."""
 
 
 class PartitionLog(Protocol):
@@ -321,9 +333,11 @@ class PartitionLog(Protocol):
     def revision(self) -> object:
         """Return a value that changes when partitions may have changed without calling watchers.
 
-        That happens when the log is trimmed, records expire or the leader stops. Like an empty
-        fetch, this call makes a leader that was replaced find that out.
+        That happens when the log is trimmed, records expire or the leader stops.
         """
+
+    def check_ownership(self) -> None:
+        """Make a leader that was replaced find that out soon, as an empty fetch does."""
 
 
 class Partition(Protocol):
@@ -442,6 +456,14 @@ class Partitions(Protocol):
         """How many more bytes than usual the logs keep in flight, to fill the link to a bucket.
 
         The process's memory budget has granted them, so connections may hold as much more.
+        """
+
+    @property
+    def writable(self) -> Mapping[tuple[str, int], Partition]:
+        """The open partitions, by topic and index, that are not stalled and need no keys.
+
+        It is always the same mapping. A partition leaves it as soon as it moves, is deleted or
+        stalls, or its settings or quotas change, and ``open`` puts it back.
         """
 
     async def open(self, topic: str, index: int) -> Partition:

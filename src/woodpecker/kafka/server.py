@@ -10,7 +10,8 @@ from dataclasses import replace
 
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.api.login import SeenTopics
-from woodpecker.kafka.connection import BUFFER_BYTES, Answer, KafkaConnection
+from woodpecker.kafka.api.produce import ProduceHandler
+from woodpecker.kafka.connection import Answer, KafkaConnection, Producing, Shared
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.session import KafkaConnectionState
@@ -87,9 +88,7 @@ class KafkaServer:
         self._runtime = runtime
         self._tls = tls
         self._servers: list[asyncio.Server] = []
-        # They are closed in a fixed order, so that a seed of the simulator is repeatable.
         self._connections: dict[KafkaConnection, None] = {}
-        self._received = bytearray(BUFFER_BYTES)
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
 
@@ -122,6 +121,13 @@ class KafkaServer:
     async def serve(self, context: RequestContext) -> None:
         """Start accepting connections and answering requests."""
         self._context = context
+        self._shared = Shared(
+            runtime=self._runtime,
+            handlers_for=self._handlers_for,
+            borrowed_bytes=lambda: context.partitions.borrowed_bytes,
+            limit_log=context.limit_log,
+            connections=self._connections,
+        )
         self._unwatch = context.authorizer.watch(self._recheck_permissions)
         self._closing_idle = self._runtime.spawn(self._close_idle(), "close idle Kafka connections")
         for server in self._servers:
@@ -129,14 +135,12 @@ class KafkaServer:
 
     def connect(self, listener: str) -> KafkaConnection:
         """Return the protocol for a new connection, to which the caller attaches a transport."""
-        return KafkaConnection(
-            self._answer_for, self._runtime, listener, self._connections, self._received,
-            lambda: self._context.partitions.borrowed_bytes, self._context.limit_log,
-        )  # fmt: skip
+        return KafkaConnection(self._shared, listener)
 
-    def _answer_for(self, session: KafkaConnectionState) -> Answer:
+    def _handlers_for(self, session: KafkaConnectionState) -> tuple[Answer, Producing]:
         context = replace(self._context, session=session)
-        return functools.partial(answer, replace(context, topics=SeenTopics(context)))
+        context = replace(context, topics=SeenTopics(context))
+        return functools.partial(answer, context), ProduceHandler(context)
 
     async def _close_idle(self) -> None:
         """Close idle connections. TCP keepalive misses a vanished client behind a proxy.
@@ -151,16 +155,18 @@ class KafkaServer:
                     connection.abort()
 
     def _recheck_permissions(self) -> None:
-        """Close the connections whose login may no longer be valid.
+        """Close the connections that have lost their credential, or now need one.
 
-        Clients that still have access simply reconnect and log in again.
+        A client that has not been admitted yet is left alone, because it may be logging in.
         """
         authorizer = self._context.authorizer
         for connection in list(self._connections):
-            if connection.session.is_changing_passwords:
-                continue
-            principal = connection.session.principal
-            if not (authorizer.is_open if principal is None else authorizer.is_current(principal)):
+            session = connection.session
+            if session.principal is None:
+                is_valid = authorizer.is_open or not session.was_admitted
+            else:
+                is_valid = authorizer.is_current(session.principal)
+            if not (is_valid or session.is_changing_passwords):
                 connection.close()
 
     @property

@@ -29,8 +29,8 @@ class KafkaConnectionState:
         number: Grows with each connection that is accepted.
         client: The client id from the request header.
         version: The version of the request that is starting. Requests start one at a time.
-        too_large: Why the records of that request were discarded, or "" if they were not.
         principal: Who logged in, or None. No login is needed while the service has no users.
+        was_admitted: Whether it has made a request that needs a login, or a service without users.
         is_changing_passwords: Whether such a request is running. It checks the login at its end.
         is_private: Whether the connection uses TLS.
         mechanism, scram: The state of a login in progress.
@@ -58,8 +58,8 @@ class KafkaConnectionState:
     number: int = field(default_factory=count().__next__)
     client: str = ""
     version: int = 0
-    too_large: str = ""
     principal: Principal | None = None
+    was_admitted: bool = False
     is_changing_passwords: bool = False
     is_private: bool = False
     mechanism: str = ""

@@ -1,35 +1,62 @@
-"""Gauges that many parts of one client move together: what is shown is their sum."""
+"""Gauges that show the sum of what many parts of one client contribute."""
 
 from __future__ import annotations
 
-from woodpecker.observability.base import SILENT, Observer
+from collections.abc import Callable
+
+from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Gauge
+from woodpecker.observability.series import SeriesBinder, binder_of
+
+
+class Level:
+    """One series of a gauge. A part adds a function that returns its share, until the part ends.
+
+    Attributes:
+        is_sampled: whether the observer calls those functions itself, so that ``report`` is needless.
+    """
+
+    def __init__(self, binder: SeriesBinder, name: Gauge, labels: dict[str, str]) -> None:
+        self._shares: dict[Callable[[], int], int] = {}  # as they were last reported
+        self._sum = 0
+        self._show = binder.gauge_of(name, **labels)
+        self._show(0)
+        self.is_sampled = binder.sample(name, self._sample, **labels)
+
+    def add(self, share: Callable[[], int]) -> None:
+        """Begin to count a share."""
+        self._shares[share] = 0
+        self.report(share)
+
+    def report(self, share: Callable[[], int]) -> None:
+        """Tell the observer the new sum, if this share has changed."""
+        value = share()
+        self._move(value - self._shares[share])
+        self._shares[share] = value
+
+    def remove(self, share: Callable[[], int]) -> None:
+        """Stop counting a share."""
+        self._move(-self._shares.pop(share))
+
+    def _move(self, by: int) -> None:
+        if by:
+            self._sum += by
+            self._show(self._sum)
+
+    def _sample(self) -> int:
+        return sum(share() for share in list(self._shares))
 
 
 class Levels:
-    """Each part puts its own share; a part that has ended has put zero everywhere."""
+    """Holds the series of one client."""
 
     def __init__(self, observer: Observer) -> None:
-        self._observer = observer
-        self._shares: dict[tuple[object, Gauge], tuple[int, str]] = {}
-        self._sums: dict[tuple[Gauge, str], int] = {}
+        self._binder = binder_of(observer)
+        self._levels: dict[tuple[object, ...], Level] = {}
 
-    def put(self, part: object, name: Gauge, share: int, *, kind: str = "") -> None:
-        """The share of ``part`` in ``name`` is now ``share``; ``kind`` is its label, if it has one."""
-        if self._observer is SILENT:
-            return
-        before, old_kind = self._shares.pop((part, name), (0, kind))
-        if share:
-            self._shares[part, name] = (share, kind)
-        if old_kind != kind:
-            self._move(name, -before, old_kind)
-            before = 0
-        self._move(name, share - before, kind)
-
-    def _move(self, name: Gauge, by: int, kind: str) -> None:
-        before = self._sums.get((name, kind))
-        if before is not None and not by:
-            return
-        level = self._sums[name, kind] = (before or 0) + by
-        labels = {"kind": kind} if kind else {}
-        self._observer.gauge(name, level, **labels)
+    def of(self, name: Gauge, **labels: str) -> Level:
+        """Return the series with these labels."""
+        series = name, *labels.items()
+        if series not in self._levels:
+            self._levels[series] = Level(self._binder, name, labels)
+        return self._levels[series]

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
 from itertools import accumulate
 from typing import Any
 
@@ -16,6 +18,7 @@ from woodpecker.observability.base import Field
 from woodpecker.observability.logging import LoggingObserver
 from woodpecker.observability.names import KNOWN_LABELS, Counter, Event, Gauge, Histogram
 from woodpecker.observability.prometheus import EVENTS, PREFIX
+from woodpecker.observability.series import Add, Observe, SeriesBinder, Show
 
 Series = tuple[Any, ...]  # a name, then its labels as pairs
 
@@ -30,8 +33,12 @@ class _Spread:
         self.counts = [0] * len(self.bounds)
         self.total = 0.0
 
+    def add(self, value: float, times: int = 1) -> None:
+        self.counts[bisect_left(self.bounds, value)] += times
+        self.total += value * times
 
-class Tally(LoggingObserver, Collector):
+
+class Tally(LoggingObserver, SeriesBinder, Collector):
     """An observer that logs events and keeps metrics as plain numbers until Prometheus asks.
 
     It exposes the same series as ``PrometheusObserver``. That class is slower: each block reports a
@@ -50,6 +57,7 @@ class Tally(LoggingObserver, Collector):
         self._spreads: dict[Series, _Spread] = {
             (name,): _Spread(name) for name in Histogram if not name.labels
         }
+        self._sampled: dict[Series, Callable[[], float]] = {}
         self._events = dict.fromkeys(Event, 0)
         self._last_corrupt: dict[str, Field] | None = None
 
@@ -63,12 +71,30 @@ class Tally(LoggingObserver, Collector):
 
     def observe(self, name: Histogram, value: float, **labels: str) -> None:
         """Add to a histogram."""
+        self.histogram_of(name, **labels)(value, 1)
+
+    def counter_of(self, name: Counter, **labels: str) -> Add:
+        """See ``SeriesBinder``."""
+        numbers, series = self._numbers, (name, *labels.items())
+
+        def add(n: int) -> None:
+            numbers[series] += n
+
+        return add
+
+    def gauge_of(self, name: Gauge, **labels: str) -> Show:
+        """See ``SeriesBinder``."""
+        return partial(self._numbers.__setitem__, (name, *labels.items()))
+
+    def sample(self, name: Gauge, read: Callable[[], float], **labels: str) -> bool:
+        """See ``SeriesBinder``. A later function for the same series replaces the earlier one."""
+        self._sampled[name, *labels.items()] = read
+        return True
+
+    def histogram_of(self, name: Histogram, **labels: str) -> Observe:
+        """See ``SeriesBinder``."""
         series = name, *labels.items()
-        spread = self._spreads.get(series)
-        if spread is None:
-            spread = self._spreads[series] = _Spread(name)
-        spread.counts[bisect_left(spread.bounds, value)] += 1
-        spread.total += value
+        return (self._spreads.get(series) or self._spreads.setdefault(series, _Spread(name))).add
 
     def event(self, name: Event, **fields: Field) -> None:
         """Log it, and count it."""
@@ -95,7 +121,8 @@ class Tally(LoggingObserver, Collector):
             for kind in (Counter, Gauge, Histogram)
             for name in kind
         }
-        for (name, *labels), value in self._numbers.copy().items():
+        sampled = {series: read() for series, read in self._sampled.copy().items()}
+        for (name, *labels), value in (self._numbers.copy() | sampled).items():
             suffix = "_total" if isinstance(name, Counter) else ""
             families[name].add_sample(PREFIX + name + suffix, _texts(labels), value)
         for (name, *labels), spread in self._spreads.copy().items():

@@ -20,6 +20,11 @@ def batches(size_bytes):
         yield [bytes([number]) * size_bytes] * count, headers, ticks, b"column %d" % number
 
 
+def submit(queue, payloads, headers, ticks, column):
+    queue.reserve(sum(map(len, payloads)), len(payloads))
+    return queue.submit(payloads, headers, ticks, [len(payloads)], [column])
+
+
 async def contents(log):
     entries, columns = [], []
     async with log.read_batches(0) as reader:
@@ -39,7 +44,7 @@ async def test_the_log_is_the_same_with_one_future_for_each_block(size_bytes, mo
                 writer.submit_many(payloads, headers=headers, timestamps_us=ticks, column=column)
         async with await shared.open_writer() as writer:
             queue = BatchQueue(writer)
-            futures = {queue.submit(*one) for one in batches(size_bytes)}
+            futures = {submit(queue, *one) for one in batches(size_bytes)}
             await asyncio.gather(*futures)
             assert writer.visible == queue.next_seq == 79
         assert len(futures) <= most_futures
@@ -52,13 +57,13 @@ async def test_no_batch_joins_in_a_full_queue_or_a_writer_that_is_closing():
         log = await client.create_log("a", timestamps="exact", queue_max_bytes=1 << 20)
         writer = await log.open_writer()
         queue = BatchQueue(writer)
-        queue.submit([bytes(600_000)], None, range(1, 2), b"c")
+        submit(queue, [bytes(600_000)], None, range(1, 2), b"c")
         with pytest.raises(Overloaded):
-            queue.reserve(600_000)
+            queue.reserve(600_000, 1)
         await writer.flush()
         closing = asyncio.create_task(writer.close())
-        queue.submit([b"last"], None, range(2, 3), b"c")
+        submit(queue, [b"last"], None, range(2, 3), b"c")
         await asyncio.sleep(0)
         with pytest.raises(Closed):
-            queue.submit([b"too late"], None, range(3, 4), b"c")
+            submit(queue, [b"too late"], None, range(3, 4), b"c")
         await closing

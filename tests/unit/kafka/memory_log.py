@@ -9,6 +9,7 @@ from typing import Any
 
 from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.kafka.context import BrokerAddress
+from woodpecker.kafka.outcomes import BatchOutcome
 from woodpecker.kafka.ports import (
     BatchRules,
     Fetched,
@@ -41,6 +42,9 @@ class MemoryPartition:
     def log(self):
         return self
 
+    def check_ownership(self):
+        pass
+
     def revision(self):
         return self.start, self.leader_epoch
 
@@ -50,7 +54,6 @@ class MemoryPartition:
         return 0 if last is None else last.base_offset + last.count
 
     def produce(self, batch, connection):
-        done = asyncio.get_running_loop().create_future()
         key = (batch.producer_id, batch.producer_epoch, batch.sequence)
         if batch.producer_id < 0 or key not in self.results:
             self.results[key] = self.end
@@ -62,10 +65,10 @@ class MemoryPartition:
                     data=batch.data,
                 )
             )
-        done.set_result(self.results[key])
+        asyncio.get_running_loop().call_soon(connection.notify)
         for bell in list(self.bells):
             bell()
-        return done
+        return BatchOutcome(connection, is_done=True, offset=self.results[key])
 
     def read_rates(self):
         return ()
@@ -129,6 +132,7 @@ class MemoryLog:
     def __init__(self):
         self.by_name = {}
         self.settings = {}
+        self.writable = {}
         self.groups = GroupTable()
         self.consumer_groups = ConsumerGroupTable()
         self.share_groups = {}
@@ -170,6 +174,7 @@ class MemoryLog:
         return self._topic(name)
 
     async def delete(self, name):
+        self.writable.clear()
         if self.by_name.pop(name, None) is None:
             raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name}")
 
@@ -191,6 +196,7 @@ class MemoryLog:
     async def open(self, topic, index):
         if topic not in self.by_name or index >= len(self.by_name[topic]):
             raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no partition {index} of {topic}")
+        self.writable[topic, index] = self.by_name[topic][index]
         return self.by_name[topic][index]
 
     # --- Groups, and their one log ---

@@ -17,6 +17,7 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
+from woodpecker.kafka.connection import KafkaConnection, Shared
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
@@ -24,6 +25,7 @@ from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire import records_api, topics_api
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import SIZE, read_response, write_request
+from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.streaming import Standalone, standalone
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota
@@ -45,12 +47,20 @@ def produce_request(topic, data, *, index=0, acks=-1):
     return records_api.ProduceRequest(acks=acks, timeout_ms=30_000, topic_data=topics)
 
 
+def bare_connection(answer=None):
+    """A connection without a server, whose requests go to ``answer``."""
+    return KafkaConnection(
+        Shared(runtime=SystemRuntime(), handlers_for=lambda _: (answer, None)), ""
+    )
+
+
 class Wire(asyncio.Transport):
     """The transport of one connection, and the client at its other end."""
 
     def __init__(self, connection, name):
         super().__init__({"peername": ("127.0.0.1", 1), "socket": self})
         self.is_closed = False
+        self.is_read = True
         self._connection, self._name = connection, name
         self._answers = asyncio.StreamReader()
         connection.connection_made(self)
@@ -62,10 +72,10 @@ class Wire(asyncio.Transport):
         self._answers.feed_data(b"".join(parts))
 
     def pause_reading(self):
-        pass
+        self.is_read = False
 
     def resume_reading(self):
-        pass
+        self.is_read = True
 
     def is_closing(self):
         return self.is_closed
@@ -80,9 +90,16 @@ class Wire(asyncio.Transport):
 
     def send(self, request, version=None, *, step=1 << 20):
         """Sends a request in pieces of at most ``step`` bytes, without waiting for its answer."""
+        self.send_bytes(self.frame(request, version), step=step)
+
+    def frame(self, request, version=None):
         api = API_OF[type(request)]
-        version = api.usual if version is None else version
-        rest = memoryview(write_request(api.key, version, 1, self._name, request))
+        return write_request(
+            api.key, api.usual if version is None else version, 1, self._name, request
+        )
+
+    def send_bytes(self, data, *, step=1 << 20):
+        rest = memoryview(data)
         while rest and not self.is_closed:
             buffer = self._connection.get_buffer(-1)
             size = min(len(buffer), len(rest), step)

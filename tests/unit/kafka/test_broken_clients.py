@@ -7,19 +7,21 @@ import contextlib
 import logging
 import random
 import struct
+from collections import deque
 
 import pytest
 from tests.unit.kafka.wire.examples import example
 
 from woodpecker.codec.kafka_records import Record, pack
 from woodpecker.kafka import connection
-from woodpecker.kafka.connection import FRAME_MAX_BYTES, HELD_MAX_COUNT
+from woodpecker.kafka.connection import HELD_MAX_COUNT
+from woodpecker.kafka.frame_reader import BUFFER_BYTES, FRAME_MAX_BYTES, FrameReader
+from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import write_request
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest, ProduceTopic
 from woodpecker.kafka.wire.tables import layout_of
 from woodpecker.kafka.wire.topics_api import MetadataRequest
-from woodpecker.runtime.runtime import SystemRuntime
 
 ROUNDS = 40
 
@@ -127,17 +129,16 @@ async def test_who_asks_for_nothing_goes(address, broker, monkeypatch):
 
 
 def test_idle_clients_share_the_memory_for_what_comes():
-    received = bytearray(connection.BUFFER_BYTES)
-    idle = connection.KafkaConnection(lambda _: None, SystemRuntime(), "", {}, received)
+    received, calls = bytearray(BUFFER_BYTES), deque()
+    idle = FrameReader(KafkaConnectionState(listener="", host=""), memoryview(received), {}, 0)
     frame = write_request(3, 8, 1, "x" * 200, MetadataRequest(topics=None))
 
     def receive(data):
-        buffer = idle.get_buffer(-1)
-        buffer[: len(data)] = data
-        idle.buffer_updated(len(data))
+        idle.free_space()[: len(data)] = data
+        idle.read(len(data), calls)
 
     receive(frame + frame[:100])
     received[:] = bytes(len(received))  # others receive there
     receive(frame[100:])
-    assert [one.client for one, _ in idle._requests] == ["x" * 200] * 2
-    assert idle.get_buffer(-1).obj is received
+    assert [one.request.client for one in calls] == ["x" * 200] * 2
+    assert idle.free_space().obj is received

@@ -11,7 +11,6 @@ from tests.unit.kafka.test_fetch import fetch
 
 from woodpecker.bench.distant.model import run_model
 from woodpecker.codec.kafka_records import read_head
-from woodpecker.kafka.backend import views
 from woodpecker.streaming.codec.records import VCHANNELS
 from woodpecker.streaming.core.read.tail_buffer import TailBuffer
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -112,10 +111,9 @@ def test_the_first_fetch_reads_no_record_of_its_partitions(monkeypatch):
 @pytest.mark.deep
 @on_virtual_time
 async def test_each_partition_finds_its_batches_in_the_tail_buffer_without_a_scan(monkeypatch):
-    monkeypatch.setattr(views, "RECENT", 2)
     looked_at, real = [], TailBuffer.read
     async with a_service() as service:
         ends = await fill(service)
         monkeypatch.setattr(TailBuffer, "read", lambda *args: looked_at.append(1) or real(*args))
         await catch_up(service.connect(), dict.fromkeys(range(PARTITIONS), 0), ends)
-    assert BATCHES <= len(looked_at) < 4 * BATCHES
+    assert not looked_at

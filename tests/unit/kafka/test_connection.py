@@ -6,11 +6,12 @@ import asyncio
 import socket
 import struct
 
-from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection, Later
+from tests.unit.kafka.service_kit import bare_connection
+
+from woodpecker.kafka.connection import Later
 from woodpecker.kafka.wire.apis import API_VERSIONS
 from woodpecker.kafka.wire.frames import versions_offered, write_request
 from woodpecker.kafka.wire.groups_api import SyncGroupRequest, SyncGroupResponse
-from woodpecker.runtime.runtime import SystemRuntime
 
 SYNC_GROUP = 14
 # ApiVersions, version 0, without a client's name.
@@ -32,9 +33,9 @@ async def seen_while_answering(requests):
 
     async def answer(request):
         begun.put_nowait(request)
-        return Later(iter([disk]), lambda: versions_offered(request))
+        return Later(disk, lambda: versions_offered(request))
 
-    connection = KafkaConnection(lambda _: answer, SystemRuntime(), "", {}, bytearray(BUFFER_BYTES))
+    connection = bare_connection(answer)
     await loop.create_connection(lambda: connection, sock=near)
     with far:
         for _ in range(requests):
@@ -66,7 +67,7 @@ async def test_a_response_that_ends_in_an_empty_field_leaves_nothing_to_send(mon
     loop = asyncio.get_running_loop()
     near, far = socket.socketpair()
     far.setblocking(False)
-    connection = KafkaConnection(lambda _: refuse, SystemRuntime(), "", {}, bytearray(BUFFER_BYTES))
+    connection = bare_connection(refuse)
     transport, _ = await loop.create_connection(lambda: connection, sock=near)
     written, writelines = [], transport.writelines
     monkeypatch.setattr(

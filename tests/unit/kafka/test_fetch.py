@@ -336,11 +336,11 @@ async def test_what_max_bytes_leaves_out_comes_with_a_later_fetch(max_bytes, bat
 async def test_a_connection_that_ends_stops_watching():
     async with a_service() as service:
         client = await idle_consumer(service, 1)
-        view = (await service.context.partitions.open("t", 0))._view
-        assert view._watchers
+        listeners = (await service.context.partitions.open("t", 0))._leader.listeners
+        assert listeners._watchers
         client.close()
         await asyncio.sleep(0.1)
-        assert not view._watchers
+        assert not listeners._watchers
 
 
 async def test_a_client_may_change_the_version_of_fetch(address, log):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 
 import confluent_kafka
@@ -15,10 +16,11 @@ from tests.unit.kafka.test_fetch import fetch, waiting
 from tests.unit.kafka.test_fetch_sessions import SessionClient, news
 
 from woodpecker.codec.kafka_records import CONTROL, read_head
-from woodpecker.kafka.backend import fetcher, views
+from woodpecker.kafka.backend import fetcher
 from woodpecker.kafka.backend.fetcher import Found
 from woodpecker.kafka.ports import Fetched, StoredBatch
 from woodpecker.streaming.node.read import offset_reader
+from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.testing.virtual import on_virtual_time
 
 GAP = batch(b"gone", b"gone")
@@ -35,6 +37,8 @@ def hidden(monkeypatch):
 
     for module in (fetcher, offset_reader):
         monkeypatch.setattr(module, "has_messages", has_messages)
+    # Like those of a channel with transactions, all batches need a closer look.
+    monkeypatch.setattr(fetcher.BatchFetcher, "_plain_from", lambda *_: sys.maxsize)
 
 
 def shape(partition):
@@ -49,10 +53,11 @@ def shape(partition):
     return found
 
 
-@pytest.mark.parametrize("recent", [64, 1])
+@pytest.mark.parametrize("is_in_memory", [True, False])
 @on_virtual_time
-async def test_a_fetch_gets_the_next_batch_or_a_marker(hidden, monkeypatch, recent):
-    monkeypatch.setattr(views, "RECENT", recent)
+async def test_a_fetch_gets_the_next_batch_or_a_marker(hidden, monkeypatch, is_in_memory):
+    if not is_in_memory:
+        monkeypatch.setattr(Tail, "from_offset", lambda *_: iter(()))
     async with a_service() as service:
         client = service.connect()
         await client.create("t")

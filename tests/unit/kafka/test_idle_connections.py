@@ -6,22 +6,20 @@ import asyncio
 import socket
 
 import pytest
-from tests.unit.kafka.service_kit import a_service, batch, produce_request
+from tests.unit.kafka.service_kit import a_service, bare_connection, batch, produce_request
 from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
 
-from woodpecker.kafka.connection import BUFFER_BYTES, KafkaConnection
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import OffsetFetchRequest
 from woodpecker.kafka.wire.records_api import ProduceRequest
-from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.testing.virtual import on_virtual_time
 
 MINUTE_MS = 60_000
 
 
 async def test_the_kernel_probes_a_silent_client():
-    connection = KafkaConnection(lambda _: None, SystemRuntime(), "", {}, bytearray(BUFFER_BYTES))
+    connection = bare_connection()
     with (
         socket.create_server(("127.0.0.1", 0)) as port,
         socket.create_connection(port.getsockname()),

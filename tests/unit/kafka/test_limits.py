@@ -15,7 +15,7 @@ from woodpecker.codec import kafka_compression
 from woodpecker.codec import kafka_records as records
 from woodpecker.codec.kafka_compression import compressing
 from woodpecker.errors import Corrupt, Overloaded, Unavailable
-from woodpecker.kafka import connection
+from woodpecker.kafka import frame_reader
 from woodpecker.kafka.backend.fetcher import BatchFetcher
 from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.kafka.wire import records_api
@@ -115,7 +115,7 @@ def test_native_consumers_are_warned_of_a_batch_that_they_get_unopened(bomb, cap
 @pytest.mark.parametrize("step", [1, 7, 1 << 20])
 @on_virtual_time
 async def test_a_request_above_the_frame_limit_is_answered(step, monkeypatch, caplog):
-    monkeypatch.setattr(connection, "FRAME_MAX_BYTES", 1_000)
+    monkeypatch.setattr(frame_reader, "FRAME_MAX_BYTES", 1_000)
     async with a_service() as service:
         client = service.connect()
         await client.create("t", partitions=2)

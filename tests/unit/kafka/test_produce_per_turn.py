@@ -9,11 +9,12 @@ from collections import Counter
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
-from woodpecker import LogWriter
+from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.codec.kafka_compression import crc32c
 from woodpecker.kafka.backend import appender
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest
+from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -30,7 +31,8 @@ def count_calls(monkeypatch):
 
         monkeypatch.setattr(cls, name, counting)
 
-    spy(LogWriter, "submit_many")
+    spy(BatchQueue, "submit")
+    spy(Tail, "extend")
     spy(Sequencer, "read_clock")
     return calls
 
@@ -60,18 +62,17 @@ async def test_a_turn_of_many_connections_is_one_item_of_the_writer(
     async with a_service() as service:
         clients = [service.connect() for _ in range(4)]
         await clients[0].create("t", settings)
-        await clients[0].produce("t", batch(b"first"))
         if has_quota:
             await service.set_quota("t", bytes_s=1 << 30, bytes_kept=1 << 30)
+        for client in clients:
+            await client.produce("t", batch(b"opens the topic"))
         calls = count_calls(monkeypatch)
         for client in clients:
             for _ in range(8):
                 client.send(produce_request("t", batch(b"v")))
         found = [one for client in clients for one in await results(client, 8)]
-        assert found == list(range(1_001, 1_033))
-        assert calls["submit_many"] == 1
-        # A quota must have been charged with each request before it can judge the next.
-        assert calls["read_clock"] == (32 if has_quota else 1)
+        assert found == list(range(1_004, 1_036))
+        assert calls == {"submit": 1, "read_clock": 1, "extend": 1}
 
 
 @on_virtual_time
@@ -122,14 +123,14 @@ async def test_a_bug_with_one_batch_closes_only_its_connection(monkeypatch):
 
 
 @on_virtual_time
-async def test_native_producers_share_one_item_of_the_writer_too(monkeypatch):
+async def test_the_batches_of_native_producers_are_acknowledged_together_too(monkeypatch):
     async with a_service() as service:
         channel = await service.native.create_channel("t")
         producers = [await channel.producer().__aenter__() for _ in range(16)]
         await asyncio.gather(*(one.send(b"first") for one in producers))
         calls = count_calls(monkeypatch)
         await asyncio.gather(*(one.send(b"second", key=b"k") for one in producers))
-        assert calls["submit_many"] == 1
+        assert calls["extend"] == 1
         assert await service.values("t") == [b"first"] * 16 + [b"second"] * 16
         for one in producers:
             await one.close()

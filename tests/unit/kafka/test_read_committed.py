@@ -12,8 +12,8 @@ from tests.unit.kafka.test_fetch_sessions import SessionClient
 from tests.unit.kafka.test_gaps import shape
 from tests.unit.kafka.test_group_admin import admin_of, commit
 
-from woodpecker.kafka.backend import views
 from woodpecker.kafka.wire import records_api
+from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -33,10 +33,11 @@ async def offset_at(client, time_ms, level=1):
     return answer.topics[0].partitions[0].offset
 
 
-@pytest.mark.parametrize("recent", [64, 1])
+@pytest.mark.parametrize("is_in_memory", [True, False])
 @on_virtual_time
-async def test_a_fetch_stops_at_the_oldest_open_transaction(monkeypatch, recent):
-    monkeypatch.setattr(views, "RECENT", recent)
+async def test_a_fetch_stops_at_the_oldest_open_transaction(monkeypatch, is_in_memory):
+    if not is_in_memory:
+        monkeypatch.setattr(Tail, "from_offset", lambda *_: iter(()))
     async with a_topic() as (_, client, _, txns):
         await client.produce("t", batch(b"plain"))
         await txns.write(1, b"aborted", b"aborted")

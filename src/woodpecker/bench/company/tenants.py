@@ -80,6 +80,11 @@ class _Connection(asyncio.Transport):
         if not self._is_closed:
             self._responses.feed_data(b"".join(list_of_data))
 
+    def pause_reading(self) -> None:
+        """Do nothing, because the tenant sends one request at a time."""
+
+    resume_reading = pause_reading
+
     def is_closing(self) -> bool:
         return self._is_closed
 

@@ -34,4 +34,4 @@ def once_known(context: RequestContext, response: object) -> Later:
     task = context.runtime.spawn(context.access.wait_until_known(), "wait for new access rules")
     context.session.tasks.add(task)
     task.add_done_callback(context.session.tasks.discard)
-    return Later(iter([task]), lambda: response)
+    return Later(task, lambda: response)

@@ -9,21 +9,21 @@ ends on time, with the records of its other partitions, so a client need not obe
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from functools import partial
-from itertools import compress, count
-from operator import not_
-from typing import cast
+import functools
+from collections.abc import Callable, Mapping, Sequence
+from itertools import compress, count, starmap
+from operator import attrgetter, not_
+from typing import Any
 
-from msgspec import Struct, structs
+from msgspec import Struct, field
 
 from woodpecker.codec.kafka_records import head_with
 from woodpecker.kafka.api.login import check, within_session
 from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
-from woodpecker.kafka.idle_partitions import Watched
-from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition
+from woodpecker.kafka.idle_partitions import AtEnd, Watched
+from woodpecker.kafka.ports import READ_COMMITTED, KafkaRefusal, Partition
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -33,7 +33,7 @@ from woodpecker.kafka.wire.records_api import (
     FetchResponse,
     FetchTopicResponse,
 )
-from woodpecker.kafka.wire.tables import encode
+from woodpecker.kafka.wire.tables import encode, packer
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.access.permissions import Action
 
@@ -45,7 +45,9 @@ FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
 LAGGING_PARTITION_BYTES, LARGEST_TURN_S = 16 << 10, 0.25
 THROTTLE_MAX_MS = 1_000
 _PATCHED = 16
-_UNKNOWN = Fetched(batches=(), start=-1, end=-1)  # for partitions after the response is full
+_DATA = attrgetter("data")
+_NO_RESPONSES: Mapping[bytes, bytes] = {}
+_UNCHECKED = object()
 
 
 class _Read(Struct):
@@ -63,29 +65,24 @@ class _Read(Struct):
     rates: Rates = ()
 
 
-class _Topic:
+class _Topic(Struct, eq=False):
     """Tracks one topic of a request. Partitions are known by their position in it.
 
     Attributes:
         idle: The cached response for each partition, or None if it is among ``reads``.
     """
 
-    __slots__ = ("idle", "name", "reads", "rows")
-
-    def __init__(self, name: str, rows: Rows[FetchPartition]) -> None:
-        self.name = name
-        self.rows = rows
-        self.idle: list[bytes | None] = []
-        self.reads: dict[int, _Read] = {}
+    name: str
+    rows: Rows[FetchPartition]
+    idle: list[Any] = field(default_factory=list)
+    reads: dict[int, _Read] = field(default_factory=dict)
 
     def full_response(self) -> Encoded:
         """Join the responses of all partitions, without copying any records."""
-        idle = cast("list[bytes]", self.idle)
+        idle, begin = self.idle, 0
         parts: list[Part] = []
-        begin = 0
         for position, read in self.reads.items():
-            parts.append(b"".join(idle[begin:position]))
-            parts += read.parts
+            parts += b"".join(idle[begin:position]), *read.parts
             begin = position + 1
         parts.append(b"".join(idle[begin:]))
         return Encoded(len(idle), parts)
@@ -117,18 +114,23 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
         asked = session.partitions_for(request, context.session.version)
     except KafkaRefusal as refusal:
         return FetchResponse(error_code=refusal.reason, responses=())
-    topics = [_Topic(name, rows) for name, rows in asked]
+    topics = [*starmap(_Topic, asked)]
     poll = _FetchPoll(context, request)
     await poll.run(topics)
     responses = []
     for topic in topics:
-        encoded = topic.incremental_response(session) if session.id else topic.full_response()
+        encoded: Any = topic.incremental_response(session) if session.id else topic.full_response()
         if encoded.count:
-            partitions = cast("Sequence[FetchPartitionResponse]", encoded)
-            responses.append(FetchTopicResponse(topic=topic.name, partitions=partitions))
-    return FetchResponse(
-        throttle_time_ms=poll.throttle_ms(topics), session_id=session.id, responses=responses
-    )
+            responses.append(FetchTopicResponse(topic=topic.name, partitions=encoded))
+    throttle_ms = poll.throttle_ms(topics) if poll.delaying else 0
+    return FetchResponse(throttle_time_ms=throttle_ms, session_id=session.id, responses=responses)
+
+
+@functools.cache
+def _packer(version: int) -> Callable[[int, int, int, int, int], bytes]:
+    """Return the encoder of a partition's response, up to its records."""
+    names = "partition_index", "high_watermark", "last_stable_offset", "log_start_offset", "records"
+    return packer(FetchPartitionResponse(partition_index=0), version, *names)
 
 
 def count_consumer(context: RequestContext, topic: str) -> None:
@@ -137,90 +139,113 @@ def count_consumer(context: RequestContext, topic: str) -> None:
     if quotas is None or rules is None or not rules.quotas:
         return
     client = id(context.session)
-    context.session.on_close = partial(quotas.disconnected, client)
+    context.session.on_close = functools.partial(quotas.disconnected, client)
     if refusal := quotas.fetched(client, topic):
         raise KafkaRefusal(Error.POLICY_VIOLATION, refusal.message)
 
 
 class _FetchPoll:
-    """Polls the partitions of a Fetch until it has enough data, an error, or no time left."""
+    """Polls the partitions of a Fetch until it has enough data, an error, or no time left.
+
+    Attributes:
+        delaying: The quotas that have made each topic wait.
+    """
 
     def __init__(self, context: RequestContext, request: FetchRequest) -> None:
-        self._context = context
+        self._context, self._request = context, request
         self._cache = context.session.idle_partitions
-        self._version = context.session.version
-        self._isolation_level = request.isolation_level
-        self._is_committed = request.isolation_level == READ_COMMITTED
+        self._pack = _packer(context.session.version)
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
-        self._min_bytes = min(request.min_bytes, self._max_bytes)
-        now = context.runtime.monotonic_ms()
-        self._deadline = now + within_session(context, min(request.max_wait_ms, WAIT_MAX_MS))
+        self._deadline_ms = 0.0
         self._size = 0  # bytes found in all partitions
         self._is_due = False  # set by an error, a backlog, or the end of the wait
-        self._turns = context.session.read_turns
         self._limited: dict[tuple[_Topic, int], _Limited] = {}  # those that are not read yet
-        self._delaying: dict[_Topic, Rates] = {}  # the quotas that have made each topic wait
+        self.delaying: dict[_Topic, Rates] = {}
 
     async def run(self, topics: Sequence[_Topic]) -> None:
         """Read what has changed, and do so again after each change during the wait."""
-        cache = self._cache
-        self._context.session.pace.begin_fetch()
+        context, cache, request = self._context, self._cache, self._request
+        now_ms, wait_ms = context.runtime.monotonic_ms(), min(request.max_wait_ms, WAIT_MAX_MS)
+        self._deadline_ms = now_ms + within_session(context, wait_ms)
+        context.session.pace.begin_fetch()
+        cache.begin_fetch((context.session.version, request.isolation_level), now_ms)
+        min_bytes = min(request.min_bytes, self._max_bytes)
+        permitted_by: object = _UNCHECKED
         while True:
-            cache.changed.clear()
-            cache.revalidate(self._version, self._isolation_level)
+            cache.revalidate()
+            rules = context.authorizer.rules
             for topic in topics:
-                await self._update(topic)
+                # The permissions that it has checked hold for as long as the rules stay the same.
+                if context.authorizer.rules is permitted_by or self._is_permitted(topic):
+                    await self._update(topic)
             if self._limited:
                 await self._read_limited()
-            left_ms = self._deadline - self._context.runtime.monotonic_ms()
-            if self._is_due or self._size >= self._min_bytes or left_ms <= 0:
+            if self._is_due or self._size >= min_bytes:
                 return
-            timer = asyncio.get_running_loop().call_later(left_ms / 1000, self._time_out)
-            try:
-                await cache.changed.wait()
-            finally:
-                timer.cancel()
+            permitted_by, left_ms = rules, self._deadline_ms - context.runtime.monotonic_ms()
+            if left_ms <= 0:
+                return
+            if not cache.changed.is_set:
+                loop = asyncio.get_running_loop()
+                timer = loop.call_later(left_ms / 1000, self._time_out)
+                try:
+                    await cache.changed.next(loop)
+                finally:
+                    timer.cancel()
 
     def throttle_ms(self, topics: Sequence[_Topic]) -> int:
-        """Return the throttle time for the response, which is above 0 if a quota has delayed it.
+        """Return the throttle time for the response, after a quota has delayed it.
 
         Java's client sends this broker no request for that long. So it ends before the next turn, and
         is only nominal if the client also reads other topics.
         """
-        if len(self._delaying) < len(topics) or not topics:
-            return int(bool(self._delaying))
-        wait_ms = min(max(rate.wait_ms for rate in rates) for rates in self._delaying.values())
+        if len(self.delaying) < len(topics):
+            return 1
+        wait_ms = min(max(rate.wait_ms for rate in rates) for rates in self.delaying.values())
         return max(1, min(wait_ms // 2, THROTTLE_MAX_MS))
 
     def _time_out(self) -> None:
         self._is_due = True
         self._cache.changed.set()
 
-    async def _update(self, topic: _Topic) -> None:
-        earlier, topic.reads = topic.reads, {}
+    def _is_permitted(self, topic: _Topic) -> bool:
+        """Return whether the client may read a topic, and refuse all its partitions if not."""
         try:
             check(self._context, Action.READ, topic.name)
             count_consumer(self._context, topic.name)
         except KafkaRefusal as refusal:
-            for position in earlier:
-                self._discard(topic, position, earlier[position])
-            topic.idle = [None] * len(topic.rows)
-            for position, asked in enumerate(topic.rows):
-                topic.reads[position] = self._refused(topic.name, asked, refusal)
-            return
-        topic.idle = list(map(self._cache.responses(topic.name).get, topic.rows.encoded))
-        for position in list(compress(count(), map(not_, topic.idle))):
-            read = earlier.get(position)
-            if read is not None and read.watched is not None and read.watched.is_current:
-                topic.reads[position] = read
-                continue
-            if read is not None:
+            for position, read in topic.reads.items():
                 self._discard(topic, position, read)
-            asked = topic.rows[position]
-            watched = self._cache.watched(topic.name, asked.partition)
+            topic.idle = [None] * len(topic.rows)
+            topic.reads = {
+                position: self._refused(topic.name, asked, refusal)
+                for position, asked in enumerate(topic.rows)
+            }
+            return False
+        return True
+
+    async def _update(self, topic: _Topic) -> None:
+        cache, encoded = self._cache, topic.rows.encoded
+        earlier, topic.reads = topic.reads, {}
+        topic.idle = [*map(cache.responses.get(topic.name, _NO_RESPONSES).get, encoded)]
+        for position in compress(count(), map(not_, topic.idle)):
+            if position in earlier:
+                read = earlier[position]
+                if read.watched is not None and read.watched.is_current:
+                    topic.reads[position] = read
+                    continue
+                self._discard(topic, position, read)
+            asked = topic.rows.read(encoded[position], 0)
+            watched = cache.watched.get((topic.name, asked.partition))
             # The client has moved past the batches that it got, and nothing has come since.
-            if watched is not None and self._is_idle(asked, watched):
-                self._remember(topic, position, watched)
+            if (
+                watched is not None
+                and watched.at_end is not None
+                and asked.fetch_offset in watched.at_end.offsets
+                and asked.current_leader_epoch in (-1, watched.partition.leader_epoch)
+            ):
+                response = topic.idle[position] = watched.at_end.response
+                cache.remember(watched, encoded[position], response)
                 continue
             try:
                 await self._read(topic, position, asked)
@@ -229,7 +254,7 @@ class _FetchPoll:
 
     def _discard(self, topic: _Topic, position: int, read: _Read) -> None:
         self._size -= read.size_bytes
-        self._turns.reader.charge(read.rates, -read.size_bytes)
+        self._context.session.read_turns.reader.charge(read.rates, -read.size_bytes)
         self._limited.pop((topic, position), None)
 
     @property
@@ -238,24 +263,28 @@ class _FetchPoll:
 
     async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
         """Read one partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
-        context, index = self._context, asked.partition
-        if self._is_full:
-            topic.reads[position] = _Read(self._encoded(index, _UNKNOWN))
+        index = asked.partition
+        if self._size and self._is_full:
+            topic.reads[position] = _Read([self._pack(index, -1, -1, -1, 0)])
             return
-        partition = await context.partitions.open(topic.name, index)
-        _check_epoch(asked, partition.leader_epoch)
+        partition = await self._context.partitions.open(topic.name, index)
+        if asked.current_leader_epoch not in (-1, partition.leader_epoch):
+            raise _wrong_epoch(asked.current_leader_epoch, partition.leader_epoch)
         watched = self._cache.watch(topic.name, index, partition)
         if partition.read_rates() and asked.fetch_offset < partition.end:
             known = partition.peek()
-            if asked.fetch_offset < self._visible_end(known):
-                topic.reads[position] = _Read(self._encoded(index, known), 0, watched)
+            is_committed = self._request.isolation_level == READ_COMMITTED
+            if asked.fetch_offset < (known.stable if is_committed else known.end):
+                response = self._pack(index, known.end, known.stable, known.start, 0)
+                topic.reads[position] = _Read([response], 0, watched)
                 self._limited[topic, position] = _Limited(topic, position, asked, partition)
                 return
-        await self._fetch(topic, position, asked, partition, watched, asked.partition_max_bytes)
+        await self._fetch(topic, position, asked, watched, asked.partition_max_bytes)
 
     async def _read_limited(self) -> None:
         """Read the partitions whose quotas have room, beginning with the one that waited longest."""
-        turns, waiting, served = self._turns, dict[Rates, None](), list[int]()
+        turns = self._context.session.read_turns
+        waiting, served = dict[Rates, None](), list[int]()
         lagging_bytes = LAGGING_PARTITION_BYTES * (len(self._limited) - 1)
         extra_bytes: dict[Rates, int] = {}  # what may still be read, even if the turn has ended
         for one in sorted(self._limited.values(), key=lambda one: turns.rank(one.partition.vcid)):
@@ -272,7 +301,7 @@ class _FetchPoll:
                 extra_bytes[rates] = extra_bytes.get(rates, 0) - size_bytes
             else:
                 waiting[rates] = None
-                self._delaying[one.topic] = rates
+                self.delaying[one.topic] = rates
         turns.served(served)
         if self._size and waiting:
             self._is_due = True
@@ -282,14 +311,14 @@ class _FetchPoll:
 
     async def _read_in_turn(self, one: _Limited, rates: Rates, room: int) -> int:
         """Read a limited partition, charge its quotas, and return the size of its records."""
-        topic, position, reader = one.topic, one.position, self._turns.reader
+        topic, position, reader = one.topic, one.position, self._context.session.read_turns.reader
         del self._limited[topic, position]
         watched = self._cache.watch(topic.name, one.asked.partition, one.partition)
         most, before = max(1, min(one.asked.partition_max_bytes, room)), self._size
         # Other readers must not get the same room while this one waits for the store.
         reader.charge(rates, most)
         try:
-            await self._fetch(topic, position, one.asked, one.partition, watched, most)
+            await self._fetch(topic, position, one.asked, watched, most)
         except KafkaRefusal as refusal:
             topic.reads[position] = self._refused(topic.name, one.asked, refusal)
         finally:
@@ -299,82 +328,51 @@ class _FetchPoll:
         return self._size - before
 
     async def _fetch(
-        self, topic: _Topic, position: int, asked: FetchPartition, partition: Partition,
-        watched: Watched, most_bytes: int,
-    ) -> None:  # fmt: skip
+        self, topic: _Topic, position: int, asked: FetchPartition, watched: Watched, most_bytes: int
+    ) -> None:
         """Read one partition as far as the response has room. Raises: KafkaRefusal."""
-        context, index = self._context, asked.partition
-        room = self._max_bytes - self._size
-        left_ms = max(self._deadline - context.runtime.monotonic_ms(), FETCH_WAIT_MS)
-        most = min(most_bytes, room)
-        offset, pace = asked.fetch_offset, context.session.pace
-        found = await partition.fetch(
-            offset, most, int(left_ms), pace, committed=self._is_committed
-        )
-        watched.at_end = structs.replace(found, batches=())
-        end = self._visible_end(found)
-        if offset >= end:
+        context, index, room = self._context, asked.partition, self._max_bytes - self._size
+        is_committed = self._request.isolation_level == READ_COMMITTED
+        left_ms = max(self._deadline_ms - context.runtime.monotonic_ms(), FETCH_WAIT_MS)
+        found = await watched.partition.fetch(
+            asked.fetch_offset, min(most_bytes, room), int(left_ms), context.session.pace,
+            committed=is_committed,
+        )  # fmt: skip
+        stable = found.stable
+        end = stable if is_committed else found.end
+        empty = self._pack(index, found.end, stable, found.start, 0)
+        if watched.is_current:
+            watched.at_end = AtEnd(range(end, found.end + 1), empty)
+        if asked.fetch_offset >= end:
             topic.reads.pop(position, None)
-            self._remember(topic, position, watched)
+            topic.idle[position] = empty
+            self._cache.remember(watched, topic.rows.encoded[position], empty)
             return
-        size = sum([len(batch.data) for batch in found.batches])
+        size, reached = sum(map(len, map(_DATA, found.batches))), 0
+        parts: list[Part] = [empty]
+        # Only the first batch of a response may exceed the size limit.
         if size > room and self._size:
-            # Only the first batch of a response may exceed the size limit.
-            found, size = watched.at_end, 0
+            size = 0
+        elif size:
+            parts[0] = self._pack(index, found.end, stable, found.start, size)
+            for batch in found.batches:
+                head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
+                parts += head, memoryview(batch.data)[_PATCHED:]
+            reached = batch.base_offset + batch.count
         self._size += size
-        self._is_due = self._is_due or _has_more(found, end)
-        topic.reads[position] = _Read(self._encoded(index, found), size, watched)
-
-    def _visible_end(self, found: Fetched) -> int:
-        return found.stable if self._is_committed else found.end
-
-    def _is_idle(self, asked: FetchPartition, watched: Watched) -> bool:
-        """Return whether an unchanged partition has nothing for this request."""
-        known = watched.at_end
-        return (
-            known is not None
-            and self._visible_end(known) <= asked.fetch_offset <= known.end
-            and asked.current_leader_epoch in (-1, watched.leader_epoch)
-        )
-
-    def _remember(self, topic: _Topic, position: int, watched: Watched) -> None:
-        assert watched.at_end is not None
-        response = topic.idle[position] = b"".join(self._encoded(watched.index, watched.at_end))
-        self._cache.remember(watched, topic.rows.encoded[position], response)
+        # Waiting is useless while a partition has a backlog.
+        self._is_due |= reached < end
+        topic.reads[position] = _Read(parts, size, watched)
 
     def _refused(self, topic: str, asked: FetchPartition, refusal: KafkaRefusal) -> _Read:
         self._is_due = True
         error = fetch_error_of(refusal)
         self._context.warn(topic, error, refusal.message)
         response = FetchPartitionResponse(partition_index=asked.partition, error_code=error)
-        return _Read(encode(response, self._version))
-
-    def _encoded(self, index: int, found: Fetched) -> list[Part]:
-        records: list[Part] = []
-        for batch in found.batches:
-            head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
-            records += head, memoryview(batch.data)[_PATCHED:]
-        response = FetchPartitionResponse(
-            partition_index=index,
-            high_watermark=found.end,
-            last_stable_offset=found.stable,
-            log_start_offset=found.start,
-            records=records,
-        )
-        return encode(response, self._version)
+        return _Read(encode(response, self._context.session.version))
 
 
-def _has_more(found: Fetched, end: int) -> bool:
-    """Return whether a partition that is not at ``end`` has a backlog, so waiting is useless."""
-    if not found.batches:
-        return True
-    last = found.batches[-1]
-    return last.base_offset + last.count < end
-
-
-def _check_epoch(asked: FetchPartition, leader_epoch: int) -> None:
-    """Raise KafkaRefusal if the client knows another leader epoch, so that it refreshes its metadata."""
-    epoch = asked.current_leader_epoch
-    if epoch not in (-1, leader_epoch):
-        error = Error.FENCED_LEADER_EPOCH if epoch < leader_epoch else Error.UNKNOWN_LEADER_EPOCH
-        raise KafkaRefusal(error, f"the leader epoch is {leader_epoch}, not {epoch}")
+def _wrong_epoch(asked: int, leader_epoch: int) -> KafkaRefusal:
+    """Return the refusal that makes a client with another leader epoch refresh its metadata."""
+    error = Error.FENCED_LEADER_EPOCH if asked < leader_epoch else Error.UNKNOWN_LEADER_EPOCH
+    return KafkaRefusal(error, f"the leader epoch is {leader_epoch}, not {asked}")

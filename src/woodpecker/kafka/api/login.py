@@ -129,19 +129,37 @@ def _left_ms(context: RequestContext) -> float:
     return principal.token.left_ms(context.runtime.now_us())
 
 
-def check_session(context: RequestContext) -> None:
-    """[C302] Raise HangUp if the client's token has expired.
+def is_admitted(context: RequestContext) -> bool:
+    """Return whether the client may make requests, with the login that it has now.
 
-    As in Kafka, an idle connection stays open, because clients log in again only when they use it.
+    [C302] A session ends with its token. As in Kafka, an idle connection stays open, because
+    clients log in again only when they use it.
     """
-    if _left_ms(context) <= 0:
+    principal = context.session.principal
+    if principal is None:
+        return context.authorizer.is_open
+    return principal.token is None or _left_ms(context) > 0
+
+
+def admit_request(context: RequestContext, name: str) -> None:
+    """Raise HangUp unless the client may make requests. A certificate can log it in now."""
+    session = context.session
+    if is_admitted(context) or (session.principal is None and by_certificate(context)):
+        session.was_admitted = True
+    elif session.principal is None:
+        note(context, "connect to Kafka's port", "", refused="a request came before a login")
+        raise HangUp(f"{name} came before a login: see `woodpecker user`")
+    else:
         note(context, "connect to Kafka's port", "", refused="the token has expired")
         raise HangUp("its token has expired, and it has not logged in again")
 
 
 def within_session(context: RequestContext, wait_ms: int) -> int:
     """Shorten a wait for messages, so that it delivers none after the client's token has expired."""
-    return int(max(0, min(wait_ms, _left_ms(context))))
+    principal = context.session.principal
+    if principal is None or principal.token is None:
+        return wait_ms
+    return int(min(wait_ms, _left_ms(context)))
 
 
 def by_certificate(context: RequestContext) -> bool:

@@ -44,7 +44,7 @@ async def fetch(context: RequestContext, request: OffsetFetchRequest) -> Later:
     task = context.runtime.spawn(respond(context, request), "kafka committed offsets")
     context.session.tasks.add(task)
     task.add_done_callback(context.session.tasks.discard)
-    return Later(iter([task]), task.result)
+    return Later(task, task.result)
 
 
 async def _fetch_one(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:

@@ -6,12 +6,14 @@ request are durable or refused.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from math import inf
+from operator import attrgetter
+from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
 from woodpecker.codec.kafka_records import (
     TRANSACTIONAL,
@@ -25,11 +27,12 @@ from woodpecker.codec.kafka_records import (
     with_append_time,
 )
 from woodpecker.errors import Corrupt
-from woodpecker.kafka.api.login import open_partition, refusal
+from woodpecker.kafka.api import login
 from woodpecker.kafka.api.refusals import batch_error_of
 from woodpecker.kafka.api.transactions import transactions_for
-from woodpecker.kafka.connection import HangUp, Later, Silence
+from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.outcomes import BatchOutcome
 from woodpecker.kafka.ports import (
     BatchRules,
     KafkaRefusal,
@@ -38,24 +41,23 @@ from woodpecker.kafka.ports import (
     Partition,
     is_name,
 )
+from woodpecker.kafka.produce_calls import DURABLE, ProduceCall
 from woodpecker.kafka.topic_settings import BEFORE_MS, MAX_BYTES
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.frames import write_response
 from woodpecker.kafka.wire.records_api import (
-    ProducePartition,
     ProducePartitionResponse,
-    ProduceRequest,
     ProduceResponse,
     ProduceTopicResponse,
     RecordError,
 )
+from woodpecker.kafka.wire.tables import Part
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.offsets import comes_after
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified
 
-# Both values of acks mean the same here, because every acknowledged batch is durable.
-DURABLE = (-1, 1)
 KEY_STEPS_A_TURN = 4
 # A batch that arrives later than this was sent after its client had seen the refusal.
 EARLY_MS = 5_000
@@ -67,21 +69,10 @@ THROTTLE_STEP_MS = 1_000
 STALLED_STEP_MS = 50
 # A response names at most this many records of a batch, which may have millions.
 RECORD_ERRORS_MAX_COUNT = 10_000
+PERMITTED_MAX_COUNT = 10_000  # topics, for each connection
 NEEDS_KEY = "this topic is compacted, so every record needs a key"
 
-
-class _PendingBatch(Struct):
-    """Tracks one batch of a request, which is either in flight or already refused."""
-
-    topic: str
-    index: int
-    offset: Outcome | None = None
-    error: Error = Error.NONE
-    message: str | None = None
-    append_time_ms: int = -1
-    data: bytes = b""
-    rules: BatchRules | None = None
-    record_errors: Sequence[RecordError] = ()
+_IS_DONE, _ERROR = attrgetter("is_done"), attrgetter("error")
 
 
 class _Transaction(Struct, frozen=True):
@@ -91,47 +82,224 @@ class _Transaction(Struct, frozen=True):
     answers: Mapping[tuple[int, int, int], Verified | Refusal]
 
 
-async def produce(context: RequestContext, request: ProduceRequest) -> Later:
-    """Hand all batches to the log and return without waiting for them to become durable."""
-    rules = context.authorizer.rules
-    limited = await _limited(context, request) if rules is not None and rules.quotas else []
-    if limited:
-        await _wait_for_quotas(context, limited)
-    txn = None if request.transactional_id is None else await _verify(context, request)
-    begun = []
-    for topic in request.topic_data:
-        for partition in topic.partition_data:
-            one = _PendingBatch(topic.name, partition.index)
-            begun.append(one)
-            if request.acks not in (0, *DURABLE):
-                one.error = Error.INVALID_REQUIRED_ACKS
-            elif context.session.too_large:
-                one.error, one.message = Error.MESSAGE_TOO_LARGE, context.session.too_large
-            else:
-                await _begin(context, one, partition, txn)
-    waits = [one.offset for one in begun if one.offset is not None]
-    return Later(
-        reversed(waits), partial(_finish, context, request.acks, begun, _throttle_ms(limited))
-    )
+class _KeylessRecords(KafkaRefusal):
+    """Refuses a batch for a compacted topic, and names its records without a key."""
+
+    def __init__(self, indexes: Sequence[int]) -> None:
+        super().__init__(batch_error_of(BadBatch(Defect.INVALID, NEEDS_KEY)), NEEDS_KEY)
+        self.indexes = indexes
 
 
-async def _verify(context: RequestContext, request: ProduceRequest) -> _Transaction | KafkaRefusal:
+class ProduceHandler:
+    """Handles the Produce requests of one connection.
+
+    Most requests need no wait, and ``start`` hands their batches to the log at once. The others go
+    through ``start_after_waits``, which also finds out what ``start`` relies on. Either way, all
+    batches of a request start in one step, so a connection that ends in between writes none of them.
+    """
+
+    def __init__(self, context: RequestContext) -> None:
+        self._context = context
+        self._connection = context.session.producers
+        self._early = context.session.early
+        self._writable = context.partitions.writable.get
+        # The client may write to these topics, for as long as the rules and its login stay the same.
+        self._permitted: set[str] = set()
+        self._rules: object = None
+        self._principal: object = None
+        self._has_quotas = False
+
+    def begin_turn(self) -> None:
+        """Forget the permissions unless they still hold. Call this after anything was awaited."""
+        context = self._context
+        rules, principal = context.authorizer.rules, context.session.principal
+        if rules is not self._rules or principal is not self._principal:
+            self._rules, self._principal = rules, principal
+            self._has_quotas = bool(rules and rules.quotas)
+            self._permitted.clear()
+        elif principal is not None and not login.is_admitted(context):
+            self._permitted.clear()
+
+    def start(self, call: ProduceCall) -> bool:
+        """Hand all batches to the log, or return False and do nothing if that needs a wait."""
+        envelope = call.envelope
+        if not (envelope.is_plain and envelope.topics <= self._permitted):
+            return False
+        partitions: list[Any] = [*map(self._writable, envelope.names)]
+        if None in partitions or (self._has_quotas and _throttle_ms(partitions)):
+            return False
+        call.partitions = partitions
+        call.outcomes = [*map(self._put, envelope.names, partitions, call.batches)]
+        if self._has_quotas:
+            call.throttle_ms = _throttle_ms(partitions)
+        return True
+
+    async def start_after_waits(self, call: ProduceCall) -> None:
+        """Wait for all that a request needs, and then hand its batches to the log.
+
+        Raises:
+            HangUp: The client may not make requests, or writes to too many absent partitions.
+        """
+        context, envelope = self._context, call.envelope
+        login.admit_request(context, envelope.header.api.name)
+        rules = context.authorizer.rules
+        if rules is not None and rules.quotas:
+            await _wait_for_quotas(context, await _limited(context, envelope.names))
+        txn = None if envelope.transactional_id is None else await _verify(context, call)
+        batches = list(zip(envelope.names, call.batches, strict=True))
+        prepared = [await self._prepare(call, name, data) for name, data in batches]
+        call.partitions = [None if isinstance(one, BatchOutcome) else one[0] for one in prepared]
+        call.outcomes = [
+            one if isinstance(one, BatchOutcome) else self._put(name, one[0], data, one[1], txn)
+            for one, (name, data) in zip(prepared, batches, strict=True)
+        ]
+        call.throttle_ms = _throttle_ms(call.partitions)
+
+    async def _prepare(
+        self, call: ProduceCall, name: tuple[str, int], data: bytes
+    ) -> tuple[Partition, BatchHead] | BatchOutcome:
+        """Return a batch's partition and header once it may be written, or else its refusal."""
+        context, envelope = self._context, call.envelope
+        if envelope.acks not in (0, *DURABLE):
+            return self._refused(KafkaRefusal(Error.INVALID_REQUIRED_ACKS, ""))
+        if envelope.header.too_large:
+            return self._refused(KafkaRefusal(Error.MESSAGE_TOO_LARGE, envelope.header.too_large))
+        try:
+            head = check(memoryview(data))
+            partition = await self._open(name, head)
+            while partition.is_stalled:
+                await context.runtime.sleep_ms(STALLED_STEP_MS)
+            rules = partition.rules
+            if rules.needs_keys and len(data) <= rules.max_bytes:
+                await _check_keys(context, data)
+        except (BadBatch, KafkaRefusal) as error:
+            return self._refused(error)
+        return partition, head
+
+    async def _open(self, name: tuple[str, int], head: BatchHead) -> Partition:
+        """Check the permission and open the partition.
+
+        If that fails, later batches of the producer are refused until this one is retried.
+        Otherwise they would overtake it (S2).
+
+        Raises:
+            KafkaRefusal: The client may not write to the partition, or it cannot be opened.
+            HangUp: The client writes to too many partitions that are not served here.
+        """
+        context, (topic, index) = self._context, name
+        try:
+            self.begin_turn()
+            login.check(context, Action.WRITE, topic)
+            if is_name(topic) and len(self._permitted) < PERMITTED_MAX_COUNT:
+                self._permitted.add(topic)
+            return await context.partitions.open(topic, index)
+        except KafkaRefusal:
+            if head.producer_id >= 0 and is_name(topic):
+                key, until_ms = (*name, head.producer_id), context.runtime.monotonic_ms() + EARLY_MS
+                self._early[key] = head.producer_epoch, self._due_sequence(key, head), until_ms
+            if len(self._early) > EARLY_MAX_COUNT:
+                raise HangUp("it writes to too many partitions that are not served here") from None
+            raise
+
+    def _due_sequence(self, key: tuple[str, int, int], head: BatchHead) -> int:
+        """Return the sequence of the producer's batch that must come first, which may be this one."""
+        epoch, sequence, until_ms = self._early.get(key, (-1, -1, -inf))
+        is_owed = epoch == head.producer_epoch and self._context.runtime.monotonic_ms() < until_ms
+        return sequence if is_owed else head.sequence
+
+    def _put(
+        self, name: tuple[str, int], partition: Partition, data: bytes,
+        head: BatchHead | None = None, txn: _Transaction | KafkaRefusal | None = None,
+    ) -> Outcome:  # fmt: skip
+        """Check a batch against its topic's settings, and give it to its partition."""
+        try:
+            head, rules = head or check(memoryview(data)), partition.rules
+            if self._early:
+                self._check_order((*name, head.producer_id), head)
+            if len(data) > rules.max_bytes or rules.before_max_ms is not None:
+                _validate_topic_rules(self._context, rules, data)
+            batch = NewBatch(
+                data,
+                head.count,
+                head.newest_ms,
+                head.producer_id,
+                head.producer_epoch,
+                head.sequence,
+            )
+            if head.attributes & TRANSACTIONAL:
+                batch = _in_transaction(batch, txn, partition.vcid)
+        except (BadBatch, KafkaRefusal) as error:
+            return self._refused(error)
+        if not rules.has_append_time:
+            return partition.produce(batch, self._connection)
+        now_ms = self._context.runtime.now_us() // 1000
+        batch = structs.replace(batch, data=with_append_time(data, now_ms), newest_ms=now_ms)
+        outcome = partition.produce(batch, self._connection)
+        outcome.append_time_ms = now_ms
+        return outcome
+
+    def _check_order(self, key: tuple[str, int, int], head: BatchHead) -> None:
+        """Raise KafkaRefusal if an earlier batch of the producer must be sent again first."""
+        if key in self._early:
+            if comes_after(head.sequence, first := self._due_sequence(key, head)):
+                text = f"sequence {first} was refused temporarily and must be sent again first"
+                raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
+            del self._early[key]
+
+    def _refused(self, error: BadBatch | KafkaRefusal) -> BatchOutcome:
+        if isinstance(error, BadBatch):
+            error = KafkaRefusal(batch_error_of(error), str(error))
+        # The frames of a traceback would keep the whole request in a reference cycle.
+        error.__traceback__ = error.__context__ = error.__cause__ = None
+        asyncio.get_running_loop().call_soon(self._connection.notify)
+        return BatchOutcome(self._connection, is_done=True, error=error)
+
+    def response(self, call: ProduceCall) -> list[Part] | None:
+        """Return the frame of the response, or None until all batches are durable or refused.
+
+        Raises:
+            HangUp: A batch with acks=0 was refused.
+        """
+        outcomes, success = call.outcomes, call.envelope.success
+        if outcomes is None:
+            return None
+        if success is not None:
+            outcome = outcomes[0]
+            if not outcome.is_done:
+                return None
+            if outcome.error is None and outcome.append_time_ms < 0 and not call.throttle_ms:
+                return [
+                    success.pack(
+                        success.size,
+                        call.correlation,
+                        success.before,
+                        outcome.offset,
+                        success.after,
+                    )
+                ]
+        if not all(map(_IS_DONE, outcomes)):
+            return None
+        if call.envelope.acks or any(map(_ERROR, outcomes)):
+            return _full_response(self._context, call, outcomes)
+        return []
+
+
+async def _verify(context: RequestContext, call: ProduceCall) -> _Transaction | KafkaRefusal:
     """Check all partitions to which a transaction writes for the first time, together [C68]."""
-    name = request.transactional_id or ""
+    name = call.envelope.transactional_id or ""
     try:
         transactions = await transactions_for(context, name)
     except KafkaRefusal as refused:
-        return refused
+        return refused.with_traceback(None)
     written: dict[Holder, list[tuple[str, int]]] = {}
-    for topic in request.topic_data:
-        if refusal(context, Action.WRITE, topic.name) is None:
-            for sent in topic.partition_data:
-                # The batch gets the same refusal later, and the response reports it then.
-                with suppress(BadBatch):
-                    head = read_head(memoryview(sent.records or b""))
-                    if head.attributes & TRANSACTIONAL:
-                        who = Holder(name, head.producer_id, head.producer_epoch)
-                        written.setdefault(who, []).append((topic.name, sent.index))
+    for (topic, index), data in zip(call.envelope.names, call.batches, strict=True):
+        if login.refusal(context, Action.WRITE, topic) is None:
+            # The batch gets the same refusal later, and the response reports it then.
+            with suppress(BadBatch):
+                head = read_head(data)
+                if head.attributes & TRANSACTIONAL:
+                    who = Holder(name, head.producer_id, head.producer_epoch)
+                    written.setdefault(who, []).append((topic, index))
     answers = {}
     for who, partitions in written.items():
         for vcid, answer in (await transactions.verify(who, partitions)).items():
@@ -139,32 +307,36 @@ async def _verify(context: RequestContext, request: ProduceRequest) -> _Transact
     return _Transaction(name, answers)
 
 
-def _transaction_of(
-    txn: _Transaction | KafkaRefusal | None, vcid: int, head: BatchHead
-) -> tuple[str, Verified | Refusal | None]:
-    """Return the id of a transactional batch, and what its coordinator said. Raises: KafkaRefusal."""
+def _in_transaction(
+    batch: NewBatch, txn: _Transaction | KafkaRefusal | None, vcid: int
+) -> NewBatch:
+    """Add the id of a transactional batch, and what its coordinator said. Raises: KafkaRefusal."""
     if txn is None:
         text = "a transactional batch in a request without a transactional id"
         raise KafkaRefusal(Error.TRANSACTIONAL_ID_AUTHORIZATION_FAILED, text)
     if isinstance(txn, KafkaRefusal):
         raise KafkaRefusal(txn.reason, txn.message)
-    return txn.name, txn.answers.get((vcid, head.producer_id, head.producer_epoch))
+    verified = txn.answers.get((vcid, batch.producer_id, batch.producer_epoch))
+    return structs.replace(batch, transactional_id=txn.name, verified=verified)
 
 
-async def _limited(context: RequestContext, request: ProduceRequest) -> list[Partition]:
+async def _limited(context: RequestContext, names: Sequence[tuple[str, int]]) -> list[Partition]:
     """Return the partitions of the request that a quota may apply to."""
     found = []
-    for topic in request.topic_data:
-        if refusal(context, Action.WRITE, topic.name) is None:
-            for sent in topic.partition_data:
-                # The batch gets the same refusal later, and the response reports it then.
-                with suppress(KafkaRefusal):
-                    found.append(await context.partitions.open(topic.name, sent.index))
+    for topic, index in names:
+        if login.refusal(context, Action.WRITE, topic) is None:
+            # The batch gets the same refusal later, and the response reports it then.
+            with suppress(KafkaRefusal):
+                found.append(await context.partitions.open(topic, index))
     return found
 
 
-def _throttle_ms(partitions: list[Partition]) -> int:
-    return min(max([one.throttle_ms() for one in partitions]), INT32_MAX) if partitions else 0
+def _throttle_ms(partitions: Sequence[Partition | None]) -> int:
+    wait_ms = 0
+    for partition in partitions:
+        if partition is not None and (own_ms := partition.throttle_ms()) > wait_ms:
+            wait_ms = min(own_ms, INT32_MAX)
+    return wait_ms
 
 
 async def _wait_for_quotas(context: RequestContext, partitions: list[Partition]) -> None:
@@ -177,47 +349,6 @@ async def _wait_for_quotas(context: RequestContext, partitions: list[Partition])
     while left_ms > 0:
         await context.runtime.sleep_ms(min(left_ms, THROTTLE_STEP_MS))
         left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
-
-
-async def _begin(
-    context: RequestContext,
-    one: _PendingBatch,
-    sent: ProducePartition,
-    txn: _Transaction | KafkaRefusal | None,
-) -> None:
-    try:
-        data = sent.records or b""
-        head = check(memoryview(data))
-        partition = await _open(context, one, head)
-        while partition.is_stalled:
-            await context.runtime.sleep_ms(STALLED_STEP_MS)
-        rules, newest_ms = partition.rules, head.newest_ms
-        one.data, one.rules = data, rules
-        _validate_topic_rules(context, rules, data)
-        if rules.needs_keys and (keyless := await _records_without_keys(context, data)):
-            one.record_errors = _record_errors(keyless, NEEDS_KEY)
-            raise BadBatch(Defect.INVALID, NEEDS_KEY)
-        if rules.has_append_time:
-            one.append_time_ms = newest_ms = context.runtime.now_us() // 1000
-            data = with_append_time(data, newest_ms)
-        name = verified = None
-        if head.attributes & TRANSACTIONAL:
-            name, verified = _transaction_of(txn, partition.vcid, head)
-        batch = NewBatch(
-            data=data,
-            count=head.count,
-            newest_ms=newest_ms,
-            producer_id=head.producer_id,
-            producer_epoch=head.producer_epoch,
-            sequence=head.sequence,
-            transactional_id=name,
-            verified=verified,
-        )
-        one.offset = partition.produce(batch, context.session.producers)
-    except BadBatch as error:
-        one.error, one.message = batch_error_of(error), str(error)
-    except KafkaRefusal as error:
-        one.error, one.message = error.reason, error.message
 
 
 def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: bytes) -> None:
@@ -237,8 +368,8 @@ def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: byte
         raise KafkaRefusal(Error.INVALID_TIMESTAMP, text)
 
 
-async def _records_without_keys(context: RequestContext, data: bytes) -> list[int]:
-    """Return their indexes, or raise BadBatch if compaction could not read the batch."""
+async def _check_keys(context: RequestContext, data: bytes) -> None:
+    """Raise KafkaRefusal if a record has no key, or BadBatch if compaction could not read one."""
     found: list[int] = []
     try:
         for number, records in enumerate(OpenBatch(data).parse(), 1):
@@ -250,7 +381,8 @@ async def _records_without_keys(context: RequestContext, data: bytes) -> list[in
                 await context.runtime.sleep_ms(0)
     except Corrupt as error:
         raise BadBatch(Defect.INVALID, str(error)) from error
-    return found
+    if found:
+        raise _KeylessRecords(found)
 
 
 def _records_with_bad_times(context: RequestContext, rules: BatchRules, data: bytes) -> list[int]:
@@ -276,74 +408,46 @@ def _record_errors(indexes: Sequence[int], message: str | None) -> list[RecordEr
     ]
 
 
-async def _open(context: RequestContext, one: _PendingBatch, head: BatchHead) -> Partition:
-    """Open the batch's partition for writing.
-
-    If an earlier batch of the producer was refused because the partition was not served here yet,
-    later ones are refused until it is retried. Otherwise they would overtake it (S2).
-
-    Raises:
-        KafkaRefusal: The partition cannot be opened, or an earlier batch must come first.
-        HangUp: The client writes to too many partitions that are not served here.
-    """
-    early, key = context.session.early, (one.topic, one.index, head.producer_id)
-    first = head.sequence
-    if key in early:
-        epoch, sequence, until_ms = early[key]
-        if epoch == head.producer_epoch and context.runtime.monotonic_ms() < until_ms:
-            first = sequence
-    try:
-        partition = await open_partition(context, Action.WRITE, one.topic, one.index)
-    except KafkaRefusal:
-        if head.producer_id >= 0 and is_name(one.topic):
-            early[key] = head.producer_epoch, first, context.runtime.monotonic_ms() + EARLY_MS
-        if len(early) > EARLY_MAX_COUNT:
-            raise HangUp("it writes to too many partitions that are not served here") from None
-        raise
-    if comes_after(head.sequence, first):
-        text = f"sequence {first} was refused temporarily and must be sent again first"
-        raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
-    early.pop(key, None)
-    return partition
-
-
-def _finish(
-    context: RequestContext, acks: int, begun: list[_PendingBatch], throttle_ms: int
-) -> ProduceResponse | Silence:
+def _full_response(
+    context: RequestContext, call: ProduceCall, outcomes: list[Outcome]
+) -> list[Part]:
+    envelope = call.envelope
     topics: dict[str, list[ProducePartitionResponse]] = {}
-    for one in begun:
-        topics.setdefault(one.topic, []).append(_finish_one(context, one))
-        if one.error:
-            context.warn(one.topic, one.error, one.message or "")
-    if acks == 0:
-        failed = [one for one in begun if one.error]
-        # With acks=0, closing the connection is the only way to report an error.
-        if failed:
-            raise HangUp(f"a batch for {failed[0].topic!r} was refused: {failed[0].message}")
-        return Silence()
+    for at, ((topic, index), outcome) in enumerate(zip(envelope.names, outcomes, strict=True)):
+        if outcome.error is None:
+            response = ProducePartitionResponse(
+                index=index, base_offset=outcome.offset, log_append_time_ms=outcome.append_time_ms
+            )
+        else:
+            response = _refusal_response(context, call, at, outcome.error)
+            # With acks=0, closing the connection is the only way to report an error.
+            if not envelope.acks:
+                raise HangUp(f"a batch for {topic!r} was refused: {response.error_message}")
+        topics.setdefault(topic, []).append(response)
     responses = [
         ProduceTopicResponse(name=name, partition_responses=partitions)
         for name, partitions in topics.items()
     ]
-    return ProduceResponse(responses=responses, throttle_time_ms=throttle_ms)
+    body = ProduceResponse(responses=responses, throttle_time_ms=call.throttle_ms)
+    return write_response(structs.replace(envelope.header, correlation=call.correlation), body)
 
 
-def _finish_one(context: RequestContext, one: _PendingBatch) -> ProducePartitionResponse:
-    if one.offset is not None:
-        try:
-            return ProducePartitionResponse(
-                index=one.index,
-                base_offset=one.offset.result(),
-                log_append_time_ms=one.append_time_ms,
-            )
-        except KafkaRefusal as error:
-            one.error, one.message = error.reason, error.message
-    if one.error is Error.INVALID_TIMESTAMP and one.rules is not None:
-        indexes = _records_with_bad_times(context, one.rules, one.data)
-        one.record_errors = _record_errors(indexes, one.message)
+def _refusal_response(
+    context: RequestContext, call: ProduceCall, at: int, error: Exception
+) -> ProducePartitionResponse:
+    if not isinstance(error, KafkaRefusal):
+        raise error
+    (topic, index), partition = call.envelope.names[at], call.partitions[at]
+    context.session.client = call.envelope.header.client
+    context.warn(topic, error.reason, error.message)
+    indexes: Sequence[int] = ()
+    if isinstance(error, _KeylessRecords):
+        indexes = error.indexes
+    elif error.reason is Error.INVALID_TIMESTAMP and partition is not None:
+        indexes = _records_with_bad_times(context, partition.rules, call.batches[at])
     return ProducePartitionResponse(
-        index=one.index,
-        error_code=one.error,
-        error_message=one.message,
-        record_errors=one.record_errors,
+        index=index,
+        error_code=error.reason,
+        error_message=error.message or None,
+        record_errors=_record_errors(indexes, error.message),
     )

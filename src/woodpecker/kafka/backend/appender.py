@@ -3,146 +3,103 @@
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Generator
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
+from itertools import accumulate, groupby
+from operator import attrgetter
 from typing import Any
 
 from msgspec.structs import asdict
 
+from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
-from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.kafka.outcomes import BatchOutcome
+from woodpecker.kafka.ports import NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records, TxnRecords
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import number_of_write
-from woodpecker.streaming.core.write.admission import SPARED_SHARE, Pressure, Refuse
+from woodpecker.streaming.core.write.admission import SPARED_SHARE, Refuse
 from woodpecker.streaming.core.write.kafka_admission import Again, validate_records
-from woodpecker.streaming.core.write.rates import Mode
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.quotas import Accounts
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
 from woodpecker.streaming.node.sequencer import ClockReading
+from woodpecker.streaming.node.write.turn import Turn
 
 LATER_MS = 100
 # Batches wait this long for a log that has no space, for example on a full disk. After that they
 # are refused, so that their producers learn the reason.
 FULL_WAIT_MS = 5_000
+# A turn goes into one block. Larger ones would leave blocks half empty, and fill the queue in leaps.
+TURN_MAX_BYTES, TURN_MAX_COUNT = 512 << 10, 1_024
 
-# Back-pressure makes a batch wait and never refuses it. A producer that is not idempotent would
-# send a refused batch again behind later ones, and one with acks=0 would not send it again at all.
-_NO_PRESSURE = Pressure()
+_SIZE = attrgetter("records.size_bytes")
+_CONNECTION, _ACCOUNTS = attrgetter("connection"), attrgetter("accounts")
 
 
-class _Sent:
-    """One produced batch and its outcome. It implements ``kafka.ports.Outcome``.
+class Sent(BatchOutcome, kw_only=True):
+    """A produced batch on its way to the log.
 
-    Unlike a future, it calls back at once, which saves a turn of the event loop for each batch.
+    Attributes:
+        ahead_max_ms: as for ``validate_records``.
+        accounts: the quotas of its partition, from whose spare bytes its size was taken.
     """
 
-    __slots__ = (
-        "_callbacks", "_error", "_is_done", "ahead_max_ms", "batch", "connection", "offset",
-        "records", "vcid",
-    )  # fmt: skip
-
-    def __init__(
-        self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int
-    ) -> None:
-        self.vcid = vcid
-        self.batch = batch
-        self.records = Records(
-            count=batch.count,
-            size_bytes=len(batch.data),
-            newest_ms=max(batch.newest_ms, -1),
-            producer=batch.producer_id,
-            epoch=batch.producer_epoch,
-            sequence=batch.sequence,
-        )
-        self.connection = connection
-        self.ahead_max_ms = ahead_max_ms
-        self.offset = -1
-        self._is_done = False
-        self._error: Exception | None = None
-        self._callbacks: list[Callable[[Any], object]] = []
-
-    def finish(self, error: Exception | None = None) -> None:
-        self._is_done, self._error = True, error
-        callbacks, self._callbacks = self._callbacks, []
-        for told in callbacks:
-            told(self)
-
-    def done(self) -> bool:
-        return self._is_done
-
-    def result(self) -> int:
-        if self._error is not None:
-            raise self._error
-        return self.offset
-
-    def add_done_callback(self, told: Callable[[Any], object], /) -> None:
-        if self._is_done:
-            told(self)
-        else:
-            self._callbacks.append(told)
-
-    def __await__(self) -> Generator[Any, None, int]:
-        done = asyncio.Event()
-        self.add_done_callback(lambda _: done.set())
-        yield from done.wait().__await__()
-        return self.result()
+    vcid: int
+    batch: NewBatch
+    records: Records
+    ahead_max_ms: int
+    accounts: Accounts
 
 
 class BatchAppender:
     """Validates and appends record batches in arrival order, for one leader on one event loop.
 
-    The batches that arrive in one turn of the event loop are gathered, and then written together
-    with one reading of the clocks. A batch that the log has no room for waits here, and so do all
-    batches after it. Nothing is awaited between validating a batch and writing it, so the
-    validation cannot go stale [C5].
+    The batches that arrive in one turn of the event loop are gathered. They share one reading of
+    the clocks, one look at the room and the quotas, one call of the log, and one acknowledgement.
+    Batches that the log has no room for wait here. Nothing is awaited between validating a batch
+    and writing it, so the validation cannot go stale [C5].
     """
 
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
+        self._sequencer = leader.sequencer
+        self._quotas = leader.context.quotas
         self._loop = asyncio.get_running_loop()
-        self._gathered: deque[_Sent] = deque()
+        self._gathered: list[Sent] = []
         self._is_waiting = False  # for room, after which a task writes what is gathered
         self._full_since_ms: float | None = None
         self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
         self._tasks = TaskSet(leader.runtime)
 
-    def put(self, vcid: int, batch: NewBatch, connection: Connection, ahead_max_ms: int) -> _Sent:
-        """Append a batch after all earlier ones. Its outcome is the base offset, or Refused."""
+    def put(self, sent: Sent) -> None:
+        """Append a batch after all earlier ones."""
         if not self._gathered:
             self._loop.call_soon(self.write_gathered)
-        sent = _Sent(vcid, batch, connection, ahead_max_ms)
         self._gathered.append(sent)
-        return sent
-
-    @property
-    def is_stalled(self) -> bool:
-        """Whether the log is so far behind that callers should keep their batches for now."""
-        return self._leader.rate.mode is Mode.REJECT and self._leader.refusal is None
 
     def write_gathered(self) -> None:
         """Write the gathered batches, as far as the log has room for them."""
         leader, gathered = self._leader, self._gathered
-        if self._is_waiting or not gathered:
-            return
-        now, wall_us = leader.sequencer.read_clock(), leader.runtime.now_us()
-        while gathered:
-            sent = gathered[0]
-            cost = sent.records.size_bytes + ENTRY_OVERHEAD_BYTES + self._spared_bytes
-            if not leader.has_room(cost, now):
+        while gathered and not self._is_waiting:
+            batches = gathered[:TURN_MAX_COUNT]
+            size_bytes = sum(map(_SIZE, batches))
+            if size_bytes > TURN_MAX_BYTES:
+                del batches[bisect_right([*accumulate(map(_SIZE, batches))], TURN_MAX_BYTES) or 1 :]
+                size_bytes = sum(map(_SIZE, batches))
+            now = self._sequencer.read_clock()
+            cost = size_bytes + ENTRY_OVERHEAD_BYTES * len(batches) + self._spared_bytes
+            if leader.refusal is not None:
+                gathered[: len(batches)] = ()
+                self._refuse(batches, leader.refusal)
+            elif leader.has_room(cost, now):
+                del gathered[: self._write_turn(batches, size_bytes, now)]
+            else:
                 self._write_after(partial(leader.wait_for_room, cost))
-                return
-            try:
-                if not self._take(sent, now, wall_us):
-                    self._write_after(partial(leader.runtime.sleep_ms, LATER_MS))
-                    return
-            except Exception as bug:  # noqa: BLE001  it closes only the connection of this batch
-                sent.finish(bug)
-            gathered.popleft()
 
     def _write_after(self, wait: Callable[[], Awaitable[None]]) -> None:
         async def write() -> None:
@@ -158,67 +115,96 @@ class BatchAppender:
 
     # --- steps that never await ---
 
-    def _take(self, sent: _Sent, now: ClockReading, wall_us: int) -> bool:
-        """Validate a batch, then write it, answer it as a duplicate, or refuse it.
+    def _write_turn(self, batches: list[Sent], size_bytes: int, now: ClockReading) -> int:
+        """Write batches up to the first that is not to be written, and return how many are dealt with.
 
-        Return False if none of these was done, because the batch has to wait for space.
+        The result is 0 only if the first one has to wait for space.
         """
-        leader, sequencer = self._leader, self._leader.sequencer
-        if leader.refusal is not None:
-            self._refuse(sent, leader.refusal)
-            return True
-        judged = validate_records(
-            sequencer.fold,
-            sent.vcid,
-            sent.records,
-            tick=sequencer.ticks.first(now.clock_us),
-            pressure=leader.context.quotas.pressure(
-                sequencer.fold, sent.vcid, _NO_PRESSURE, rate=False
-            ),
-            held_back=sent.connection.refused.get((sent.vcid, sent.records.producer)),
-            ahead_max_ms=sent.ahead_max_ms,
-            wall_us=wall_us,
-        )
-        if sent.batch.transactional_id is not None and isinstance(judged, Records):
-            judged = self._in_transaction(sent, sent.batch.transactional_id, now)
+        sequencer, wall_us = self._sequencer, self._leader.runtime.now_us()
+        turn = sequencer.begin(len(batches), now)
+        over_quota = self._quota_refusals(batches) if any(map(_ACCOUNTS, batches)) else None
+        judged: Records | Again | Refuse | Exception
+        try:
+            for sent in batches:
+                records, held = sent.records, sent.connection.refused
+                judged = validate_records(
+                    sequencer.fold, sent.vcid, records, tick=turn.tick,
+                    over_quota=over_quota[sent.accounts] if over_quota else None,
+                    held_back=held.get((sent.vcid, records.producer)) if held else None,
+                    ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us,
+                )  # fmt: skip
+                if judged is not records:
+                    break
+                if sent.batch.transactional_id is not None:
+                    judged = self._in_transaction(sent, sent.batch.transactional_id, now)
+                    if isinstance(judged, Refuse):
+                        break
+                    records, turn.is_plain = judged, False
+                # A duplicate or a refusal is answered even if the log has no space.
+                if not turn.metas:
+                    sequencer.reserve(size_bytes, len(batches))
+                sent.offset = sequencer.add(turn, records, sent.vcid, sent.batch.data)
+                if held:
+                    held.pop((sent.vcid, records.producer), None)
+        except Exception as error:  # noqa: BLE001  even a bug affects only the batch that meets it
+            judged = error
+        if count := len(turn.metas):
+            self._submit(turn, batches[:count], has_quotas=over_quota is not None)
         if isinstance(judged, Records):
-            return self._write(sent, judged, now)
-        if isinstance(judged, Again):
-            leader.counts.repeat()
-            sent.offset = judged.offset
-            sequencer.after_all(partial(self._answer, sent, None), is_repeat=True)
-        else:
-            leader.counts.refused(judged.refusal)
-            self._hold_back(sent, judged.refusal)
-            self._spawn(self._refuse_when_sure(sent, judged), "refuse a Kafka batch")
-        return True
+            return count
+        return count + self._answer_unwritten(batches[count], judged, now)
 
-    def _in_transaction(self, sent: _Sent, name: str, now: ClockReading) -> TxnRecords | Refuse:
+    def _quota_refusals(self, batches: list[Sent]) -> dict[Accounts, Refusal | None]:
+        found = dict.fromkeys(map(_ACCOUNTS, batches))
+        return {accounts: self._quotas.refusal(accounts, rate=False) for accounts in found}
+
+    def _in_transaction(self, sent: Sent, name: str, now: ClockReading) -> TxnRecords | Refuse:
         """Give a batch the number of its transaction, or refuse it [C69]."""
-        fold, records = self._leader.sequencer.fold, sent.records
+        fold, records = self._sequencer.fold, sent.records
         who = Holder(name, records.producer, records.epoch)
         number = number_of_write(fold, sent.vcid, who, sent.batch.verified, now.monotonic_us)
         if isinstance(number, Refusal):
             return Refuse(refusal=number, rests_on=fold.next_seq)
         return TxnRecords(**asdict(records), number=number, transactional_id=name)
 
-    def _write(self, sent: _Sent, records: Records, now: ClockReading) -> bool:
-        leader, sequencer = self._leader, self._leader.sequencer
-        answer = partial(self._answer, sent, now)
+    def _submit(self, turn: Turn, written: list[Sent], *, has_quotas: bool) -> None:
+        self._full_since_ms = None
+        turn.answers.append(partial(self._answer, written, turn.sent_us))
         try:
-            meta = leader.write_record(
-                records, vcid=sent.vcid, payload=sent.batch.data, answer=answer, now=now
-            )
-        except refusals.Refused as error:
-            is_full = error.refusal.kind is ErrorCode.LATER
-            if is_full and self._may_wait_for_space(now.monotonic_us / 1000):
+            self._sequencer.submit(turn)
+        except WoodpeckerError as error:
+            self._refuse(written, self._leader.refusal_of_write(error))
+            return
+        if has_quotas:
+            for accounts, alike in groupby(written, _ACCOUNTS):
+                self._quotas.charge(self._leader.name, accounts, sum(map(_SIZE, alike)))
+
+    # --- outcomes ---
+
+    def _answer_unwritten(
+        self, sent: Sent, why: Again | Refuse | Exception, now: ClockReading
+    ) -> bool:
+        """Answer a batch as a duplicate or refuse it. Return False if it waits for space instead."""
+        leader = self._leader
+        if isinstance(why, Again):
+            leader.counts.repeat()
+            sent.offset = why.offset
+            self._sequencer.after_all(partial(self._answer, [sent], None), is_repeat=True)
+        elif isinstance(why, Refuse):
+            leader.counts.refused(why.refusal)
+            self._hold_back(sent, why.refusal)
+            self._spawn(self._refuse_when_sure(sent, why), "refuse a Kafka batch")
+        elif isinstance(why, WoodpeckerError):
+            refusal = leader.refusal_of_write(why)
+            if refusal.kind is ErrorCode.LATER and self._may_wait_for_space(
+                now.monotonic_us / 1000
+            ):
+                self._write_after(partial(leader.runtime.sleep_ms, LATER_MS))
                 return False
-            self._refuse(sent, error.refusal)
-            return True
-        sent.offset, self._full_since_ms = meta.column.offset, None
-        if sent.connection.refused:
-            sent.connection.refused.pop((sent.vcid, sent.records.producer), None)
-        leader.context.quotas.wrote(leader.name, sequencer.fold, sent.vcid, sent.records.size_bytes)
+            self._refuse([sent], refusal)
+        else:
+            sent.error = why
+            _finish([sent])
         return True
 
     def _may_wait_for_space(self, now_ms: float) -> bool:
@@ -226,19 +212,17 @@ class BatchAppender:
             self._full_since_ms = now_ms
         return now_ms < self._full_since_ms + FULL_WAIT_MS
 
-    # --- outcomes ---
-
-    def _answer(self, sent: _Sent, written: ClockReading | None, refusal: Refusal | None) -> None:
-        """Give a batch its outcome. ``written`` is None for a duplicate."""
+    def _answer(self, batches: list[Sent], sent_us: int | None, refusal: Refusal | None) -> None:
+        """Give batches their outcome. ``sent_us`` is None for a duplicate."""
         if refusal is not None:
-            self._refuse(sent, refusal)
+            self._refuse(batches, refusal)
             return
-        if written is not None:
-            took_us = self._leader.sequencer.settled_us - written.monotonic_us
-            self._leader.counts.ack(sent.records.size_bytes, took_us / 1000)
-        sent.finish()
+        if sent_us is not None:
+            took_ms = (self._sequencer.settled_us - sent_us) / 1000
+            self._leader.counts.ack(len(batches), sum(map(_SIZE, batches)), took_ms)
+        _finish(batches)
 
-    async def _refuse_when_sure(self, sent: _Sent, refuse: Refuse) -> None:
+    async def _refuse_when_sure(self, sent: Sent, refuse: Refuse) -> None:
         """Refuse a batch once the writes that the refusal rests on are durable [C6].
 
         If the refusal rests on something missing from the fold, prove ownership first. A newer
@@ -251,13 +235,15 @@ class BatchAppender:
                 await self._leader.prove()
         except refusals.Refused as error:
             refusal = error.refusal
-        self._refuse(sent, refusal)
+        self._refuse([sent], refusal)
 
-    def _refuse(self, sent: _Sent, refusal: Refusal) -> None:
-        self._hold_back(sent, refusal)
-        sent.finish(refused(refusal))
+    def _refuse(self, batches: list[Sent], refusal: Refusal) -> None:
+        for sent in batches:
+            self._hold_back(sent, refusal)
+            sent.error = refused(refusal)
+        _finish(batches)
 
-    def _hold_back(self, sent: _Sent, refusal: Refusal) -> None:
+    def _hold_back(self, sent: Sent, refusal: Refusal) -> None:
         """Remember a batch that will be retried, so that later ones cannot overtake it (S2)."""
         records, held = sent.records, sent.connection.refused
         if records.producer < 0 or refused(refusal).reason not in RETRIABLE:
@@ -265,3 +251,10 @@ class BatchAppender:
         key = sent.vcid, records.producer
         if key not in held or held[key][0] < records.epoch:
             held[key] = records.epoch, records.sequence
+
+
+def _finish(batches: list[Sent]) -> None:
+    for sent in batches:
+        sent.is_done = True
+    for connection in dict.fromkeys(map(_CONNECTION, batches)):
+        connection.notify()

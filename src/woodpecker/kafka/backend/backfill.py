@@ -59,7 +59,7 @@ async def _read(leader: PchannelLeader, begin: int) -> Part:
                 meta = piece.meta
                 if (preceding := older.add(meta)) is not None:
                     column = structs.replace(meta.column, offset=preceding)
-                    marking.add(structs.replace(meta, column=column), piece.size_bytes)
+                    marking.add([structs.replace(meta, column=column)], piece.size_bytes)
                 looked += 1
                 if looked % PIECES_A_TURN == 0:
                     marking.apart_bytes = max(

@@ -10,8 +10,9 @@ end of a partition, and would otherwise wait forever.
 
 from __future__ import annotations
 
-import sys
-from dataclasses import field
+from itertools import islice
+
+from msgspec import Struct, field
 
 from woodpecker.codec.kafka_markers import commit_marker
 from woodpecker.errors import Corrupt
@@ -19,7 +20,6 @@ from woodpecker.kafka.backend.native import batch_of
 from woodpecker.kafka.backend.views import PartitionView
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.ports import StoredBatch
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.offsets import delivered
@@ -30,41 +30,45 @@ from woodpecker.streaming.node.read.moving_starts import exact_start
 from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader, has_messages
 from woodpecker.streaming.node.read.outgoing_batches import whole_of, whole_of_entry
 
+# One step of a Fetch takes at most so many batches from memory before other requests get their turn.
+BATCHES_MAX_COUNT = 1_000
+SLOW_STEPS_A_TURN = 64  # the same for those that need a closer look
 
-@dataclass(slots=True, kw_only=True)
-class Found:
+
+class Found(Struct, kw_only=True):
     """Collects the batches of one response. ``next`` is the first offset that is still missing.
 
-    A consumer of committed messages gets no aborted batch, and nothing from ``end`` on.
+    It gets nothing from ``end`` on. A consumer of committed messages gets no aborted batch.
     """
 
     next: int
+    end: int
     max_bytes: int
-    end: int = sys.maxsize
     is_committed: bool = False
     batches: list[StoredBatch] = field(default_factory=list)
     size_bytes: int = 0
     is_in_gap: bool = False  # whether offsets were skipped after the last batch
+    steps: int = 0
 
     def add(self, batch: StoredBatch) -> bool:
         """Add a batch if it fits or is the first, and return whether there is room for more."""
-        if self.batches and self.size_bytes + len(batch.data) > self.max_bytes:
+        size_bytes = self.size_bytes + len(batch.data)
+        if size_bytes > self.max_bytes and self.batches:
             return False
         self.batches.append(batch)
-        self.size_bytes += len(batch.data)
+        self.size_bytes = size_bytes
         self.next, self.is_in_gap = batch.base_offset + batch.count, False
-        return self.size_bytes < self.max_bytes
+        return size_bytes < self.max_bytes
 
     def skip_to(self, offset: int) -> None:
         """Pass over the offsets below ``offset``, which hold nothing for this consumer."""
         if offset > self.next:
             self.next, self.is_in_gap = offset, True
 
-    def finish(self) -> None:
-        """End the response with a marker if its last offsets were skipped [C55]."""
-        if self.is_in_gap:
-            marker = commit_marker()
-            self.add(StoredBatch(base_offset=self.next - 1, leader_epoch=-1, count=1, data=marker))
+    def end_gap(self) -> None:
+        """End the response with a marker, because its last offsets were skipped [C55]."""
+        marker = commit_marker()
+        self.add(StoredBatch(base_offset=self.next - 1, leader_epoch=-1, count=1, data=marker))
 
 
 class BatchFetcher:
@@ -76,37 +80,52 @@ class BatchFetcher:
         self._epoch_base = epoch_base
 
     async def at_tail(self, found: Found) -> bool:
-        """Add the newest batches, whose slots the view remembers, without scanning for them.
+        """Add batches from the tail buffer, without scanning for them.
 
         Return False if ``found.next`` is older than those and needs ``catch_up``.
         """
-        fold, vcid = self._leader.sequencer.fold, self._view.vcid
-        while found.next < self._view.end and found.next < found.end:
-            slots, before = self._view.recent(found.next), found.next
-            if slots is None:
+        leader, vcid = self._leader, self._view.vcid
+        while found.next < found.end:
+            other = self._add_plain(found)
+            if other is None:
+                break
+            slot = leader.tail.read(other)
+            assert slot is not None and isinstance(slot.content, LogBatch)
+            meta = slot.content.meta
+            # Such a batch may be compacted, or the fold has forgotten its abort [C77].
+            if meta.seq < leader.sequencer.fold.passed(vcid):
                 return False
-            for number in slots:
-                try:
-                    slot = self._leader.tail.read(number)
-                except KeyError:
-                    return False
-                if slot is None or slot.number != number or not isinstance(slot.content, LogBatch):
-                    return False
-                batch, meta = slot.content, slot.content.meta
-                # Such a batch may be compacted, or the fold has forgotten its abort [C77].
-                if meta.seq < fold.passed(vcid):
-                    return False
-                first = meta.column.offset
-                end = first + delivered(meta.column.body, meta.count)
-                if first >= found.end:
-                    return True
-                if not has_messages(self._leader, meta, committed=found.is_committed):
-                    found.skip_to(end)
-                elif end > found.next and not found.add(await self._from_log(batch, end - first)):
-                    return True
-            if found.next == before:
-                return False
-        return True
+            count = delivered(meta.column.body, meta.count)
+            if not has_messages(leader, meta, committed=found.is_committed):
+                found.skip_to(meta.column.offset + count)
+            elif not found.add(await self._from_log(slot.content, count)):
+                return True
+            found.steps += 1
+            if found.steps % SLOW_STEPS_A_TURN == 0:
+                await leader.runtime.sleep_ms(0)
+        if len(found.batches) > SLOW_STEPS_A_TURN:
+            await leader.runtime.sleep_ms(0)
+        return found.next >= found.end or bool(found.batches)
+
+    def _add_plain(self, found: Found) -> int | None:
+        """Add the batches that go out as they came, and return the slot of the first other one."""
+        leader, vcid = self._leader, self._view.vcid
+        plain_from = self._plain_from(found)
+        epoch, batches = self._epoch_base + leader.term, leader.tail.from_offset(vcid, found.next)
+        for number, seq, first, end, content in islice(batches, BATCHES_MAX_COUNT):
+            if first >= found.end:
+                break
+            if type(content) is not bytes or seq < plain_from:
+                return number
+            if not found.add(StoredBatch(first, epoch, end - first, content)):
+                break
+        return None
+
+    def _plain_from(self, found: Found) -> int:
+        """Return the seq from which no Kafka batch is trimmed, compacted, or hidden as aborted."""
+        leader, vcid = self._leader, self._view.vcid
+        passed = leader.sequencer.fold.passed(vcid)
+        return max(passed, leader.isolation.plain_from(vcid)) if found.is_committed else passed
 
     async def catch_up(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:
         """Add batches from the archive or the log, until there are some or the time is up.
@@ -117,7 +136,7 @@ class BatchFetcher:
             OutOfRange: The log was trimmed. Refused and the errors of the store pass through too.
         """
         leader, view, now_ms = self._leader, self._view, self._leader.runtime.monotonic_ms
-        end, place = min(view.end, found.end), view.place_of(found.next)
+        end, place = found.end, view.place_of(found.next)
         reader = OffsetReader(
             leader, view.vcid, found.next, end, committed=found.is_committed, place=place
         )

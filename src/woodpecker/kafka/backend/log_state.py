@@ -15,10 +15,12 @@ class LogState:
     def revision(self) -> object:
         """See ``PartitionLog``."""
         leader = self._leader
-        if leader.refusal is not None:
-            return None
-        leader.check_ownership_if_stale()
-        return leader.earliest, leader.topic_settings.revision, self._changes
+        return leader.refusal or (leader.earliest, leader.topic_settings.revision, self._changes)
+
+    def check_ownership(self) -> None:
+        """See ``PartitionLog``."""
+        if self._leader.refusal is None:
+            self._leader.check_ownership_if_stale()
 
     def note_change(self) -> None:
         """Change the revision, because the log start of any partition may have moved."""

@@ -62,6 +62,10 @@ class LedPartitions:
         self._known: dict[tuple[str, int], _Known] = {}
         self._most_known = SPARE_KNOWN
         self._led: dict[str, _Led] = {}
+        # Both are emptied whenever a partition may have ceased to be current.
+        self._open: dict[tuple[str, int], LedPartition] = {}
+        self.writable: dict[tuple[str, int], LedPartition] = {}
+        node.authorizer.watch(self._forget_open)
 
     @property
     def borrowed_bytes(self) -> int:
@@ -70,21 +74,34 @@ class LedPartitions:
 
     async def open(self, topic: str, index: int) -> LedPartition:
         """Return the partition if this node leads it. Raises: KafkaRefusal."""
-        known = self._known.get((topic, index))
-        if known is not None:
-            found = self._find(known)
-            if found is not None and found.is_configured:
-                return found
-        try:
-            if known is None or self._may_be_outdated(known):
-                known = await self._look_up(topic, index)
-            partition = self._find(known) or await self._open_partition(known)
-            await self._configure(partition, topic, index, self._led[known.pchannel].leader)
+        if (partition := self._open.get((topic, index))) is not None:
             return partition
+        try:
+            partition = await self._reopen(topic, index)
         except refusals.Refused as error:
             raise refused(error.refusal) from error
         except WoodpeckerError as error:
             raise refused_by(error) from error
+        partition.find_quotas()
+        if partition.is_current:
+            self._open[topic, index] = partition
+            if not (partition.is_stalled or partition.rules.needs_keys):
+                self.writable[topic, index] = partition
+        return partition
+
+    def _forget_open(self) -> None:
+        self._open.clear()
+        self.writable.clear()
+
+    async def _reopen(self, topic: str, index: int) -> LedPartition:
+        known = self._known.get((topic, index))
+        if known is not None and (found := self._find(known)) is not None and found.is_configured:
+            return found
+        if known is None or self._may_be_outdated(known):
+            known = await self._look_up(topic, index)
+        partition = self._find(known) or await self._open_partition(known)
+        await self._configure(partition, topic, index, self._led[known.pchannel].leader)
+        return partition
 
     def leader_of(self, topic: str, index: int) -> PchannelLeader:
         """Return the leader of a partition that was just opened. Raises: refusals.Refused: MOVED."""
@@ -195,6 +212,7 @@ class LedPartitions:
         led = self._led.get(known.pchannel)
         if led is None or led.leader is not leader:
             led = self._led[known.pchannel] = _Led(leader)
+            leader.on_change.append(self._forget_open)
         if known.vcid not in led.partitions:
             led.partitions[known.vcid] = LedPartition(
                 leader, known.vcid, led.producing, led.log, known.epoch

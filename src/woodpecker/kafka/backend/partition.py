@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from itertools import repeat
+from operator import attrgetter
 from typing import TypeVar
 
 from woodpecker.codec.kafka_records import read_head, unpack
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
-from woodpecker.kafka.backend.appender import BatchAppender
+from woodpecker.kafka.backend.appender import BatchAppender, Sent
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.refusals import refused, refused_by
@@ -29,11 +31,14 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
+from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, active_settings
 from woodpecker.streaming.core.offsets import Offsets, newest_of
 from woodpecker.streaming.core.read.isolation import last_stable
 from woodpecker.streaming.core.write.admission import trim_refusal
+from woodpecker.streaming.core.write.rates import Mode
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.quotas import Accounts
 from woodpecker.streaming.node.read.moving_starts import apply_age, delete_below, exact_start
 from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader
 from woodpecker.streaming.requests import Channel
@@ -42,6 +47,8 @@ from woodpecker.streaming.requests import Channel
 # that a consumer has just been told could expire through its own first Fetch.
 AGE_PAUSE_MS = 10_000.0
 TRIES = 3  # of a request under which the log is trimmed
+_REJECT = Mode.REJECT
+_COUNT = attrgetter("count")
 
 T = TypeVar("T")
 
@@ -66,13 +73,30 @@ class LedPartition:
         self.log = log
         self.leader_epoch = epoch_base + leader.term
         self.rules = BatchRules()
+        self._ahead_max_ms = self.rules.after_max_ms
         self._leader = leader
+        self._fold = leader.sequencer.fold
+        self._quotas = leader.context.quotas
+        self._accounts: Accounts = ()
         self._view = PartitionView(leader, vcid)
         self._appender = appender
         self._fetcher = BatchFetcher(leader, self._view, epoch_base)
         self._age_due_ms = float("-inf")
         self._young = 0, 0, 0.0  # under this age, nothing from this offset on expires until then
         self._configured = -1
+
+    @property
+    def is_current(self) -> bool:
+        """Whether it is served here with the newest settings and quotas of its topic.
+
+        That holds until the leader reports a change, or the rules of access change.
+        """
+        return (
+            self._leader.refusal is None
+            and self.vcid in self._fold.offsets
+            and self.is_configured
+            and self._quotas.knows(self.vcid, self._accounts)
+        )
 
     @property
     def is_configured(self) -> bool:
@@ -83,7 +107,13 @@ class LedPartition:
         """Apply topic settings that were read after the announcement with this revision."""
         if announced >= self._configured:
             self._configured = announced
-            self.rules = batch_rules(active_settings(topic.attributes))
+            rules = self.rules = batch_rules(active_settings(topic.attributes))
+            # An append time is this node's own, but its wall clock may be ahead of its ticks.
+            self._ahead_max_ms = LONG_MAX if rules.has_append_time else rules.after_max_ms
+
+    def find_quotas(self) -> None:
+        """Apply the quotas on writing that are set now."""
+        self._accounts = self._quotas.accounts_of(self._fold, self.vcid)
 
     @property
     def end(self) -> int:
@@ -92,9 +122,19 @@ class LedPartition:
 
     def produce(self, batch: NewBatch, connection: Connection) -> Outcome:
         """Append a batch. The outcome is its base offset, once it is durable."""
-        # An append time is this node's own, but its wall clock may be ahead of its ticks.
-        ahead_max_ms = LONG_MAX if self.rules.has_append_time else self.rules.after_max_ms
-        return self._appender.put(self.vcid, batch, connection, ahead_max_ms)
+        size_bytes = len(batch.data)
+        for account in self._accounts:
+            account.spare_bytes -= size_bytes
+        records = Records(
+            count=batch.count, size_bytes=size_bytes, newest_ms=max(batch.newest_ms, -1),
+            producer=batch.producer_id, epoch=batch.producer_epoch, sequence=batch.sequence,
+        )  # fmt: skip
+        sent = Sent(
+            connection, vcid=self.vcid, batch=batch, records=records,
+            ahead_max_ms=self._ahead_max_ms, accounts=self._accounts,
+        )  # fmt: skip
+        self._appender.put(sent)
+        return sent
 
     def end_of_epoch(self, leader_epoch: int) -> int | None:
         """Return the offset at which a restore or a loss has cut off an epoch, or None [C131]."""
@@ -104,13 +144,16 @@ class LedPartition:
     @property
     def is_stalled(self) -> bool:
         """Whether the log is so far behind that no more batches should be produced for now."""
-        return self._appender.is_stalled
+        return self._leader.rate.mode is _REJECT and self._leader.refusal is None
 
     def throttle_ms(self) -> int:
         """Return how long the next batch must wait because of quotas."""
-        # A batch is charged to its quotas only when it is written.
-        self._appender.write_gathered()
-        return self._leader.context.quotas.throttle_ms(self._leader.sequencer.fold, self.vcid)
+        for account in self._accounts:
+            if account.spare_bytes <= 0:
+                # A batch is charged to its quotas only when it is written.
+                self._appender.write_gathered()
+                return self._quotas.throttle_ms(self._accounts)
+        return 0
 
     def read_rates(self) -> Rates:
         """Return the quotas on reading that apply now."""
@@ -139,37 +182,35 @@ class LedPartition:
     ) -> Fetched:  # fmt: skip
         """Return batches, starting with the first at or after ``offset``. Raises: KafkaRefusal."""
         return await self._as_leader(
-            lambda: self._fetch(offset, max_bytes, wait_ms, pace, committed=committed)
+            partial(self._fetch, offset, max_bytes, wait_ms, pace, committed=committed)
         )
 
     async def _fetch(
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None,
         *, committed: bool,
     ) -> Fetched:  # fmt: skip
-        leader = self._leader
-        if offset < self._view.end and self._may_have_expired(offset):
+        leader, view = self._leader, self._view
+        if self._may_have_expired(offset):
             await self._apply_age()
         known = leader.starts.settled(self.vcid) or await exact_start(leader, self.vcid, offset)
-        start = known.offset
-        if not start <= offset <= self._view.end:
+        start, end = known.offset, view.end
+        if not start <= offset <= end:
             await self._prove()
-            if not start <= offset <= self._view.end:
-                text = f"offset {offset} is not in {start} to {self._view.end}"
+            if not start <= offset <= (end := view.end):
+                text = f"offset {offset} is not in {start} to {end}"
                 raise KafkaRefusal(Error.OFFSET_OUT_OF_RANGE, text)
-        found = Found(next=offset, max_bytes=max_bytes, is_committed=committed)
-        if committed:
-            found.end = self._stable(start)
+        if committed and (first_open := self._first_open(start)) is not None:
+            end = first_open
+        found = Found(next=offset, end=end, max_bytes=max_bytes, is_committed=committed)
         if not await self._fetcher.at_tail(found) and not found.batches:
             await self._fetcher.catch_up(found, leader.runtime.monotonic_ms() + wait_ms, pace)
-        messages = sum(batch.count for batch in found.batches)
-        leader.counts.delivered(self.vcid, messages, found.size_bytes)
-        found.finish()
-        if not found.batches:
-            self._leader.check_ownership_if_stale()
+        leader.counts.delivered(self.vcid, sum(map(_COUNT, found.batches)), found.size_bytes)
+        if found.is_in_gap:
+            found.end_gap()
+        elif not found.batches:
+            leader.check_ownership_if_stale()
         first_open = self._first_open(start)
-        return Fetched(
-            batches=found.batches, start=start, end=self._view.end, first_open=first_open
-        )
+        return Fetched(batches=found.batches, start=start, end=view.end, first_open=first_open)
 
     def _first_open(self, start: int) -> int | None:
         """Return the last stable offset if a transaction is open, and None otherwise."""
@@ -185,14 +226,14 @@ class LedPartition:
     def _may_have_expired(self, offset: int) -> bool:
         leader, fold = self._leader, self._leader.sequencer.fold
         channel = fold.vchannels.get(self.vcid)
-        if channel is None or channel.retention_age_s is None:
+        if channel is None or channel.retention_age_s is None or offset >= self._view.end:
             return False
         age_s, now_ms, young = channel.retention_age_s, leader.runtime.monotonic_ms(), self._young
         if now_ms < self._age_due_ms or (
             age_s == young[0] and offset >= young[1] and now_ms < young[2]
         ):
             return False
-        archive, tick = fold.archives.of(self.vcid), self._view.tick_before(offset)
+        archive, tick = fold.archives.of(self.vcid), leader.tail.tick_at(self.vcid, offset)
         if tick < 0 and archive.slices:
             at, slices = archive.at_offset(offset), archive.slices
             tick = slices[at].first_tick if at < len(slices) else slices[-1].last_tick

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from typing import Any
 
 from msgspec import Struct
@@ -18,6 +19,9 @@ SIZE = struct.Struct(">i")
 _HEAD = struct.Struct(">hhih")  # key, version, correlation id, length of the client id
 _CORRELATION = struct.Struct(">ii")
 
+_Codec = tuple[Api, Callable[[memoryview, int], object] | None, Callable[[list[Part], Any], None]]
+_codecs: dict[tuple[int, int], _Codec] = {}  # by key and version
+
 
 class UnknownVersion(Malformed):
     """Reports an API key or version that is not supported, so no response can be encoded."""
@@ -28,7 +32,7 @@ class UnknownVersion(Malformed):
         self.client = client
 
 
-class Request(Struct, frozen=True, kw_only=True):
+class Request(Struct, frozen=True):
     """Holds one parsed request.
 
     Attributes:
@@ -54,30 +58,44 @@ def read_request(data: memoryview) -> Request:
     if not _HEAD.size <= at <= len(data):
         raise Malformed(f"a client id of {size} bytes in a request of {len(data)}")
     client = str(data[_HEAD.size : at], "utf-8", "replace")
+    api, read, _ = _codecs.get((key, version)) or _codec_of(key, version, client)
+    if read is None:
+        is_known = key in REFUSED
+        version, body = (version, api.request()) if is_known else (-1, None)
+        return Request(api, version, correlation, client, body)
+    if version >= api.flexible_from:
+        at, _ = skip_tags(data, at)
+    return Request(api, version, correlation, client, read(data, at))
+
+
+def _codec_of(key: int, version: int, client: str) -> _Codec:
+    """Return the API, and the functions that read a request and write its response.
+
+    A request that is not to be read has no reader. Raises: UnknownVersion.
+    """
     api = APIS.get(key) or REFUSED.get(key)
     if api is not None and key == API_VERSIONS and not 0 <= version <= api.last:
-        return Request(api=api, version=-1, correlation=correlation, client=client, body=None)
+        return api, None, writer(api.response, 0)
     if api is None or not api.first <= version <= api.last:
         name = f"request {key}" if api is None else api.name
         raise UnknownVersion(f"{name} version {version}", client)
-    if key in REFUSED:
-        body = api.request()
-        return Request(api=api, version=version, correlation=correlation, client=client, body=body)
     is_flexible = version >= api.flexible_from
-    if is_flexible:
-        at, _ = skip_tags(data, at)
-    body = reader(api.request, version, is_flexible=is_flexible)(data, at)
-    return Request(api=api, version=version, correlation=correlation, client=client, body=body)
+    read = None if key in REFUSED else reader(api.request, version, is_flexible=is_flexible)
+    codec = _codecs[key, version] = (
+        api,
+        read,
+        writer(api.response, version, is_flexible=is_flexible),
+    )
+    return codec
 
 
 def write_response(request: Request, body: object) -> list[Part]:
     """Encode the frame of a response as a list of parts."""
-    version = max(request.version, 0)
-    is_flexible = version >= request.api.flexible_from
-    parts: list[Part] = [b"", NO_TAGS] if is_flexible else [b""]
-    writer(request.api.response, version, is_flexible=is_flexible)(parts, body)
-    size = 4 + sum(map(len, parts))
-    parts[0] = _CORRELATION.pack(size, request.correlation)
+    api, version = request.api, request.version
+    _, _, write = _codecs.get((api.key, version)) or _codec_of(api.key, version, request.client)
+    parts: list[Part] = [b"", NO_TAGS] if version >= api.flexible_from else [b""]
+    write(parts, body)
+    parts[0] = _CORRELATION.pack(4 + sum(map(len, parts)), request.correlation)
     return parts
 
 

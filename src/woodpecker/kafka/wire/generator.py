@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import linecache
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
@@ -319,3 +319,18 @@ def generate_writer(message: Message, version: int, *, is_flexible: bool) -> Any
     """Return the function that writes this message."""
     source = _Writer(message, is_flexible=is_flexible).source
     return source.compiled(f"write {message.cls.__name__} v{version}")
+
+
+def generate_packer(message: Message, version: int, names: Sequence[str], usual: object) -> Any:  # noqa: ANN401  see ``tables.packer``
+    """Return the function that encodes the fixed part of a message in one step."""
+    source, codes, values = _Source(", ".join(names)), "", []
+    for name, layout in message.fields.items():
+        value = getattr(usual, name)
+        if isinstance(layout, Number):
+            codes += layout.code
+        else:
+            assert isinstance(layout, Sized | Array) and not value, f"{name} has content"
+            codes, value = codes + _length_code(layout), -1 if value is None else 0
+        values.append(name if name in names else repr(value))
+    source.add(f"return {source.packer(codes, 'pack')}({', '.join(values)})")
+    return source.compiled(f"pack {message.cls.__name__} v{version}")

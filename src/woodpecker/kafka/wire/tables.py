@@ -24,6 +24,7 @@ from woodpecker.kafka.wire.generator import (
     Message,
     Number,
     Sized,
+    generate_packer,
     generate_reader,
     generate_writer,
 )
@@ -90,6 +91,17 @@ def writer(
     if known is None:
         known = generate_writer(layout_of(cls, version), version, is_flexible=is_flexible)
         _writers[cls, version, is_flexible] = known
+    return known
+
+
+def packer(usual: object, version: int, *names: str) -> Callable[..., bytes]:
+    """Return an encoder for messages that differ from ``usual`` only in the fields ``names``.
+
+    It takes those fields in that order, and ignores any that this version lacks. For a last field of
+    bytes it takes their length, and the caller appends them. The version must not be flexible.
+    """
+    known: Callable[..., bytes]
+    known = generate_packer(layout_of(type(usual), version), version, names, usual)
     return known
 
 

@@ -9,6 +9,7 @@ Such a field is the size of a broadcast, which follows its offset and only matte
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from operator import attrgetter
 from typing import Annotated, Any
 
@@ -43,6 +44,9 @@ class _Head(msgspec.Struct, array_like=True):
     limit: _Number
     low: _Number
     vcid: _Number
+
+
+_HEAD_FIELDS = len(_Head.__struct_fields__)
 
 
 class _Data(_Head):
@@ -96,7 +100,9 @@ class _Broadcast(_Head):
     size_bytes: _Number = 0
 
 
-class _Records(_Head):
+class RecordsRow(_Head):
+    """The column of a Kafka batch as it is stored, for code that handles very many of them."""
+
     count: Annotated[int, msgspec.Meta(ge=1, le=MAX_NUMBER)]
     size_bytes: _Number
     newest_ms: _Optional
@@ -163,6 +169,9 @@ _DELIVERING = (
     batch_meta.Gap,
 )
 
+Row = Callable[[StreamColumn], tuple[Any, ...]]
+"""Returns the values that are stored for a column."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Kind:
@@ -172,7 +181,9 @@ class _Kind:
     body: type[Any]
     wire: type[Any]
     names: tuple[str, ...]
-    values: Callable[[Any], tuple[Any, ...]]
+    fields: Callable[[Any], tuple[Any, ...]]  # of a body, or of its form on the wire
+    row: Row
+    delivering_row: Row  # for a column that has an offset
     decode: Callable[[Any], Any]
 
 
@@ -183,19 +194,38 @@ def _kind(number: int, body: type[Any], wire: type[Any] | None = None) -> _Kind:
         declared = [(field.name, field.type) for field in msgspec.structs.fields(body)]
         declared += [("offset", _Number)] if body in _DELIVERING else []
         wire = msgspec.defstruct(body.__name__, declared, bases=(_Head,))
-    getter = attrgetter(*names) if names else None
-    values = _values_of(getter, len(names))
-    if body in _WITH_ROWS:
-        plain = values
-        values = lambda body: tuple(map(rows.to_wire, plain(body)))  # noqa: E731
+    paths = ["term", "limit", "low", "vcid", *(f"body.{name}" for name in names)]
+    row: Row = attrgetter(*paths)
+    delivering_row: Row = attrgetter(*paths, "offset")
+    if body is batch_meta.Broadcast:
+        row = delivering_row = partial(_broadcast_row, row)
+    elif body in _WITH_ROWS:
+        row = partial(_row_with_rows, row)
     return _Kind(
         mark=bytes((FORMAT, number)),
         body=body,
         wire=wire,
         names=names,
-        values=values,
+        fields=_values_of(attrgetter(*names) if names else None, len(names)),
+        row=row,
+        delivering_row=delivering_row,
         decode=msgspec.msgpack.Decoder(wire).decode,
     )
+
+
+def _broadcast_row(plain: Row, column: StreamColumn) -> tuple[Any, ...]:
+    """The size was added later, and so follows the offset."""
+    *values, size_bytes = plain(column)
+    if size_bytes:
+        return (*values, column.offset, size_bytes)
+    return (*values, column.offset) if column.offset >= 0 else tuple(values)
+
+
+def _row_with_rows(plain: Row, column: StreamColumn) -> tuple[Any, ...]:
+    values = plain(column)
+    if isinstance(column.body, batch_meta.Rebalance) and column.body.left is None:
+        values = values[:-1]
+    return (*values[:_HEAD_FIELDS], *map(rows.to_wire, values[_HEAD_FIELDS:]))
 
 
 def _values_of(getter: Callable[[Any], Any] | None, count: int) -> Callable[[Any], tuple[Any, ...]]:
@@ -217,7 +247,7 @@ _KINDS = (
     _kind(8 | REQUIRED, batch_meta.AbortTxn, _AbortTxn),
     _kind(9 | REQUIRED, batch_meta.Broadcast, _Broadcast),
     _kind(_NULL, batch_meta.Null),
-    _kind(11 | REQUIRED, batch_meta.Records, _Records),
+    _kind(11 | REQUIRED, batch_meta.Records, RecordsRow),
     _kind(12 | REQUIRED, batch_meta.Cut, _Cut),
     _kind(13 | REQUIRED, batch_meta.Commit, _Commit),
     _kind(14 | REQUIRED, batch_meta.Rebalance, _Rebalance),
@@ -261,29 +291,18 @@ _KINDS = (
 )
 _BY_BODY = {kind.body: kind for kind in _KINDS}
 _BY_NUMBER = {kind.mark[1]: kind for kind in _KINDS}
-_PASSED_OVER = _BY_NUMBER[_NULL]
+_PASSED_OVER, _RECORDS = _BY_NUMBER[_NULL], _BY_BODY[batch_meta.Records]
+RECORDS_MARK = _RECORDS.mark  # the column of a plain Kafka batch begins with this
 _encode = msgspec.msgpack.Encoder().encode
 
 
 def encode_column(column: StreamColumn) -> bytes:
     """The column as bytes. Raises: InvalidRequest: a number below 0 or above 63 bits, or no text."""
-    body = column.body
-    kind = _BY_BODY[type(body)]
-    wire = (column.term, column.limit, column.low, column.vcid, *kind.values(body))
-    if isinstance(body, batch_meta.Broadcast):
-        wire = wire[:-1]
-        if body.size_bytes:
-            wire = (*wire, column.offset, body.size_bytes)
-        elif column.offset >= 0:
-            wire = (*wire, column.offset)
-    elif column.offset >= 0:
-        wire = (*wire, column.offset)
-    elif isinstance(body, batch_meta.Rebalance) and body.left is None:
-        wire = wire[:-1]
+    kind = _BY_BODY[type(column.body)]
     try:
-        data = _encode(wire)
-        if kind.body is not batch_meta.Data:  # those were judged (core/write/admission.py)
-            kind.decode(data)  # encoding looks at no bounds, and what nobody can read ends the log
+        data = _encode(kind.row(column) if column.offset < 0 else kind.delivering_row(column))
+        # Encoding looks at no bounds, and what nobody can read ends the log.
+        kind.decode(data)
     except (OverflowError, UnicodeEncodeError, msgspec.MsgspecError) as error:
         raise InvalidRequest(f"stream column: {error}") from error
     return kind.mark + data
@@ -311,14 +330,23 @@ def decode_column(data: bytes, *, where: str = "column") -> StreamColumn:
         wire = kind.decode(memoryview(data)[2:])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise Corrupt(f"{where}: stream column: {error}", where=where) from error
-    values = {name: getattr(wire, name) for name in kind.names}
+    values = kind.fields(wire)
     if kind.body in _WITH_ROWS:
-        values = {name: rows.from_wire(value) for name, value in values.items()}
-    body: Body = kind.body(**values)
+        values = tuple(map(rows.from_wire, values))
+    body: Body = kind.body(**dict(zip(kind.names, values, strict=True)))
     offset = wire.offset if kind.body in _DELIVERING else batch_meta.NO_OFFSET
     return StreamColumn(
         term=wire.term, limit=wire.limit, low=wire.low, vcid=wire.vcid, body=body, offset=offset
     )
+
+
+def decode_records(data: bytes) -> RecordsRow | None:
+    """Return the column of a plain Kafka batch, or None for whatever needs ``decode_column``."""
+    try:
+        row: RecordsRow | None = _RECORDS.decode(data[2:]) if data[:2] == _RECORDS.mark else None
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return None
+    return row
 
 
 def entry_headers(properties: Properties, key: bytes = b"", type_: str = "") -> Properties:

@@ -267,7 +267,7 @@ Body = (
 # ------------------------------------------------------------------------- columns and metadata
 
 
-class StreamColumn(Struct, frozen=True, kw_only=True, gc=False):
+class StreamColumn(Struct, frozen=True, gc=False):
     """The stream column of a log batch.
 
     Attributes:
@@ -290,7 +290,7 @@ class StreamColumn(Struct, frozen=True, kw_only=True, gc=False):
     offset: int = NO_OFFSET
 
 
-class BatchMeta(Struct, frozen=True, kw_only=True, gc=False):
+class BatchMeta(Struct, frozen=True, gc=False):
     """A log batch without its payloads."""
 
     seq: int  # of its first entry

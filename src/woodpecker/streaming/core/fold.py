@@ -19,8 +19,16 @@ from typing import Any
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core import batch_meta as kinds
+from woodpecker.streaming.core.archive.kept import left, written
 from woodpecker.streaming.core.archive.records import ChangeArchives, Extension, SetPolicy
-from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Body, Data, TableLimits
+from woodpecker.streaming.core.batch_meta import (
+    NO_OFFSET,
+    BatchMeta,
+    Body,
+    Data,
+    StreamColumn,
+    TableLimits,
+)
 from woodpecker.streaming.core.features import (
     ARCHIVE,
     COPIES_BY_PARTITION,
@@ -30,7 +38,7 @@ from woodpecker.streaming.core.features import (
 from woodpecker.streaming.core.groups.members import MemberRecord
 from woodpecker.streaming.core.groups.records import with_copies
 from woodpecker.streaming.core.groups.share import ShareRecord
-from woodpecker.streaming.core.offsets import COUNTING, Offsets, delivered
+from woodpecker.streaming.core.offsets import COUNTING, Offsets, counted, delivered, newest_of
 from woodpecker.streaming.core.queues.records import QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.splits.slots import Cession, child_for
@@ -134,7 +142,7 @@ class Fold:
     @property
     def low(self) -> int:
         """The first seq of the oldest open transaction, or the next seq if none is open."""
-        return next(iter(self.open), self.next_seq)
+        return next(iter(self.open)) if self.open else self.next_seq
 
     @property
     def deleted(self) -> set[int]:
@@ -160,22 +168,52 @@ class Fold:
         """
         if problem := self._mismatch(meta):
             raise Corrupt(f"stream batch at seq {meta.seq}: {problem}", where=f"seq {meta.seq}")
-        column, body, vcid = meta.column, meta.column.body, meta.column.vcid
+        column = meta.column
+        body, vcid = column.body, column.vcid
+        if isinstance(body, kinds.Records) and column.offset >= 0:
+            self.apply_records(meta, body)
+            return
         if column.offset >= 0:
-            self.offsets.advance(meta)
-            if vcid not in self.uncopied and self.features >= ARCHIVE:
-                self.uncopied[vcid] = column.low
-        # Messages come first, because nearly all batches hold messages.
+            self._count(column, delivered(body, meta.count), newest_of(meta))
+        self._apply_other(meta, body, vcid)
+        self._advance(meta, meta.size_bytes)
+
+    def apply_records(self, meta: BatchMeta, body: kinds.Records) -> None:
+        """Apply a Kafka batch that is known to be the next one. ``apply`` would check that."""
+        self._count(meta.column, body.count, body.newest_ms)
+        if body.producer >= 0:
+            self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
+        if type(body) is not kinds.Records:
+            if type(body) is kinds.TxnRecords:
+                self.open_txns.add_write(meta.column.vcid, meta, body)
+            elif type(body) is kinds.MirroredRecords:
+                self._apply_mirror(meta, body, meta.column.vcid)
+        self._advance(meta, body.size_bytes)
+
+    def _count(self, column: StreamColumn, count: int, newest_ms: int) -> None:
+        vcid = column.vcid
+        self.offsets[vcid] = counted(self.offsets[vcid], count, newest_ms)
+        if vcid not in self.uncopied and self.features >= ARCHIVE:
+            self.uncopied[vcid] = column.low
+
+    def _advance(self, meta: BatchMeta, size_bytes: int) -> None:
+        """Move past a batch, and add its messages' bytes to those that its channel keeps."""
+        end, vcid = meta.seq + meta.count, meta.column.vcid
+        if size_bytes and vcid in self.offsets:
+            marks, age_s = self.kept.get(vcid, ()), self.vchannels[vcid].retention_age_s
+            if age_s is not None and vcid not in self.mirrors:
+                marks = left(marks, 0, meta.tick - age_s * 1_000_000)
+            self.kept[vcid] = written(marks, meta.seq, end, meta.tick, size_bytes)
+        self.next_seq, self.last_tick = end, meta.tick + meta.count - 1
+        self.limit = meta.column.limit
+
+    def _apply_other(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         if isinstance(body, Data):
             self.sessions.touch(meta, body, self.limits)
             total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
             self.sessions.add_result(meta, body, total)
-        elif isinstance(body, kinds.Records):
-            self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
-            if type(body) is kinds.TxnRecords:
-                self.open_txns.add_write(vcid, meta, body)
-            elif type(body) is kinds.MirroredRecords:
-                self._apply_mirror(meta, body, vcid)
+        elif isinstance(body, _ConsumerRecord):
+            self._apply_consumer(meta, body)
         elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
             self._apply_group(body, meta.tick)
         elif isinstance(body, MemberRecord):
@@ -185,14 +223,9 @@ class Fold:
             self._apply_txn(meta, body, vcid)
         else:
             self._apply_control(meta, body, vcid)
-        if self.counted_from >= 0 and meta.size_bytes and (channel := self.vchannels.get(vcid)):
-            self.kept.add_batch(meta, None if vcid in self.mirrors else channel.retention_age_s)
-        self.next_seq, self.last_tick, self.limit = meta.end, meta.last_tick, column.limit
 
     def _apply_control(self, meta: BatchMeta, body: Body, vcid: int) -> None:
         match body:
-            case _ if isinstance(body, _ConsumerRecord):
-                self._apply_consumer(meta, body)
             case kinds.Term():
                 self._begin_term(meta, body)
             case kinds.Close():
@@ -361,9 +394,9 @@ class Fold:
         self.archive_objects.retain_slices(self.archives.values())
 
     def _raise_start(self, vcid: int, cut: kinds.Cut, tick: int) -> None:
-        if (counted := self.offsets.get(vcid)) is not None:
-            self.starts.apply(vcid, cut, self.vchannels[vcid].trim_before, counted.start)
-            if isinstance(cut, kinds.ExactCut) and cut.offset == counted.next and not self.archives:
+        if (known := self.offsets.get(vcid)) is not None:
+            self.starts.apply(vcid, cut, self.vchannels[vcid].trim_before, known.start)
+            if isinstance(cut, kinds.ExactCut) and cut.offset == known.next and not self.archives:
                 # The channel is empty, so its log can be trimmed without moving its start [C57].
                 self.uncopied.pop(vcid, None)
         if self.vchannels.trim(vcid, cut.before):
@@ -409,7 +442,7 @@ class Fold:
             return f"{meta.count} entries where seq {self.next_seq} must follow"
         if meta.tick <= self.last_tick:
             return f"tick {meta.tick} after tick {self.last_tick}"
-        if column.limit <= meta.last_tick:
+        if column.limit < meta.tick + meta.count:
             return f"tick limit {column.limit} at tick {meta.last_tick}"
         if column.limit < self.limit and not isinstance(body, kinds.Close):
             return f"the tick limit falls from {self.limit} to {column.limit}"
@@ -421,8 +454,8 @@ class Fold:
         if isinstance(body, Data) and (problem := self.sessions.mismatch(body)):
             return problem
         if column.offset != self.first_offset(body, column.vcid, meta.count):
-            counted = self.offsets.get(column.vcid)
-            return f"its first offset is {column.offset}, counted is {counted}"
+            known = self.offsets.get(column.vcid)
+            return f"its first offset is {column.offset}, counted is {known}"
         return None
 
     def first_offset(self, body: Body, vcid: int, entries: int) -> int:
@@ -430,13 +463,14 @@ class Fold:
 
         It is ``NO_OFFSET`` if the batch delivers no message or offsets are not counted yet.
         """
-        if self.counted_from < 0 or not delivered(body, entries):
+        # No channel has a row until counting begins.
+        known = self.offsets.get(vcid)
+        if known is None or not delivered(body, entries):
             return NO_OFFSET
         # A commit delivers nothing if its transaction has already been decided [C12].
-        if isinstance(body, Data) and body.txn >= 0 and not (body.begin or body.txn in self.open):
+        if type(body) is Data and body.txn >= 0 and not (body.begin or body.txn in self.open):
             return NO_OFFSET
-        known = self.offsets.get(vcid)
-        return NO_OFFSET if known is None else known.next
+        return known.next
 
     def first_counted(self, tick: int) -> dict[int, Offsets]:
         """Return the offsets that older channels were given when counting began at ``tick``.

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Broadcast, Data, Gap, Records
 from woodpecker.streaming.core.txn.records import Marker
@@ -109,9 +109,9 @@ class BackwardCount:
         return {vcid: offset - self._counts[vcid] for vcid, offset in self._offsets.items()}
 
 
-def counted(before: Offsets, meta: BatchMeta, count: int) -> Offsets:
-    """Return the counters after a batch that delivered ``count`` messages."""
-    newest_ms = max(before.newest_ms, newest_of(meta))
+def counted(before: Offsets, count: int, newest_ms: int) -> Offsets:
+    """Return the counters after a batch with ``count`` messages and this newest create time."""
+    newest_ms = max(before.newest_ms, newest_ms)
     return Offsets(next=before.next + count, newest_ms=newest_ms, start=before.start)
 
 
@@ -130,7 +130,7 @@ def session_after(session: KafkaSession | None, meta: BatchMeta, records: Record
     if session is None or session.epoch != records.epoch:
         return KafkaSession(epoch=records.epoch, last_tick=meta.tick, results=(written,))
     results = (*session.results, written)[-KEPT_BATCHES:]
-    return structs.replace(session, last_tick=meta.tick, results=results)
+    return KafkaSession(epoch=session.epoch, last_tick=meta.tick, results=results)
 
 
 def comes_after(sequence: int, other: int) -> bool:

@@ -100,13 +100,17 @@ class TopicSettings:
 
     Args:
         vcids: the channels that are in the log at any time.
+        on_change: is called after each announcement.
 
     Attributes:
         revision: counts the announcements of this term.
         announced: by vcid, the revision of its last announcement.
     """
 
-    def __init__(self, catalog: NodeCatalog, vcids: Collection[int]) -> None:
+    def __init__(
+        self, catalog: NodeCatalog, vcids: Collection[int], on_change: Callable[[], None]
+    ) -> None:
+        self._on_change = on_change
         self.revision = 0
         self.announced: dict[int, int] = {}
         self._catalog = catalog
@@ -121,6 +125,7 @@ class TopicSettings:
             self.announced = {one: at for one, at in self.announced.items() if one in self._vcids}
         self.revision += 1
         self.announced[vcid] = self.revision
+        self._on_change()
 
     async def of(self, vcid: int, name: str, topic: str) -> Channel | None:
         """Return the channel ``topic``, which has the settings of the partition ``name``.

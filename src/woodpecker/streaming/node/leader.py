@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import field
 from typing import Protocol
@@ -27,16 +27,21 @@ from woodpecker.streaming.core.batch_meta import (
     BatchMeta,
     Body,
     Close,
+    Cut,
     Data,
     Delete,
     Grant,
+    Keep,
     Limit,
     Records,
     TableLimits,
     Term,
+    Trim,
 )
 from woodpecker.streaming.core.features import LEVEL, needs_level
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.queues.records import QueueProgress
+from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 from woodpecker.streaming.core.splits.records import Cede
@@ -58,7 +63,7 @@ from woodpecker.streaming.node.read.ages import Ages
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
 from woodpecker.streaming.node.read.letter_holds import DeadLetterHolds
-from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
+from woodpecker.streaming.node.read.log_batch import Ephemeral
 from woodpecker.streaming.node.read.runs import Runs
 from woodpecker.streaming.node.read.slices import Slices
 from woodpecker.streaming.node.read.tail import TailBudget
@@ -70,6 +75,7 @@ from woodpecker.streaming.node.told_clock import ToldClock
 from woodpecker.streaming.node.upkeep.metrics import Counts
 from woodpecker.streaming.node.upkeep.offset_index import OffsetIndex
 from woodpecker.streaming.node.write.transaction_timeouts import Timers
+from woodpecker.streaming.node.write.turn import Turn
 from woodpecker.streaming.settings import StreamSettings
 
 _ROOMY_BYTES = 1 << 62
@@ -77,6 +83,7 @@ _NAP_MS = 100.0
 RETRY_FULL_MS = 500  # when to try again after a log had no room
 LOOK_AT_LEVEL_MS = 1_000.0
 LOOK_AT_OWNER_MS = 10_000
+_MOVING_BOUNDS = (Delete, Cut, Trim, Keep)  # the records of which watchers must learn
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -128,29 +135,26 @@ class PchannelLeader:
         earliest: the first seq that can be read.
         level: the feature level in force.
         layout: the service's splits, as read after the log was fenced.
+
+    Attributes:
+        refusal: the reason why the leader admits nothing, or None while it is serving.
+        on_change: are called when the leader stops, its log stalls, a channel leaves, or the
+            settings of a topic change. Until then, what was found out about a channel still holds.
     """
 
     def __init__(
-        self,
-        context: NodeContext,
-        name: str,
-        term: int,
-        log: Log,
-        writer: LogWriter,
-        fold: Fold,
-        index: OffsetIndex,
-        earliest: int,
-        level: int,
-        history: History,
-        layout: LayoutRecord,
-    ) -> None:
+        self, context: NodeContext, name: str, term: int, log: Log, writer: LogWriter, fold: Fold,
+        index: OffsetIndex, earliest: int, level: int, history: History, layout: LayoutRecord,
+    ) -> None:  # fmt: skip
         settings, runtime, budget = context.settings, context.runtime, context.budget
         start = start_of_term(limit=fold.limit, last_tick=fold.last_tick, clock_us=runtime.now_us())
         self.name, self.term, self.layout = name, term, layout
         self.log, self.writer, self.history = log, writer, history
         self.context, self.runtime, self.settings = context, runtime, settings
         self.earliest, self.index, self.lineage = earliest, index, index.lineage
-        self.ended = asyncio.Event()
+        self.ended, self.listeners = asyncio.Event(), TailListeners()
+        self.refusal: Refusal | None = None
+        self.on_change: list[Callable[[], None]] = []
         self.sequencer = Sequencer(
             BatchQueue(writer),
             runtime,
@@ -158,6 +162,7 @@ class PchannelLeader:
             Ticks(last=start - 1, limit=fold.limit, acked=start - 1),
             step_us=settings.tick_step_us,
             on_acked=self._acked,
+            is_followed=self.listeners.listen_to,
             on_settled=self._settled,
             on_end=self._on_end,
         )
@@ -169,11 +174,10 @@ class PchannelLeader:
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
         self.isolation = Isolation(fold)
         self.starts = KnownStarts(self.sequencer, lambda: self.earliest, self.write_record)
-        self.topic_settings = TopicSettings(context.catalog, fold.vchannels)
+        self.topic_settings = TopicSettings(context.catalog, fold.vchannels, self._changed)
         self.ages = Ages(self.sequencer, context.catalog, self.topic_settings)
         self.subscriptions = Subscriptions(self)
         self.letter_holds = DeadLetterHolds(log, fold, runtime)
-        self.listeners = TailListeners()
         self.queues = Queues(self, budget, context.queue_load)
         self.rate = RateState()
         self.consumers = 0  # on all streams, including consumers that are still starting
@@ -188,6 +192,7 @@ class PchannelLeader:
         self._looking: asyncio.Task[None] | None = None
         self._signalled = -1
         self._room = asyncio.Event()
+        self._waiting_for_room = 0
         self._growth = growth_of(writer)
         self._level, self._level_looked_ms = level, 0.0
 
@@ -291,6 +296,8 @@ class PchannelLeader:
         if self.refusal is None:
             self.queues.write_progress()
         self._closing = self._closing or moved(why)
+        self.refusal = self.refusal or self._closing
+        self._changed()
         self.queues.end(self._closing)
 
     def leave(self, term: int, address: str = "") -> None:
@@ -353,7 +360,7 @@ class PchannelLeader:
                 body, vcid=vcid, payload=payload, answer=answer, now=now
             )
         except WoodpeckerError as error:
-            raise Refused(self._refusal_of_write(error)) from error
+            raise Refused(self.refusal_of_write(error)) from error
 
     def write_records(self, bodies: Iterable[Body], *, answer: Answer | None = None) -> None:
         """Do the same as ``write_record`` for records that a full queue must not separate."""
@@ -362,7 +369,7 @@ class PchannelLeader:
             for body in bodies:
                 self.sequencer.write_entry(body, answer=answer)
         except WoodpeckerError as error:
-            raise Refused(self._refusal_of_write(error)) from error
+            raise Refused(self.refusal_of_write(error)) from error
 
     def _check_writable(self) -> None:
         if (refusal := self.refusal) is not None:
@@ -371,7 +378,8 @@ class PchannelLeader:
             text = f"the log of {self.name} is not accepting writes at the moment"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=RETRY_FULL_MS))
 
-    def _refusal_of_write(self, error: WoodpeckerError) -> Refusal:
+    def refusal_of_write(self, error: WoodpeckerError) -> Refusal:
+        """Return the refusal for batches that the sequencer did not accept."""
         if isinstance(error, InvalidRequest):
             return Refusal(kind=ErrorCode.INVALID, message=str(error))
         # A log that has no space refuses the record and stays open.
@@ -392,13 +400,6 @@ class PchannelLeader:
         self._streams.pop(number, None)
 
     # --- admission ---
-
-    @property
-    def refusal(self) -> Refusal | None:
-        """The reason why the leader admits nothing, or None while it is serving."""
-        if self.sequencer.ended is not None:
-            return moved(str(self.sequencer.ended))
-        return self._closing
 
     @property
     def borrowed_bytes(self) -> int:
@@ -450,13 +451,19 @@ class PchannelLeader:
                 and sequencer.queued_bytes + size_bytes > self.queue_max_bytes
             ):
                 self._room.clear()
-                await self._room.wait()
+                self._waiting_for_room += 1
+                try:
+                    await self._room.wait()
+                finally:
+                    self._waiting_for_room -= 1
             else:
                 return
 
     def set_rate(self, rate: RateState) -> None:
         """Set the produce rate, and notify the connected streams if it has changed."""
         before, self.rate = self.rate, rate
+        if rate.mode is not before.mode:
+            self._changed()
         if rate.frame_value != before.frame_value:
             for stream in list(self._streams.values()):
                 stream.tell_rate(rate.frame_value)
@@ -563,50 +570,75 @@ class PchannelLeader:
             # The sequencer has ended or has no room. The next call tries again.
             return
 
+    def _changed(self) -> None:
+        for on_change in self.on_change:
+            on_change()
+
     # --- callbacks from the sequencer ---
 
-    def _acked(self, piece: LogBatch) -> None:
+    def _acked(self, turn: Turn) -> None:
         if self._is_closed:
             # The acknowledgement arrived after a shutdown that could not wait for it.
             return
-        self.written_bytes += piece.size_bytes
-        self.counts.written(piece.meta)
-        self.index.add(piece.meta, piece.size_bytes)
-        if piece.meta.column.vcid:
-            self.subscriptions.idle_from = piece.meta.end
-        body = piece.meta.column.body
-        if isinstance(body, Data):
+        metas, acked = turn.metas, self.sequencer.acked
+        self.written_bytes += turn.size_bytes
+        self.counts.written(metas)
+        self.index.add(metas, turn.size_bytes)
+        if turn.vcids[0]:
+            self.subscriptions.idle_from = acked
+        if not turn.is_plain:
+            for meta in metas:
+                self._take_note(meta)
+        elif not turn.columns:
             self._steps = self._first_steps  # no longer idle
+        self.tail.extend(turn)
+        if turn.next_offsets or isinstance(metas[0].column.body, _MOVING_BOUNDS):
+            self.listeners.tell(turn.vcids)
+        # The sequencer has split up a turn that has listeners.
+        if self.listeners.listen_to(turn.vcids) or type(metas[0].column.body) is Grant:
+            number = self.tail.next_number - 1
+            self.listeners.show(Slot(number, acked, turn.first_batch(), metas[0], turn.vcids[0]))
+
+    def _take_note(self, meta: BatchMeta) -> None:
+        """Follow a durable batch that is more than a plain delivery of messages."""
+        body = meta.column.body
+        if isinstance(body, Data):
+            self._steps = self._first_steps
             if body.txn >= 0:
-                self.isolation.note_write(piece.meta)
+                self.isolation.note_write(meta)
             if body.commit:
                 self.counts.add(Counter.STREAM_TXN_COMMITTED)
             elif body.abort:
                 self.counts.add(Counter.STREAM_TXN_ABORTED, reason="producer")
         elif isinstance(body, AbortTxn):
             self.counts.add(Counter.STREAM_TXN_ABORTED, reason="owner")
-        elif type(body) is not Records:
-            self.isolation.acknowledged(piece.meta)
-            self.subscriptions.acknowledged(piece.meta)
-            self.starts.acknowledged(piece.meta)
+        elif type(body) is not Records and type(body) is not QueueProgress:
+            self.isolation.acknowledged(meta)
+            self.subscriptions.acknowledged(meta)
+            self.starts.acknowledged(meta)
             if isinstance(body, Delete):
-                self._forget(piece.meta.column.vcid)
-        self.listeners.show(self.tail.append(piece))
+                self._forget(meta.column.vcid)
+            if isinstance(body, Delete | Cede):
+                self._changed()
 
     def _forget(self, vcid: int) -> None:
         """Drop the statistics of a deleted channel."""
+        self.tail.next_offsets.pop(vcid, None)
         self.counts.forget(vcid)
+        self.context.quotas.forget_channel(vcid)
         self.runs.used_bytes.pop(vcid, None)
         self.slices.read_bytes.pop(vcid, None)
 
     def _settled(self) -> None:
-        self.tail.report()
-        self._room.set()
+        if self._waiting_for_room:
+            self._room.set()
 
     def _on_end(self, cause: WoodpeckerError) -> None:
         # The end is no cause for a warning if the leader was already stopping.
         level = logging.WARNING if self._closing is None else logging.INFO
         _log.log(level, "%s: the leader of term %d stops: %s", self.name, self.term, cause)
+        self.refusal = moved(str(cause))
+        self._changed()
         self.ended.set()
-        self.queues.end(moved(str(cause)))
+        self.queues.end(self.refusal)
         self._room.set()

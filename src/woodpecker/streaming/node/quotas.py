@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.runtime import Runtime
@@ -13,6 +13,7 @@ from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access.grants import Quota, Rules, possible_topic, quotas_of
 from woodpecker.streaming.core.access.quotas import (
+    NO_DEBT,
     NOTHING,
     SETTLED_MS,
     YIELD_MS,
@@ -23,6 +24,7 @@ from woodpecker.streaming.core.access.quotas import (
     kept_problem,
     rate_problem,
     share,
+    spare_bytes,
     together,
 )
 from woodpecker.streaming.core.archive.expiry import stored_bytes
@@ -48,6 +50,22 @@ _NOT_LOOKED_UP = Refusal(
 )
 
 
+class Account(Struct, eq=False):
+    """One quota on writing, as this node applies it.
+
+    Attributes:
+        names: the channels that it applies to.
+        spare_bytes: so many more bytes are certainly within it. ``Quotas.throttle_ms`` renews this.
+    """
+
+    names: str
+    quota: Quota
+    spare_bytes: float = 0
+
+
+Accounts = tuple[Account, ...]
+
+
 class Quotas:
     """Tracks the write rate, stored bytes and consumers of a node's channels against their quotas.
 
@@ -71,8 +89,11 @@ class Quotas:
         self._runtime = runtime
         self._catalog = catalog
         self._tasks = TaskSet(runtime)
+        self._known: dict[int, Accounts] = {}  # by vcid
+        self._known_for: Rules | None = None
         self._looking: set[int] = set()  # vcids whose records are being read
         # Unless noted otherwise, the keys below are the channel names that a quota applies to.
+        self._accounts: dict[str, Account] = {}
         self._buckets: dict[str, Bucket] = {}
         self._wrote: Counter[str] = Counter()  # bytes written since the last report
         self._waiting: set[str] = set()  # quotas that delayed a writer since the last report
@@ -109,40 +130,79 @@ class Quotas:
 
     # --- producers ---
 
-    def pressure(self, fold: Fold, vcid: int, found: Pressure, *, rate: bool = True) -> Pressure:
-        """Return ``found``, with a refusal added if a quota of the channel forbids a batch now.
+    def accounts_of(self, fold: Fold, vcid: int) -> Accounts:
+        """Return the quotas on writing that apply to a channel now."""
+        if self._authorizer.rules is not self._known_for:
+            self._known_for = self._authorizer.rules
+            self._known.clear()
+            self._accounts.clear()
+        known = self._known.get(vcid)
+        return self._find_accounts(fold, vcid) if known is None else known
+
+    def _find_accounts(self, fold: Fold, vcid: int) -> Accounts:
+        rules, channel = self._authorizer.rules or Rules(), fold.vchannels.get(vcid)
+        if channel is None:
+            return ()
+        topic = self._topic_of(rules, vcid, channel.name)
+        found = tuple(
+            self._accounts.setdefault(names, Account(names, quota))
+            for names, quota in quotas_of(rules, channel.name, topic or "")
+            if quota.bytes_s or quota.bytes_kept
+        )
+        if topic is not None:
+            self._known[vcid] = found
+        return found
+
+    def knows(self, vcid: int, accounts: Accounts) -> bool:
+        """Return whether these are a channel's accounts for as long as the rules stay the same."""
+        return self._authorizer.rules is self._known_for and self._known.get(vcid) is accounts
+
+    def forget_channel(self, vcid: int) -> None:
+        """Drop what is known about a deleted channel."""
+        self._known.pop(vcid, None)
+
+    def refusal(self, accounts: Accounts, *, rate: bool = True) -> Refusal | None:
+        """Return why one of these quotas forbids a batch now, or None.
 
         Args:
             rate: False for a batch that has already waited for ``throttle_ms``.
         """
-        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
-        if rules is None or not rules.quotas or channel is None:
-            return found
         now_ms = self._runtime.monotonic_ms()
-        for names, quota in self._quotas_of(rules, vcid, channel.name):
-            refusal = self._kept_problem(names, quota, now_ms)
+        for one in accounts:
+            refusal = self._kept_problem(one.names, one.quota, now_ms)
             if refusal is None and rate:
-                refusal = self._rate_problem(names, quota, now_ms)
+                refusal = self._rate_problem(one.names, one.quota, now_ms)
             if refusal is not None:
-                return structs.replace(found, refusal=refusal)
-        return found
+                return refusal
+        return None
 
-    def throttle_ms(self, fold: Fold, vcid: int) -> int:
+    def pressure(self, fold: Fold, vcid: int, found: Pressure) -> Pressure:
+        """Return ``found``, with a refusal added if a quota of the channel forbids a batch now."""
+        accounts = self.accounts_of(fold, vcid)
+        refusal = self.refusal(accounts) if accounts else None
+        return found if refusal is None else structs.replace(found, refusal=refusal)
+
+    def throttle_ms(self, accounts: Accounts) -> int:
         """Return how long to delay a producer that cannot be told to retry later."""
-        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
-        if rules is None or channel is None:
-            return 0
         now_ms, wait_ms = self._runtime.monotonic_ms(), 0
-        for names, quota in self._quotas_of(rules, vcid, channel.name):
+        for one in accounts:
+            names, quota = one.names, one.quota
             if refusal := self._rate_problem(names, quota, now_ms):
                 wait_ms = max(wait_ms, refusal.after_ms + YIELD_MS)
             if self._kept_problem(names, quota, now_ms):
                 # After this wait the batch is either accepted or rejected permanently.
                 wait_ms = max(wait_ms, int(self._full_ms[names] + SETTLED_MS - now_ms) + 2)
+            bucket, others = self._buckets.get(names, NO_DEBT), self._others.get(names, NOTHING)
+            one.spare_bytes = spare_bytes(quota, bucket, others, self._kept_here(names), now_ms)
         return wait_ms
 
+    def _doubt_spares(self) -> None:
+        """Make the next batch look at its quotas, because what counts against them has changed."""
+        for one in self._accounts.values():
+            one.spare_bytes = 0
+
     def _rate_problem(self, names: str, quota: Quota, now_ms: float) -> Refusal | None:
-        bucket, others = self._buckets.get(names, Bucket()), self._others.get(names, NOTHING)
+        bucket, others = self._buckets.get(names, NO_DEBT), self._others.get(names, NOTHING)
         refusal = rate_problem(names, quota, bucket, others, now_ms)
         if refusal is not None:
             self._waiting.add(names)
@@ -160,33 +220,34 @@ class Quotas:
 
     def wrote(self, pchannel: str, fold: Fold, vcid: int, size_bytes: int) -> None:
         """Charge an accepted batch to the quotas of its channel."""
-        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
-        if rules is None or not rules.quotas or channel is None:
-            return
+        if accounts := self.accounts_of(fold, vcid):
+            for one in accounts:
+                one.spare_bytes -= size_bytes
+            self.charge(pchannel, accounts, size_bytes)
+
+    def charge(self, pchannel: str, accounts: Accounts, size_bytes: int) -> None:
+        """Charge accepted batches whose size was already taken from the accounts' spare bytes."""
         now_ms = self._runtime.monotonic_ms()
-        for names, quota in self._quotas_of(rules, vcid, channel.name):
-            if quota.bytes_kept and pchannel in self._kept:
-                self._kept[pchannel][names] += size_bytes
-            self._charge_rate(names, quota, size_bytes, now_ms)
+        for one in accounts:
+            if one.quota.bytes_kept and pchannel in self._kept:
+                self._kept[pchannel][one.names] += size_bytes
+            self._charge_rate(one.names, one.quota, size_bytes, now_ms)
 
     def admit_ephemeral(self, fold: Fold, vcid: int, size_bytes: int) -> Refusal | None:
         """Charge an ephemeral batch to the rates of its channel, or return why it must wait."""
-        rules, channel = self._authorizer.rules, fold.vchannels.get(vcid)
-        if rules is None or not rules.quotas or channel is None:
-            return None
-        now_ms = self._runtime.monotonic_ms()
-        quotas = list(self._quotas_of(rules, vcid, channel.name))
-        for names, quota in quotas:
-            if refusal := self._rate_problem(names, quota, now_ms):
+        accounts, now_ms = self.accounts_of(fold, vcid), self._runtime.monotonic_ms()
+        for one in accounts:
+            if refusal := self._rate_problem(one.names, one.quota, now_ms):
                 return refusal
-        for names, quota in quotas:
-            self._charge_rate(names, quota, size_bytes, now_ms)
+        for one in accounts:
+            one.spare_bytes -= size_bytes
+            self._charge_rate(one.names, one.quota, size_bytes, now_ms)
         return None
 
     def _charge_rate(self, names: str, quota: Quota, size_bytes: int, now_ms: float) -> None:
         if quota.bytes_s:
             rate = share(quota.bytes_s, self._others.get(names, NOTHING))
-            bucket = self._buckets.get(names, Bucket())
+            bucket = self._buckets.get(names, NO_DEBT)
             self._buckets[names] = bucket.with_written(size_bytes, rate, now_ms)
             self._wrote[names] += size_bytes
 
@@ -218,6 +279,8 @@ class Quotas:
                     found[names] += size_bytes if quota.bytes_kept else 0
                 if number % CHANNELS_A_TURN == 0:
                     await self._runtime.sleep_ms(0)
+        if found - self._kept.get(pchannel, Counter()):
+            self._doubt_spares()
         self._kept[pchannel] = found
         if not self._looking:
             self._counted[pchannel] = basis, now_ms
@@ -226,6 +289,7 @@ class Quotas:
         """Stop counting the stored bytes of a pchannel that this node no longer serves."""
         self._kept.pop(pchannel, None)
         self._counted.pop(pchannel, None)
+        self._known.clear()
 
     # --- consumers ---
 
@@ -341,6 +405,8 @@ class Quotas:
 
     def hear(self, others: Sequence[Use]) -> None:
         """Record the combined usage of all other nodes."""
+        if others:
+            self._doubt_spares()
         self._others = {use.names: use for use in others}
         self.reads.hear(self._others)
         self._heard_ms = self._runtime.monotonic_ms()

@@ -13,17 +13,25 @@ from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.column import encode_column
-from woodpecker.streaming.core.batch_meta import BatchMeta, Body, Close, Data, Limit, Records
+from woodpecker.streaming.core.batch_meta import (
+    BatchMeta,
+    Body,
+    Close,
+    Data,
+    Limit,
+    Records,
+    StreamColumn,
+)
 from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of
 from woodpecker.streaming.core.write.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, type_of
-
-Answer = Callable[[Refusal | None], None]
-"""A callback that is called once, with None on success and otherwise with the refusal."""
+from woodpecker.streaming.node.write.turn import Answer as Answer  # noqa: PLC0414  offered here
+from woodpecker.streaming.node.write.turn import Turn
 
 COLUMN_MAX_BYTES = 64 << 10  # the most metadata that the log stores with a batch
 NOTHING = Messages(payloads=[b""])  # the single entry of a batch without messages
@@ -36,23 +44,20 @@ class ClockReading(Struct, frozen=True):
     clock_us: int
 
 
-class _Waiting(Struct, kw_only=True, eq=False):
-    """An unacknowledged batch, or a response queued behind one (then ``future`` is None)."""
+class _Response(Struct, eq=False):
+    """A response that writes nothing, and is queued behind unacknowledged batches."""
 
-    answer: Answer | None
-    future: asyncio.Future[Any] | None = None
-    piece: LogBatch | None = None
-    sent_us: int = 0
-    tick: int = 0  # the tick of the first thing that it makes visible
-    is_repeat: bool = False
+    answer: Answer
+    tick: int  # the tick of the first thing that it makes visible
+    is_repeat: bool
 
 
 class Sequencer:
     """Assigns seq and tick to each batch and queues it for the log.
 
-    A batch is applied to the fold and handed to the writer in one step. The fold comes first, so
-    that a batch which the fold rejects never reaches the log. The batches of one block share one
-    item in the writer's queue and one future, and are answered together.
+    Batches are applied to the fold and handed to the writer in one step. The fold comes first, so
+    that a batch which the fold rejects never reaches the log. The batches of one turn share the
+    clock, the tick limit, one call of the writer, and their acknowledgement.
 
     Responses leave in log order [C6]. A written batch is answered when it is acknowledged. Anything
     that is not written (a refusal, a duplicate, an ephemeral message) is answered when all earlier
@@ -63,7 +68,8 @@ class Sequencer:
     Args:
         fold: the tables, folded up to the writer's next seq. The sequencer takes ownership of them.
         ticks: the tick state at the start of the term.
-        on_acked: called for each durable batch, in log order and before the batch is answered.
+        on_acked: called for each durable turn, in log order and before its batches are answered.
+        is_followed: says whether anybody must see the batches of these channels one at a time.
         on_settled: called after all responses that are currently due have been given.
         on_end: called with the first failure.
     """
@@ -76,7 +82,8 @@ class Sequencer:
         ticks: Ticks,
         *,
         step_us: int,
-        on_acked: Callable[[LogBatch], None],
+        on_acked: Callable[[Turn], None],
+        is_followed: Callable[[Sequence[int]], bool],
         on_settled: Callable[[], None],
         on_end: Callable[[WoodpeckerError], None],
     ) -> None:
@@ -96,12 +103,13 @@ class Sequencer:
         )
         self._step_us = step_us
         self._on_acked = on_acked
+        self._is_followed = is_followed
         self._on_settled = on_settled
         self._on_end = on_end
         # The first batch that is in the fold but may be missing from the log.
         self._lost: BatchMeta | None = None
-        self._waiting: deque[_Waiting] = deque()
-        self._batches: deque[_Waiting] = deque()  # the entries of _waiting that are batches
+        self._waiting: deque[Turn | _Response] = deque()
+        self._turns: deque[Turn] = deque()  # the entries of _waiting that are batches
         self._next_write: asyncio.Event | None = None
         self._pause: asyncio.TimerHandle | None = None
 
@@ -119,7 +127,7 @@ class Sequencer:
 
     def read_clock(self) -> ClockReading:
         """Read the clocks once, for any number of batches that are sequenced without an await."""
-        monotonic_us = self.monotonic_us
+        monotonic_us = int(self._runtime.monotonic_ms() * 1000)
         return ClockReading(monotonic_us, self._clock.ticking.read(monotonic_us))
 
     @property
@@ -148,24 +156,21 @@ class Sequencer:
     @property
     def oldest_unacked_us(self) -> int | None:
         """The age of the oldest unacknowledged batch, or None if there is none."""
-        return self.monotonic_us - self._batches[0].sent_us if self._batches else None
+        return self.monotonic_us - self._turns[0].sent_us if self._turns else None
 
     @property
     def low(self) -> int:
         """The seq to read from to see every transaction delivered from ``acked`` on in full."""
-        first = self._batches[0].piece if self._batches else None
-        open_ended = [self._lost, None if first is None else first.meta]
+        open_ended = [self._lost, self._turns[0].metas[0] if self._turns else None]
         return min(
             (meta.column.low for meta in open_ended if meta is not None), default=self.fold.low
         )
 
     def acked_offset(self, vcid: int) -> int:
         """Return the offset after a channel's last acknowledged message, or 0 if none is kept."""
-        for waiting in self._batches:
-            assert waiting.piece is not None
-            column = waiting.piece.meta.column
-            if column.vcid == vcid and column.offset >= 0:
-                return column.offset
+        for turn in self._turns:
+            if turn.next_offsets and vcid in turn.vcids:
+                return turn.metas[turn.vcids.index(vcid)].column.offset
         known = self.fold.offsets.get(vcid)
         return 0 if known is None else known.next
 
@@ -181,11 +186,69 @@ class Sequencer:
 
     # --- sequencing ---
 
+    def begin(self, count: int, now: ClockReading) -> Turn:
+        """Return an empty turn for at most ``count`` Kafka batches, which changes nothing.
+
+        Call ``reserve``, then ``add`` for each batch, and then ``submit``. Nothing else may be
+        sequenced or answered in between, and nothing awaited.
+        """
+        tick = self.ticks.first(now.clock_us)
+        limit = next_limit(
+            limit=self.ticks.limit, last_tick=tick + count - 1, clock_us=now.clock_us,
+            step_us=self._step_us,
+        )  # fmt: skip
+        return Turn(tick, limit, now.monotonic_us)
+
+    def reserve(self, size_bytes: int, count: int, *, has_messages: bool = True) -> None:
+        """Make sure that the log takes ``count`` entries of this total size now.
+
+        Raises: the same errors as ``write``.
+        """
+        if self.ended is not None:
+            raise self.ended
+        # If the seqs differ, the writer has dropped batches that the fold already contains.
+        if self._writer.next_seq != self.fold.next_seq:
+            self.end(NotWritten("batches before this one were refused by the writer"))
+            raise NotWritten("this leader has stopped; a new one is starting")
+        try:
+            # Messages are refused first, so that consumers can go on and space can still be freed.
+            self._writer.reserve(size_bytes, count, leave_headroom=has_messages)
+        except NotWritten as error:
+            self.refused = str(error)
+            raise
+        if has_messages:
+            self.refused = ""
+
+    def add(self, turn: Turn, records: Records, vcid: int, payload: bytes) -> int:
+        """Apply a Kafka batch that a serving leader has admitted to the fold, and return its offset.
+
+        Raises: InvalidRequest: its column cannot be stored, and nothing was changed.
+        """
+        fold = self.fold
+        offset = fold.offsets[vcid].next
+        column = StreamColumn(fold.term, turn.limit, fold.low, records, vcid, offset)
+        if len(encoded := encode_column(column)) > COLUMN_MAX_BYTES:
+            raise _too_long(encoded)
+        meta = BatchMeta(fold.next_seq, 1, turn.tick + len(turn.metas), column)
+        fold.apply_records(meta, records)
+        turn.metas.append(meta)
+        turn.vcids.append(vcid)
+        turn.contents.append(payload)
+        turn.columns.append(encoded)
+        turn.next_offsets.append(offset + records.count)
+        turn.size_bytes += records.size_bytes + ENTRY_OVERHEAD_BYTES
+        return offset
+
+    def submit(self, turn: Turn) -> None:
+        """Hand the batches of a turn to the writer. Raises: WoodpeckerError: the sequencer has ended."""
+        self._hand_over(turn, turn.contents, None, [1] * len(turn.metas), turn.columns)
+
     def write(
         self, admit: Admit, messages: Messages, size_bytes: int, answer: Answer,
         headers: Sequence[Properties] | None, now: ClockReading,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence an admitted batch.
+        """Sequence an admitted batch of a native producer. Those of one turn share their item in
+        the writer's queue, and their acknowledgement.
 
         Raises: WoodpeckerError: either nothing was changed, or the sequencer has ended.
         """
@@ -198,7 +261,7 @@ class Sequencer:
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
         term: int = 0, step_us: int = 0, now: ClockReading | None = None,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence a batch of one entry, which is a record of the leader or a Kafka record batch.
+        """Sequence a batch of one entry, such as a record of the leader.
 
         Code that serves a request calls ``PchannelLeader.write_record`` instead.
 
@@ -231,7 +294,7 @@ class Sequencer:
             answer(None)
             return
         shown = self.ticks.last if tick is None else tick
-        self._waiting.append(_Waiting(answer=answer, tick=shown, is_repeat=is_repeat))
+        self._waiting.append(_Response(answer, shown, is_repeat))
         if self.ended is not None:
             self._settle()
 
@@ -283,63 +346,55 @@ class Sequencer:
         )
 
     def _submit(
-        self,
-        meta: BatchMeta,
-        messages: Messages,
-        size_bytes: int,
-        answer: Answer | None,
-        headers: Sequence[Properties] | None,
-        now: ClockReading,
-    ) -> BatchMeta:
-        if self.ended is not None:
-            raise self.ended
-        # If the seqs differ, the writer has dropped batches that the fold already contains.
-        if self._writer.next_seq != meta.seq:
-            self.end(NotWritten("batches before this one were refused by the writer"))
-            raise NotWritten("this leader has stopped; a new one is starting")
-        column = encode_column(meta.column)
-        if len(column) > COLUMN_MAX_BYTES:
-            raise InvalidRequest(f"names in this batch take {len(column)} bytes: shorten them")
-        # Messages are refused first, so that consumers can go on and space can still be freed.
-        body = meta.column.body
-        has_messages = isinstance(body, Records) or (isinstance(body, Data) and not body.hollow)
-        try:
-            self._writer.reserve(size_bytes, leave_headroom=has_messages)
-        except NotWritten as error:
-            self.refused = str(error)
-            raise
-        if has_messages:
-            self.refused = ""
-        size_bytes += ENTRY_OVERHEAD_BYTES * meta.count
+        self, meta: BatchMeta, messages: Messages, size_bytes: int, answer: Answer | None,
+        headers: Sequence[Properties] | None, now: ClockReading,
+    ) -> BatchMeta:  # fmt: skip
+        """Sequence one batch as a turn of its own, which may join the previous one."""
+        column, count = meta.column, meta.count
+        body, encoded = column.body, encode_column(column)
+        if len(encoded) > COLUMN_MAX_BYTES:
+            raise _too_long(encoded)
+        has_messages = not body.hollow if type(body) is Data else isinstance(body, Records)
+        self.reserve(size_bytes, count, has_messages=has_messages)
         # Apply first: a batch that the fold rejects must never reach the log.
         self.fold.apply(meta)
+        size_bytes += ENTRY_OVERHEAD_BYTES * count
+        next_offsets = [column.offset + delivered(body, count)] if column.offset >= 0 else []
+        is_plain = type(body) is Data and body.txn < 0 and column.offset >= 0
+        turn = Turn(
+            meta.tick, column.limit, now.monotonic_us, is_plain, [meta], [column.vcid],
+            [LogBatch(meta, size_bytes, messages)], [], next_offsets, size_bytes, None,
+            [] if answer is None else [answer],
+        )  # fmt: skip
+        self._hand_over(turn, messages.payloads, headers, [count], [encoded])
+        return meta
+
+    def _hand_over(
+        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[Properties] | None,
+        counts: Sequence[int], columns: Sequence[bytes],
+    ) -> None:  # fmt: skip
+        """Give the writer a turn whose batches the fold already contains."""
         if self._next_write is not None:
             # The waiting tasks must be scheduled before the writer, which would send the block.
             self._next_write.set()
             self._next_write = None
-        ticks = range(meta.tick, meta.tick + meta.count)
+        fold, waiting = self.fold, self._waiting
+        ticks = range(turn.tick, fold.last_tick + 1)
         try:
-            future = self._writer.submit(messages.payloads, headers, ticks, column)
+            future = turn.future = self._writer.submit(payloads, headers, ticks, counts, columns)
         except WoodpeckerError as error:
-            self._lost = meta
-            # The fold already contains the batch, so the sequencer cannot continue.
+            self._lost = turn.metas[0]
+            # The fold cannot be taken back, so the sequencer cannot continue.
             self.end(error)
             raise
-        if not self._batches or self._batches[-1].future is not future:
+        self.queued_bytes += turn.size_bytes
+        self.ticks = self.ticks.sequenced(fold.last_tick, fold.limit, is_close=fold.is_closed)
+        if not self._turns or (previous := self._turns[-1]).future is not future:
             future.add_done_callback(self._answered)
-        waiting = _Waiting(
-            answer=answer,
-            future=future,
-            piece=LogBatch(meta, size_bytes, messages),
-            sent_us=now.monotonic_us,
-            tick=meta.tick,
-        )
-        self._waiting.append(waiting)
-        self._batches.append(waiting)
-        self.queued_bytes += size_bytes
-        is_close = isinstance(meta.column.body, Close)
-        self.ticks = self.ticks.sequenced(ticks[-1], meta.column.limit, is_close=is_close)
-        return meta
+        elif previous is waiting[-1] and previous.absorb(turn):
+            return
+        waiting.append(turn)
+        self._turns.append(turn)
 
     def _answered(self, _: object = None) -> None:
         try:
@@ -352,39 +407,52 @@ class Sequencer:
     def _settle(self) -> None:
         """Give all responses that are due, in order."""
         self.settled_us = self.monotonic_us
-        future, error = None, None
-        while self._waiting and self._pause is None:
-            waiting = self._waiting[0]
-            if waiting.future is not None and waiting.future is not future:
-                if not waiting.future.done():
-                    break
-                future, error = waiting.future, _error_of(waiting.future)
-            self._waiting.popleft()
-            refusal = self._outcome(waiting, error)
-            if waiting.answer is not None:
-                waiting.answer(refusal)
+        waiting = self._waiting
+        while waiting and self._pause is None:
+            first = waiting[0]
+            if isinstance(first, _Response):
+                waiting.popleft()
+                first.answer(self._outcome_of_response(first))
+                continue
+            assert first.future is not None
+            if not first.future.done():
+                break
+            waiting.popleft()
+            self._turns.popleft()
+            if len(first.metas) > 1 and self._is_followed(first.vcids):
+                # A listener takes the leader's position for its own while it is shown a batch.
+                singles = list(first.singles())[::-1]
+                waiting.extendleft(singles)
+                self._turns.extendleft(singles)
+                continue
+            refusal = self._outcome(first, _error_of(first.future))
+            for answer in first.answers:
+                answer(refusal)
         self._on_settled()
 
-    def _outcome(self, waiting: _Waiting, error: WoodpeckerError | None) -> Refusal | None:
-        if waiting.future is None:
-            if self.ended is None:
-                self.ticks = self.ticks.acknowledged(waiting.tick)
-                return None
-            return unknown(self.ended) if waiting.is_repeat else moved(str(self.ended))
-        piece = waiting.piece
-        assert piece is not None
-        self._batches.popleft()
-        self.queued_bytes -= piece.size_bytes
+    def _outcome_of_response(self, response: _Response) -> Refusal | None:
+        if self.ended is None:
+            self.ticks = self.ticks.acknowledged(response.tick)
+            return None
+        return unknown(self.ended) if response.is_repeat else moved(str(self.ended))
+
+    def _outcome(self, turn: Turn, error: WoodpeckerError | None) -> Refusal | None:
+        self.queued_bytes -= turn.size_bytes
         if error is not None:
-            if self._lost is None or piece.meta.seq < self._lost.seq:
-                self._lost = piece.meta
+            if self._lost is None or turn.metas[0].seq < self._lost.seq:
+                self._lost = turn.metas[0]
             self.end(error)
             return refusal_of(error)
-        self.acked = piece.meta.end
-        self.proven_us = max(self.proven_us, waiting.sent_us)
-        self.ticks = self.ticks.acknowledged(piece.meta.last_tick)
-        self._on_acked(piece)
+        last = turn.metas[-1]
+        self.acked = last.seq + last.count
+        self.proven_us = max(self.proven_us, turn.sent_us)
+        self.ticks = self.ticks.acknowledged(last.tick + last.count - 1)
+        self._on_acked(turn)
         return None
+
+
+def _too_long(column: bytes) -> InvalidRequest:
+    return InvalidRequest(f"names in this batch take {len(column)} bytes: shorten them")
 
 
 def _error_of(future: asyncio.Future[Any]) -> WoodpeckerError | None:

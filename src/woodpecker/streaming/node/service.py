@@ -205,6 +205,11 @@ class StreamingNode:
         return self._context.layouts.holders
 
     @property
+    def authorizer(self) -> Authorizer:
+        """The node's authorizer."""
+        return self._context.authorizer
+
+    @property
     def quotas(self) -> Quotas:
         """The node's use of quotas, which Kafka's consumers add to."""
         return self._context.quotas

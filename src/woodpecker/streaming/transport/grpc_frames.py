@@ -9,10 +9,12 @@ default. Columns are copied as a whole.
 from __future__ import annotations
 
 import dataclasses
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from functools import cached_property
-from itertools import chain
+from itertools import chain, compress, repeat
+from operator import attrgetter, call, is_not
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
@@ -70,6 +72,7 @@ JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
 RUN_FROM_COUNT = 32
 _FIRST_BYTES = [bytes((128 | low,)) for low in range(128)]
 _MISSING = object()
+_run = deque[Any](maxlen=0).extend  # exhausts an iterator
 
 TAG_BITS = 3
 LENGTH_DELIMITED = 2  # wire type
@@ -179,26 +182,37 @@ def _make_shape(descriptor: Descriptor) -> Shape:
     parts = [(field.name, *_field(field, defaults[field.name])) for field in descriptor.fields]
     # Most fields are plain numbers or text, for which a call would cost more than the copy.
     plain = [field.name for field in descriptor.fields if _is_plain(field)]
-    puts = [(name, put) for name, put, _ in parts if name not in plain]
-    gets = [(name, get) for name, _, get in parts if name not in plain]
+    others = [name for name, _, _ in parts if name not in plain]
+    puts = [put for name, put, _ in parts if name not in plain]
+    gets = [get for name, _, get in parts if name not in plain]
+    plain_of, others_of = _getter(plain), _getter(others)
 
     def fill(message: Any, value: Any) -> None:
-        for name in plain:
-            if found := getattr(value, name):
-                setattr(message, name, found)
-        for name, put in puts:
-            put(message, getattr(value, name))
+        found = plain_of(value)
+        _run(map(setattr, repeat(message), compress(plain, found), filter(None, found)))
+        if puts:
+            _run(map(call, puts, repeat(message), others_of(value)))
 
     def read(message: Any) -> Any:
-        given = {name: found for name, get in gets if (found := get(message)) is not _MISSING}
-        for name in plain:
-            given[name] = getattr(message, name)
+        given = dict(zip(plain, plain_of(message), strict=True))
+        if gets:
+            found = [*map(call, gets, repeat(message))]
+            given.update(
+                compress(zip(others, found, strict=True), map(is_not, found, repeat(_MISSING)))
+            )
         try:
             return cls(**given)
         except TypeError as error:
             raise invalid(f"{descriptor.name}: a field is missing: {error}") from None
 
     return fill, read
+
+
+def _getter(names: Sequence[str]) -> Callable[[Any], tuple[Any, ...]]:
+    """Return a function that gives these attributes as a tuple, however few they are."""
+    if len(names) > 1:
+        return attrgetter(*names)
+    return lambda value: tuple(map(getattr, repeat(value), names))
 
 
 def _default(field: dataclasses.Field[Any]) -> Any:

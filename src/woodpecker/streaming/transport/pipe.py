@@ -118,10 +118,10 @@ class Pipe(Generic[Frame]):
 
     def wake(self) -> None:
         """Make all waiting tasks check the pipe again."""
-        waiting, self._waiting = self._waiting, []
-        for future in waiting:
+        for future in self._waiting:
             if not future.done():
                 future.set_result(None)
+        self._waiting.clear()
 
     # --- for a subclass that delays frames ---
 

@@ -370,8 +370,8 @@ async def test_an_idle_log_follows_the_level_and_numbers_its_history(small):
 
 @on_virtual_time
 async def test_transactions_that_straddle_a_round_share_one_more_read_of_the_log(monkeypatch):
-    reads, batches_of = [], copying.batches_of
-    monkeypatch.setattr(copying, "batches_of", lambda *a: reads.append(a) or batches_of(*a))
+    reads, batches_of = [], copying.packed_batches_of
+    monkeypatch.setattr(copying, "packed_batches_of", lambda *a: reads.append(a) or batches_of(*a))
     async with shared_log() as (_, member, producing):
         for number in range(6):
             await producing.put(b"%d begins" % number, txn_number=number, begin=True)

@@ -24,7 +24,7 @@ class Writer:
         self.futures: list[asyncio.Future[Any]] = []
         self.refuses: WoodpeckerError | None = None
 
-    def reserve(self, size_bytes: int, *, leave_headroom: bool) -> int:
+    def reserve(self, size_bytes: int, count: int, *, leave_headroom: bool) -> int:
         return self.next_seq
 
     def submit(self, entries: Any, *columns: Any) -> asyncio.Future[Any]:
@@ -47,7 +47,8 @@ class Story:
             Fold(),
             Ticks(last=START_US, limit=0, acked=START_US),
             step_us=5_000_000,
-            on_acked=lambda piece: self.told.append(("acked", piece.meta.seq)),
+            on_acked=lambda turn: self.told.append(("acked", turn.metas[0].seq)),
+            is_followed=lambda _: False,
             on_settled=lambda: None,
             on_end=lambda error: self.told.append(type(error)),
         )

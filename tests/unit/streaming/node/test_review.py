@@ -336,11 +336,11 @@ async def test_a_disk_without_room_is_told_until_there_is_some(
         producing = await produce(cluster, member)
         owner = member.node.owners[P]
 
-        def full(*_: object) -> None:
+        def full(*_: object, **__: object) -> None:
             raise NotWritten("no room for 5 bytes in /data/x: No space left on device")
 
         with monkeypatch.context() as patch:
-            patch.setattr(member.leader.writer, "reserve", full)
+            patch.setattr(member.leader.writer._committer, "reserve", full)
             await producing.send(b"a")
             assert is_class(await producing.answer(), ErrorCode.LATER)
             assert (owner.status.state, owner.status.reason) == (

@@ -8,8 +8,11 @@ A rate is divided: members that want more than they get have equal parts of what
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields, replace
+
+from msgspec import Struct
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import Quota, Rules, quotas_of
@@ -90,8 +93,7 @@ def read_use(names: str, bytes_s: float, share_bytes_s: int, *, is_in_debt: bool
     return Use(names=names, readers=int(bytes_s > 0), read_bytes_s=max(0, int(bytes_s)))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Bucket:
+class Bucket(Struct, frozen=True, kw_only=True):
     """Bytes that were written and not yet worked off at the rate of a quota: up to a second's worth are allowed."""
 
     owed_bytes: float = 0.0
@@ -109,6 +111,18 @@ class Bucket:
     def with_written(self, size_bytes: int, rate: int, now_ms: float) -> Bucket:
         """After that."""
         return Bucket(owed_bytes=self.left(rate, now_ms) + size_bytes, at_ms=now_ms)
+
+
+NO_DEBT = Bucket()
+
+
+def spare_bytes(quota: Quota, bucket: Bucket, others: Use, kept_bytes: int, now_ms: float) -> float:
+    """Return how much a member that keeps ``kept_bytes`` may write before a quota can stop it."""
+    rate = share(quota.bytes_s, others)
+    return min(
+        rate - bucket.left(rate, now_ms) if quota.bytes_s else math.inf,
+        quota.bytes_kept - kept_bytes - others.kept_bytes if quota.bytes_kept else math.inf,
+    )
 
 
 def read_room(bucket: Bucket, rate: int, now_ms: float) -> int:

@@ -21,27 +21,24 @@ def written(marks: Marks, seq: int, end: int, tick: int, size_bytes: int) -> Mar
     """After a batch from ``seq`` to ``end``."""
     marks = marks or ((seq, -1, 0),)
     total = marks[-1][2] + size_bytes
-    if len(marks) > 1 and total - marks[-2][2] <= _apart(marks[0], total):
-        marks = marks[:-1]
+    if len(marks) > 1 and (
+        (gap := total - marks[-2][2]) <= LEAST_BYTES or gap <= _apart(marks[0], total)
+    ):
+        return (*marks[:-1], (end, tick, total))
     marks = (*marks, (end, tick, total))
     return marks if len(marks) <= MOST_MARKS else _thinned(marks)
 
 
 def left(marks: Marks, from_seq: int, from_tick: int = -1) -> Marks:
     """Without what ends before both, or is older."""
-    first = 0
-    while first + 1 < len(marks) and _is_gone(marks[first + 1], from_seq, from_tick):
-        first += 1
-    return marks[first:]
+    while len(marks) > 1 and (marks[1][1] < from_tick or marks[1][0] <= from_seq):
+        marks = marks[1:]
+    return marks
 
 
 def size_of(marks: Marks) -> int:
     """Bytes of all that is left."""
     return marks[-1][2] - marks[0][2] if marks else 0
-
-
-def _is_gone(mark: Mark, from_seq: int, from_tick: int) -> bool:
-    return mark[0] <= from_seq or mark[1] < from_tick
 
 
 def _apart(first: Mark, total: int) -> int:

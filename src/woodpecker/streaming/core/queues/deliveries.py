@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from copy import copy
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -40,6 +41,7 @@ _SPANS = (
     "rejecting",
     "rejected",
 )
+_UNFINISHED = attrgetter(*(f"{name}.count" for name in _SPANS if name != "unread"))
 _DICTS = ("terms", "credit", "held", "silent", "reserved")
 _LISTS = ("_finished", "_returned", "_rejected", "_dead")
 
@@ -110,8 +112,7 @@ class Deliveries:
     @property
     def unfinished(self) -> int:
         """The number of messages that count towards the limit [C86]."""
-        waiting = self.ready.count + self.alone.count + self.delayed.count + self.blocked.count
-        return waiting + self.running + self.rejecting.count + self.rejected.count
+        return sum(_UNFINISHED(self))
 
     @property
     def running(self) -> int:

@@ -44,7 +44,7 @@ def overlapping(rows: Sequence[_Row], first: int, end: int) -> tuple[int, int]:
 
 def missing(rows: Sequence[_Row], first: int, end: int) -> list[Range]:
     """Return the parts of a range that the sorted ``rows`` do not cover."""
-    low, high = overlapping(rows, first, end)
+    low, high = overlapping(rows, first, end) if rows else (0, 0)
     gaps = []
     for row in rows[low:high]:
         if row[0] > first:
@@ -65,6 +65,9 @@ def include(ranges: list[Range], first: int, end: int) -> None:
 
 class Spans(Generic[V]):
     """Maps offsets to immutable values. Neighbours with equal values share one row.
+
+    In a queue that keeps up, most maps are empty and changes concern their first row. The methods
+    handle those cases first.
 
     Attributes:
         rows: the sorted ``(first, end, value)``. Do not change them.
@@ -93,6 +96,8 @@ class Spans(Generic[V]):
     def first_from(self, offset: int) -> tuple[int, int, V] | None:
         """Return the first row that ends after ``offset``. It may begin before it."""
         rows = self.rows
+        if not rows or rows[0][1] > offset:
+            return rows[0] if rows else None
         at = bisect_left(rows, (offset,))
         if at and rows[at - 1][1] > offset:
             at -= 1
@@ -100,11 +105,13 @@ class Spans(Generic[V]):
 
     def overlaps(self, first: int, end: int) -> bool:
         """Return whether any offset of a range has a value."""
-        row = self.first_from(first)
+        row = self.first_from(first) if self.rows else None
         return row is not None and max(row[0], first) < end
 
     def within(self, first: int, end: int) -> list[tuple[int, int, V]]:
         """Return the rows in a range, cut to its bounds."""
+        if not self.rows:
+            return []
         low, high = overlapping(self.rows, first, end)
         return [(max(a, first), min(b, end), value) for a, b, value in self.rows[low:high]]
 
@@ -113,6 +120,11 @@ class Spans(Generic[V]):
         rows = self.rows
         if not rows:
             return []
+        a, b, value = rows[0]
+        if a == first < end <= b:
+            rows[:1] = [(end, b, value)] if end < b else ()
+            self.count -= end - first
+            return [(first, end, value)]
         low, high = overlapping(rows, first, end)
         if low == high:
             return []
@@ -134,6 +146,9 @@ class Spans(Generic[V]):
         """Give a value to a range that is not empty and has none."""
         rows = self.rows
         self.count += end - first
+        if not rows:
+            rows.append((first, end, value))
+            return
         low = high = bisect_left(rows, (first,))
         if low and rows[low - 1][1] == first and rows[low - 1][2] == value:
             low -= 1

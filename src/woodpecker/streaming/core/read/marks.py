@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import field, replace
 from itertools import accumulate
 from typing import Protocol
@@ -172,27 +172,30 @@ class Marking:
         self._courses: dict[int, _Course] = {}
         self._cut = begin
 
-    def add(self, meta: BatchMeta, size_bytes: int) -> None:
-        """Index the next batch of the log."""
-        self.size_bytes += size_bytes
-        column = meta.column
-        if column.offset < 0 or meta.seq < self.begin:
-            return
-        course = self._courses.get(column.vcid)
-        if course is None:
-            newest_ms = self._counted.get(column.vcid, NOTHING).newest_ms
-            mark = meta.seq, column.offset, newest_ms
-            course = _Course(Marks(), self.size_bytes, mark, mark, newest_ms)
-            self._courses[column.vcid] = course
-            course.marks.add(mark)
-        else:
-            if course.last[0] < self._cut <= meta.seq:
+    def add(self, metas: Iterable[BatchMeta], size_bytes: int) -> None:
+        """Index the next batches of the log, which have this size together."""
+        total_bytes = self.size_bytes = self.size_bytes + size_bytes
+        due_bytes = total_bytes - self.apart_bytes
+        for meta in metas:
+            column, seq = meta.column, meta.seq
+            if column.offset < 0 or seq < self.begin:
+                continue
+            course = self._courses.get(column.vcid) or self._begin_course(meta, total_bytes)
+            if course.last[0] < self._cut <= seq:
                 course.kept = course.last
-            course.last = meta.seq, column.offset, course.newest_ms
-            if self.size_bytes - course.marked_at >= self.apart_bytes:
-                course.marked_at = self.size_bytes
+            course.last = seq, column.offset, course.newest_ms
+            if course.marked_at <= due_bytes and seq > course.marks.seqs[-1]:
+                course.marked_at = total_bytes
                 course.marks.add(course.last)
-        course.newest_ms = max(course.newest_ms, newest_of(meta))
+            course.newest_ms = max(course.newest_ms, newest_of(meta))
+
+    def _begin_course(self, meta: BatchMeta, total_bytes: int) -> _Course:
+        vcid = meta.column.vcid
+        newest_ms = self._counted.get(vcid, NOTHING).newest_ms
+        mark = meta.seq, meta.column.offset, newest_ms
+        course = self._courses[vcid] = _Course(Marks(), total_bytes, mark, mark, newest_ms)
+        course.marks.add(mark)
+        return course
 
     def before(self, vcid: int) -> tuple[int, int]:
         """See ``Span``."""

@@ -12,83 +12,125 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import repeat
+from operator import add, attrgetter
 from typing import Any, Generic, TypeVar
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
-from woodpecker.streaming.core.batch_meta import BatchMeta, Grant
+from woodpecker.streaming.core.batch_meta import NO_OFFSET, BatchMeta, Grant
 
 Content = TypeVar("Content")
+Unpack = Callable[[bytes, bytes, int, int], tuple[BatchMeta, Content]]
+"""Turns the payload, encoded column, seq and tick of a packed slot into its metadata and content."""
 
-SWEEP = 1024  # the fewest evicted slots that are removed from the list at a time
+SWEEP = 1024  # the fewest evicted slots that are removed from the lists at a time
 _EVERYBODY = -1  # stands for a channel, for the slots that every reader must see
+_SEQ, _COUNT, _TICK = attrgetter("seq"), attrgetter("count"), attrgetter("tick")
+_VCID, _OFFSET = attrgetter("column.vcid"), attrgetter("column.offset")
 
 
-class Slot(Struct, Generic[Content], frozen=True, kw_only=True, gc=False):
-    """One acknowledged batch or, if ``meta`` is None, an ephemeral at ``tick`` on ``vcid``."""
+class Slot(Struct, Generic[Content], frozen=True, gc=False):
+    """One acknowledged batch or, if ``meta`` is None, an ephemeral on ``vcid``."""
 
     number: int
     end: int  # seq after all batches up to this slot
-    content: Content | None  # None once the slot is dropped or evicted
-    size_bytes: int
+    content: Content
     meta: BatchMeta | None
     vcid: int
-    tick: int
-
-
-_EVICTED: Slot[Any] = Slot(number=-1, end=-1, content=None, size_bytes=0, meta=None, vcid=0, tick=0)
 
 
 class TailBuffer(Generic[Content]):
     """Holds the newest slots of one pchannel, in order.
 
-    Slots are numbered independently of seqs, so that ephemerals have a place between batches.
+    Slots are numbered independently of seqs, so that ephemerals have a place between batches. They
+    are stored in columns. A batch of one entry can be *packed*: only its payload and its encoded
+    stream column are kept, because the objects that describe it would outweigh a small message.
 
     Attributes:
         first: the seq of the oldest batch in the buffer, or ``next`` if there is none.
         next: the seq after the newest acknowledged batch.
+        next_number: the number that the next slot will get.
         size_bytes: the size of all slots.
         ephemeral_bytes: the size of the ephemerals among them.
     """
 
-    def __init__(self, next_seq: int) -> None:
+    def __init__(self, next_seq: int, unpack: Unpack[Content] | None = None) -> None:
         """Create an empty buffer for a log whose acknowledged end is ``next_seq``."""
         self.first = self.next = next_seq
-        self.size_bytes = self.ephemeral_bytes = 0
-        self._slots: list[Slot[Content]] = []  # the slot ``number`` is at [number - _base]
+        self.next_number = self.size_bytes = self.ephemeral_bytes = 0
+        self._unpack = unpack
+        # In each of these columns, the slot ``number`` is at [number - _base].
+        self._contents: list[Any] = []  # None once the slot is dropped or evicted
+        self._heads: list[BatchMeta | bytes | int | None] = []  # an ephemeral has its vcid here
+        self._ends, self._ticks, self._sizes = array("q"), array("q"), array("q")
+        self._offsets = array("q")
+        self._next_offsets = array("q")  # of the slot's channel, which never fall
         self._base = 0
-        self._head = 0  # slots before it in the list were evicted
+        self._head = 0  # slots before it in the columns were evicted
         self._lost = 0  # batches were evicted below this number
         self._ephemerals: deque[int] = deque()  # the slot numbers of the ephemerals still held
-        self._numbers: defaultdict[int, array[int]] = defaultdict(lambda: array("q"))  # by vcid
+        self._numbers: defaultdict[int, array[int]] = defaultdict(partial(array, "q"))  # by vcid
 
-    @property
-    def next_number(self) -> int:
-        """The number that the next slot will get."""
-        return self._base + len(self._slots)
+    def extend(
+        self, metas: Sequence[BatchMeta], contents: Sequence[Content | bytes],
+        sizes_bytes: Sequence[int], next_offsets: Sequence[int] = (),
+        columns: Sequence[bytes] | None = None,
+    ) -> None:  # fmt: skip
+        """Add the next acknowledged batches.
 
-    def append(self, meta: BatchMeta, content: Content, size_bytes: int) -> Slot[Content]:
-        """Add the next acknowledged batch and return its slot."""
-        assert meta.seq == self.next, f"batch {meta.seq} where {self.next} must follow"
-        self.next = meta.end
-        return self._add(content, size_bytes, meta, meta.column.vcid, meta.tick)
+        Args:
+            next_offsets: each channel's next offset after its batch. Without them, there must be
+                only one batch, which takes no offset.
+            columns: if given, the batches are packed, and ``contents`` are their payloads.
+        """
+        assert metas[0].seq == self.next, f"batch {metas[0].seq} where {self.next} must follow"
+        vcids: Iterable[int] = map(_VCID, metas)
+        if not next_offsets:
+            column = metas[0].column
+            earlier = self._numbers.get(column.vcid)
+            next_offsets = [self._next_offsets[earlier[-1] - self._base] if earlier else NO_OFFSET]
+            if type(column.body) is Grant:
+                vcids = [_EVERYBODY]
+        for number, vcid in enumerate(vcids, self.next_number):
+            self._numbers[vcid].append(number)
+        self._contents += contents
+        self._heads += columns or metas
+        self._ends.extend(map(add, map(_SEQ, metas), map(_COUNT, metas)))
+        self._ticks.extend(map(_TICK, metas))
+        self._sizes.extend(sizes_bytes)
+        self._offsets.extend(map(_OFFSET, metas))
+        self._next_offsets.extend(next_offsets)
+        self.next, self.next_number = self._ends[-1], number + 1
+        self.size_bytes += sum(sizes_bytes)
 
     def append_ephemeral(
-        self, vcid: int, tick: int, content: Content, size_bytes: int, *, most_bytes: int
+        self, vcid: int, content: Content, size_bytes: int, *, most_bytes: int
     ) -> int:
         """Add an ephemeral, and drop the oldest ones while together they exceed ``most_bytes``.
 
         Returns: how many were dropped.
         """
-        self._ephemerals.append(self._add(content, size_bytes, None, vcid, tick).number)
+        # Ephemerals count as common, so that ``skip`` always stops at a batch.
+        self._numbers[_EVERYBODY].append(self.next_number)
+        self._ephemerals.append(self.next_number)
+        self._contents.append(content)
+        self._heads.append(vcid)
+        self._ends.append(self.next)
+        self._sizes.append(size_bytes)
+        for unused in self._ticks, self._offsets, self._next_offsets:
+            unused.append(NO_OFFSET)
+        self.next_number += 1
+        self.size_bytes += size_bytes
         self.ephemeral_bytes += size_bytes
         dropped = 0
         while self.ephemeral_bytes > most_bytes:
             at = self._ephemerals.popleft() - self._base
-            slot = self._slots[at]
-            self._slots[at] = structs.replace(slot, content=None, size_bytes=0)
-            self.size_bytes -= slot.size_bytes
-            self.ephemeral_bytes -= slot.size_bytes
+            self.size_bytes -= self._sizes[at]
+            self.ephemeral_bytes -= self._sizes[at]
+            self._contents[at], self._sizes[at] = None, 0
             dropped += 1
         return dropped
 
@@ -99,7 +141,7 @@ class TailBuffer(Generic[Content]):
         """
         if not self.first <= seq <= self.next:
             return None
-        return self._base + bisect_right(self._slots, seq, lo=self._head, key=_end_of)
+        return self._base + bisect_right(self._ends, seq, lo=self._head)
 
     def read(self, number: int) -> Slot[Content] | None:
         """Return the first slot at or after ``number``, or None if there is none yet.
@@ -111,11 +153,59 @@ class TailBuffer(Generic[Content]):
         """
         if number < self._lost:
             raise KeyError(number)
-        for at in range(max(number - self._base, self._head), len(self._slots)):
-            slot = self._slots[at]
-            if slot.content is not None:
-                return slot
+        for at in range(max(number - self._base, self._head), len(self._contents)):
+            content, head, end = self._contents[at], self._heads[at], self._ends[at]
+            if content is None or head is None:
+                continue
+            if isinstance(head, bytes):
+                assert self._unpack is not None
+                head, content = self._unpack(content, head, end - 1, self._ticks[at])
+            elif isinstance(head, int):
+                return Slot(self._base + at, end, content, None, head)
+            return Slot(self._base + at, end, content, head, head.column.vcid)
         return None
+
+    def rows(self, number: int, count: int) -> Iterator[tuple[int, int, Any, Any]]:
+        """Return some slots from one that ``attach`` has just returned, without unpacking them.
+
+        Each comes as its end, tick, metadata or encoded column, and content, which is None if it was
+        dropped.
+        """
+        some = slice(number - self._base, number - self._base + count)
+        columns = self._ends[some], self._ticks[some], self._heads[some], self._contents[some]
+        return zip(*columns, strict=True)
+
+    def from_offset(self, vcid: int, offset: int) -> Iterator[tuple[int, int, int, int, Any]]:
+        """Yield a channel's batches that take offsets, beginning with the one that has ``offset``.
+
+        Each comes as its slot number, last seq, first offset, next offset and content, which is the
+        payload if it is packed. Nothing is yielded if the first one was evicted. The buffer must
+        not change during the iteration.
+        """
+        numbers, base = self._numbers.get(vcid, ()), self._base
+        for index in range(self._index_of(numbers, offset), len(numbers)):
+            at = numbers[index] - base
+            if (first := self._offsets[at]) >= 0:
+                end = self._next_offsets[at]
+                yield base + at, self._ends[at] - 1, first, end, self._contents[at]
+
+    def tick_at(self, vcid: int, offset: int) -> int:
+        """Return the first tick of the batch that has this offset, or -1 if it is not here."""
+        numbers = self._numbers.get(vcid, ())
+        index = self._index_of(numbers, offset)
+        return self._ticks[numbers[index] - self._base] if index < len(numbers) else -1
+
+    def _index_of(self, numbers: Sequence[int], offset: int) -> int:
+        """Return which of a channel's slots has ``offset``, or their number if none has it."""
+        index, base, ends = len(numbers) - 1, self._base, self._next_offsets
+        # A consumer that keeps up wants the newest batch.
+        if index >= 0 and not 0 <= self._offsets[numbers[index] - base] <= offset:
+            index = bisect_right(numbers, offset, key=lambda number: ends[number - base])
+        if 0 <= index < len(numbers):
+            at = numbers[index] - base
+            if at >= self._head and 0 <= self._offsets[at] <= offset < ends[at]:
+                return index
+        return len(numbers)
 
     def skip(self, number: int, vcid: int) -> int:
         """Return the number at which a channel's reader can continue instead of at ``number``.
@@ -136,52 +226,31 @@ class TailBuffer(Generic[Content]):
         Eviction stops at the first batch that ends beyond ``visible``, the seq up to which the
         writer guarantees that every reader of the log sees it [C19].
         """
-        freed = 0
-        while self._head < len(self._slots) and freed < excess_bytes:
-            slot = self._slots[self._head]
-            if slot.meta is not None and slot.end > visible:
-                break
-            # Free the slot now. Its place in the list stays until the next sweep.
-            self._slots[self._head] = _EVICTED
-            self._head += 1
-            freed += slot.size_bytes
-            if slot.meta is not None:
-                self.first, self._lost = slot.end, slot.number + 1
-            elif slot.content is not None:
-                self._ephemerals.popleft()
-                self.ephemeral_bytes -= slot.size_bytes
+        head, ends, sizes = self._head, self._ends, self._sizes
+        at, most, freed = head, bisect_right(ends, max(visible, self.first), lo=head), 0
+        while at < most and freed < excess_bytes:
+            freed += sizes[at]
+            at += 1
+        if at > head and ends[at - 1] > self.first:
+            self.first = ends[at - 1]
+            self._lost = self._base + bisect_left(ends, self.first, lo=head) + 1
+        while self._ephemerals and self._ephemerals[0] < self._base + at:
+            self.ephemeral_bytes -= sizes[self._ephemerals.popleft() - self._base]
+        # Free the slots now. Their places in the columns stay until the next sweep.
+        self._contents[head:at] = repeat(None, at - head)
+        self._heads[head:at] = repeat(None, at - head)
+        self._head = at
         self.size_bytes -= freed
-        if self._head >= max(SWEEP, len(self._slots) // 2):
+        if at >= max(SWEEP, len(ends) // 2):
             self._sweep()
         return freed
 
     def _sweep(self) -> None:
-        del self._slots[: self._head]
-        self._base, self._head = self._base + self._head, 0
+        head = self._head
+        del self._contents[:head], self._heads[:head], self._ends[:head], self._ticks[:head]
+        del self._sizes[:head], self._offsets[:head], self._next_offsets[:head]
+        self._base, self._head = self._base + head, 0
         for key, numbers in list(self._numbers.items()):
             del numbers[: bisect_left(numbers, self._base)]
             if not numbers:
                 del self._numbers[key]
-
-    def _add(
-        self, content: Content, size_bytes: int, meta: BatchMeta | None, vcid: int, tick: int
-    ) -> Slot[Content]:
-        slot = Slot(
-            number=self._base + len(self._slots),
-            end=self.next,
-            content=content,
-            size_bytes=size_bytes,
-            meta=meta,
-            vcid=vcid,
-            tick=tick,
-        )
-        self.size_bytes += size_bytes
-        self._slots.append(slot)
-        # Ephemerals count as common, so that ``skip`` always stops at a batch.
-        is_common = meta is None or type(meta.column.body) is Grant
-        self._numbers[_EVERYBODY if is_common else vcid].append(slot.number)
-        return slot
-
-
-def _end_of(slot: Slot[Content]) -> int:
-    return slot.end

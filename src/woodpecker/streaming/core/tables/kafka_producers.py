@@ -23,9 +23,7 @@ class KafkaProducerTable(PerChannelTable[int, KafkaSession]):
     def add_batch(
         self, meta: BatchMeta, records: Records, limits: TableLimits, open_txns: OpenTxnTable
     ) -> None:
-        """Record the batch in its session, if its producer is idempotent."""
-        if records.producer < 0:
-            return
+        """Record the batch of an idempotent producer in its session."""
         key = meta.column.vcid, records.producer
         session = self.pop(key, None)
         if session is None:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import sys
 from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import aclosing
+from itertools import islice
 
 from woodpecker.codec.kafka_records import record_count
 from woodpecker.errors import OutOfRange
+from woodpecker.streaming.codec.column import RecordsRow
 from woodpecker.streaming.codec.slices import KAFKA, PLAIN, TRANSACTION, Entry
 from woodpecker.streaming.core.batch_meta import AbortTxn, BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.offsets import BackwardCount, newest_of
@@ -17,9 +19,8 @@ from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.log_batch import LogBatch, pieces_of
+from woodpecker.streaming.node.read.log_batch import LogBatch, PackedBatch, packed_pieces_of
 from woodpecker.streaming.node.read.outgoing_batches import whole_of
-from woodpecker.streaming.node.read.tail import Tail
 
 BATCHES_A_STEP, BYTES_A_STEP = 20, 256 << 10
 
@@ -33,9 +34,9 @@ def copy_limit(leader: PchannelLeader, vcid: int) -> int:
     return last_stable(first_open, start=channel.trim_before, end=leader.sequencer.acked)
 
 
-async def batches_of(
+async def packed_batches_of(
     leader: PchannelLeader, pace: ArchivePace, begin: int, end: int
-) -> AsyncGenerator[list[LogBatch], None]:
+) -> AsyncGenerator[list[LogBatch | PackedBatch], None]:
     """Yield the batches that begin in a range of the log, a few at a time, and rest in between.
 
     They come from the tail buffer for as long as it has them, which saves a request for each block
@@ -44,8 +45,11 @@ async def batches_of(
     Raises: OutOfRange if the log was trimmed; Corrupt, Unavailable.
     """
     pace.start()
-    while begin < end and (step := _from_tail(leader.tail, begin, end)):
-        begin = step[-1].meta.end
+    while begin < end and (
+        step := leader.tail.batches(range(begin, end), BATCHES_A_STEP, BYTES_A_STEP)
+    ):
+        last = step[-1]
+        begin = last.meta.end if isinstance(last, LogBatch) else last.seq + 1
         yield step
         await pace.rest()
     if begin >= end:
@@ -53,31 +57,22 @@ async def batches_of(
     async with leader.lineage.read_batches(begin, end) as blocks:
         async for block in blocks:
             pace.start()
-            step = []
-            for batch in pieces_of(block, leader.name):
-                if batch.meta.seq >= begin:
-                    step.append(batch)
-                if len(step) == BATCHES_A_STEP:
-                    yield step
-                    await pace.rest()
-                    step = []
-            yield step
-            await pace.rest()
+            batches = packed_pieces_of(block, leader.name)
+            while step := list(islice(batches, BATCHES_A_STEP)):
+                # Only the first batch of all can have begun earlier.
+                if isinstance(step[0], LogBatch) and step[0].meta.seq < begin:
+                    del step[0]
+                yield step
+                await pace.rest()
 
 
-def _from_tail(tail: Tail, begin: int, end: int) -> list[LogBatch]:
-    """Return the next few batches of a range, or none if the tail buffer no longer has them."""
-    step: list[LogBatch] = []
-    number, size_bytes = tail.attach(begin), 0
-    while number is not None and len(step) < BATCHES_A_STEP and size_bytes < BYTES_A_STEP:
-        slot = tail.read(number)
-        if slot is None or (slot.meta is not None and slot.meta.seq >= end):
-            break
-        if isinstance(slot.content, LogBatch) and slot.content.meta.seq >= begin:
-            step.append(slot.content)
-            size_bytes += slot.size_bytes
-        number = slot.number + 1
-    return step
+async def batches_of(
+    leader: PchannelLeader, pace: ArchivePace, begin: int, end: int
+) -> AsyncGenerator[list[LogBatch], None]:
+    """Do the same as ``packed_batches_of``, but unpack all batches."""
+    async with aclosing(packed_batches_of(leader, pace, begin, end)) as steps:
+        async for step in steps:
+            yield [one.unpack() if isinstance(one, PackedBatch) else one for one in step]
 
 
 async def count_older(
@@ -102,16 +97,25 @@ def entry_of(batch: LogBatch, offset: int) -> Entry | None:
     meta = batch.meta
     column, body = meta.column, meta.column.body
     if isinstance(body, Records):
-        count = record_count(batch.messages.payloads[0]) if batch.has_gaps else body.count
-        return Entry(
-            KAFKA, offset, body.count, count, meta.seq, meta.tick, column.low, column.term,
-            body.newest_ms, body.size_bytes, batch.messages.payloads,
+        row = RecordsRow(
+            column.term, column.limit, column.low, column.vcid, body.count, body.size_bytes,
+            body.newest_ms, body.producer, body.epoch, body.sequence, offset,
         )  # fmt: skip
+        return kafka_entry(row, meta.seq, meta.tick, batch.messages.payloads[0])
     if isinstance(body, Data | Broadcast):
         # The broadcasts of older versions do not state their size.
         size_bytes = body.size_bytes or sum(map(len, batch.messages.payloads))
         return _native(PLAIN, meta, offset, batch.messages, size_bytes)
     return None
+
+
+def kafka_entry(row: RecordsRow, seq: int, tick: int, payload: bytes) -> Entry:
+    """Return the entry of a Kafka batch, which may have fewer records than offsets."""
+    count = record_count(payload)
+    return Entry(
+        KAFKA, row.offset, row.count, count if 0 < count < row.count else row.count, seq, tick,
+        row.low, row.term, row.newest_ms, row.size_bytes, (payload,),
+    )  # fmt: skip
 
 
 def _native(kind: int, meta: BatchMeta, offset: int, messages: Messages, size_bytes: int) -> Entry:

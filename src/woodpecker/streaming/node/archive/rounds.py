@@ -8,6 +8,7 @@ from contextlib import ExitStack, aclosing
 from dataclasses import field
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.codec.column import decode_records
 from woodpecker.streaming.codec.slices import Entry, SliceWriter
 from woodpecker.streaming.core.archive.expiry import Expiry, cut_after, limits_of, removed_end_of
 from woodpecker.streaming.core.archive.merging import sharing_objects, slice_bytes_of
@@ -23,7 +24,7 @@ from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.archive.store import NewObject
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.read.log_batch import LogBatch
+from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, PackedBatch
 from woodpecker.streaming.node.read.offset_reader import NumberedBatch, has_messages
 
 # A round that finds little to copy ends after reading this many times the size of an object.
@@ -195,11 +196,34 @@ class Round:
         if begin >= goal.seq:
             return goal.seq, goal.low
         unread_bytes = READ_OBJECTS * self._room_bytes
-        async with aclosing(copying.batches_of(self._leader, self._pace, begin, goal.seq)) as steps:
+        reading = copying.packed_batches_of(self._leader, self._pace, begin, goal.seq)
+        async with aclosing(reading) as steps:
             async for step in steps:
-                for batch in step:
+                for one in step:
+                    has_room = self._room_bytes > 0 and unread_bytes > 0
+                    if (
+                        type(one) is PackedBatch
+                        and has_room
+                        and (row := decode_records(one.column))
+                    ):
+                        channel = channels.get(row.vcid)
+                        # Nearly all batches just continue a slice, and need none of the checks below.
+                        if (
+                            channel
+                            and channel.writers
+                            and row.offset == channel.offset
+                            and one.seq < channel.limit
+                        ):
+                            unread_bytes -= row.size_bytes + ENTRY_OVERHEAD_BYTES
+                            channel.offset += row.count
+                            if self._add(
+                                channel, copying.kafka_entry(row, one.seq, one.tick, one.payload)
+                            ):
+                                await self._pace.rest()
+                            continue
+                    batch = one.unpack() if isinstance(one, PackedBatch) else one
                     meta = batch.meta
-                    if self._room_bytes <= 0 or unread_bytes <= 0:
+                    if not has_room:
                         return meta.seq, meta.column.low
                     unread_bytes -= batch.size_bytes
                     channel = channels.get(meta.column.vcid)
@@ -240,8 +264,8 @@ class Round:
             entry = await self._transactions.commit(batch, body, offset)
         else:
             entry = copying.entry_of(batch, offset)
-        if entry is not None:
-            await self._add(channel, entry)
+        if entry is not None and self._add(channel, entry):
+            await self._pace.rest()
 
     async def _skip_if_expired(self, channel: _Channel, batch: LogBatch, offset: int) -> bool:
         """Return whether a batch is removed or has expired, and extend the channel's cut if so."""
@@ -274,7 +298,11 @@ class Round:
             self._pace.start()
         return channel.expiry.covers(at_level(cut, self._fold.features), last_tick)
 
-    async def _add(self, channel: _Channel, entry: Entry) -> None:
+    def _add(self, channel: _Channel, entry: Entry) -> bool:
+        """Add an entry, and return whether to rest, because a block was encoded.
+
+        Equally busy channels fill their blocks at the same moment.
+        """
         writers = channel.writers
         if (
             not writers
@@ -283,10 +311,8 @@ class Round:
             writers.append(self._leader.archive.new_slice(channel.vcid))
             if len(writers) == MOST_SLICES:
                 self._room_bytes = 0
-        if writers[-1].add(entry):
-            # Equally busy channels fill their blocks at the same moment.
-            await self._pace.rest()
         self._room_bytes -= entry.size_bytes + ENTRY_BYTES + 40 * len(entry.payloads)
+        return writers[-1].add(entry)
 
     def _close_channels(self, end: tuple[int, int]) -> None:
         """Notice the channels whose last messages were trimmed away, now that none follows."""

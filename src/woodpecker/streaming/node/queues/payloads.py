@@ -187,12 +187,13 @@ class Payloads:
     def charge(self) -> None:
         """Tell the node's budget of the change in size. Call this after delivering, not before."""
         # Late acknowledgements finish messages without a delivery that would drop their chunk.
-        while self._chunks and not self._is_needed(lowest := self._chunks.rows[0][2]):
+        while self._chunks.rows and not self._is_needed(lowest := self._chunks.rows[0][2]):
             self._drop(lowest)
-        self._shrink(MOST_BYTES)
+        if self.size_bytes > MOST_BYTES:
+            self._shrink(MOST_BYTES)
         change, self._charged_bytes = self.size_bytes - self._charged_bytes, self.size_bytes
         if change > 0:
-            self._budget.grew(change, is_reported=False)
+            self._budget.grew(change)
         elif change < 0:
             self._budget.freed(-change, is_evicted=False)
 

@@ -466,7 +466,9 @@ class Queue:
         current = [one for one in records if one.generation == self.generation]
         for record in current:
             self.state.confirm(record)
-        self.wake()
+        # Only in an ordered queue do messages wait for a record to become durable.
+        if self.state.keys is not None or self.state.has_progress or not self._writer.is_idle:
+            self.wake()
         if self.ended is None and any(one.rejected for one in current):
             self._around.on_rejected(self)
 

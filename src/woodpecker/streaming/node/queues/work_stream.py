@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from itertools import chain
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
@@ -350,30 +349,38 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
 
 def _jobs_of(worker: int, handouts: Sequence[Handout], settings: QueueSettings) -> Jobs:
     """Put handouts into one frame, so that a worker that takes batches gets them all at once."""
-    parts = [handout.outgoing() for handout in handouts]
     offsets: list[int] = []
     delivery_counts: list[int] = []
+    seqs: list[int] = []
+    ticks: list[int] = []
+    indexes: list[int] = []
+    suspects, columns, size_bytes = [], [], 0
     for handout in handouts:
+        part = handout.outgoing()
         offsets += range(handout.first, handout.end)
         delivery_counts += [handout.deliveries] * (handout.end - handout.first)
-    indexes: list[int] = []
-    if any(part.indexes for part in parts):
-        for part in parts:
+        if part.indexes or indexes:
+            indexes += [0] * (len(seqs) - len(indexes))
             indexes += part.indexes or [0] * len(part.seqs)
-    is_one = len(parts) == 1
+        seqs += part.seqs
+        ticks += part.ticks
+        columns.append(part.messages)
+        size_bytes += handout.cost_bytes
+        if handout.is_suspect:
+            suspects.append(handout.first)
     return Jobs(
         worker=worker,
         generation=handouts[0].generation,
         ack_wait_ms=settings.ack_wait_ms,
         max_deliveries=settings.max_deliveries,
-        suspects=[handout.first for handout in handouts if handout.is_suspect],
+        suspects=suspects,
         offsets=offsets,
         delivery_counts=delivery_counts,
-        messages=parts[0].messages if is_one else joined_columns([part.messages for part in parts]),
-        seqs=list(chain.from_iterable(part.seqs for part in parts)),
-        ticks=list(chain.from_iterable(part.ticks for part in parts)),
+        messages=columns[0] if len(columns) == 1 else joined_columns(columns),
+        seqs=seqs,
+        ticks=ticks,
         indexes=indexes,
-        size_bytes=sum(handout.cost_bytes for handout in handouts),
+        size_bytes=size_bytes,
     )
 
 

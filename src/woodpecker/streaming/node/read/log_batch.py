@@ -7,9 +7,10 @@ from collections.abc import Iterator, Sequence
 from msgspec import Struct, structs
 
 from woodpecker import Batch
+from woodpecker.client.batch import columns_of
 from woodpecker.codec.kafka_records import record_count
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.codec.column import decode_column, split_headers
+from woodpecker.streaming.codec.column import RECORDS_MARK, decode_column, split_headers
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.frames import Messages
@@ -58,6 +59,20 @@ class LogBatch(Struct, eq=False, gc=False):
         return self._messages
 
 
+class PackedBatch(Struct, frozen=True, gc=False):
+    """A Kafka batch whose column is not decoded yet."""
+
+    seq: int
+    tick: int
+    column: bytes
+    payload: bytes
+
+    def unpack(self) -> LogBatch:
+        """Return it as consumers see it. Raises: Corrupt."""
+        column = decode_column(self.column, where=f"seq {self.seq}")
+        return kafka_batch(BatchMeta(self.seq, 1, self.tick, column), self.payload)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ephemeral:
     """Messages that are never written and reach only the consumers connected at the time."""
@@ -74,24 +89,39 @@ def pieces_of(batch: Batch, name: str) -> Iterator[LogBatch]:
 
     Raises: Corrupt; InvalidRequest if a newer version wrote a batch that must not be skipped.
     """
-    ticks = batch.timestamps_us
-    for column in batch.columns:
-        at = max(column.first_seq - batch.first_seq, 0)
-        missed = batch.first_seq + at - column.first_seq
-        meta = BatchMeta(
-            seq=column.first_seq,
-            count=column.count,
-            tick=ticks[at] - missed,
-            column=decode_column(column.data, where=f"log {name!r} seq {column.first_seq}"),
-        )
-        yield LogBatch(meta, size_of_meta(meta), None, batch)
+    ticks, first_seq = batch.timestamps_us, batch.first_seq
+    for seq, count, data in columns_of(batch):
+        at = seq - first_seq
+        yield _piece(batch, name, seq, count, data, ticks[0] + at if at < 0 else ticks[at])
+
+
+def packed_pieces_of(batch: Batch, name: str) -> Iterator[LogBatch | PackedBatch]:
+    """Do the same as ``pieces_of``, but leave plain Kafka batches packed."""
+    ticks, first_seq = batch.timestamps_us, batch.first_seq
+    for seq, count, data in columns_of(batch):
+        at = seq - first_seq
+        if count == 1 and data.startswith(RECORDS_MARK):
+            yield PackedBatch(seq, ticks[at], data, batch.payloads[at])
+        else:
+            yield _piece(batch, name, seq, count, data, ticks[0] + at if at < 0 else ticks[at])
+
+
+def _piece(batch: Batch, name: str, seq: int, count: int, data: bytes, tick: int) -> LogBatch:
+    meta = BatchMeta(seq, count, tick, decode_column(data, where=f"log {name!r} seq {seq}"))
+    return LogBatch(meta, size_of_meta(meta), None, batch)
+
+
+def kafka_batch(meta: BatchMeta, payload: bytes) -> LogBatch:
+    """Return a Kafka record batch as consumers see it."""
+    # Unlike a list, a tuple of bytes is soon ignored by the garbage collector.
+    return LogBatch(meta, len(payload) + ENTRY_OVERHEAD_BYTES, Messages(payloads=(payload,)))
 
 
 def size_of_meta(meta: BatchMeta) -> int:
     """Estimate the size of a batch from its metadata, without touching its payloads."""
     body = meta.column.body
     return meta.count * ENTRY_OVERHEAD_BYTES + (
-        body.size_bytes if isinstance(body, Data | Records) else 0
+        body.size_bytes if isinstance(body, (Records, Data)) else 0
     )
 
 
@@ -111,6 +141,8 @@ def size_of_pairs(pairs: Properties) -> int:
 def _messages_of(batch: Batch, meta: BatchMeta) -> Messages:
     at = meta.seq - batch.first_seq
     payloads = batch.payloads[at : at + meta.count]
+    if isinstance(meta.column.body, Records):
+        return Messages(payloads=payloads)
     type_ = type_of(meta)
     types: Sequence[str] = [type_] * meta.count if type_ else ()
     if not batch.has_headers:

@@ -5,22 +5,31 @@ They share one memory budget with the runs that are read for lagging consumers (
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Protocol
+from collections.abc import Callable, Iterator
+from functools import partial
+from operator import add, attrgetter
+from typing import Any, Protocol
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge
+from woodpecker.observability.series import binder_of
 from woodpecker.streaming.core.archive.timing import Buffered
+from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.read.tail_buffer import Slot, TailBuffer
-from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch
+from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, PackedBatch
+from woodpecker.streaming.node.write.turn import Turn
 
 Content = LogBatch | Ephemeral
 # The memory of the objects that describe a batch. It exceeds the size of a commit or a small message.
 SLOT_BYTES = 448
+PACKED_SLOT_BYTES = 192  # the same for a Kafka batch, of which only bytes and numbers are kept
 # Eviction frees a little extra, so that not every batch has to evict. Much more would pause the
 # server. The step grows with the number of holders, because each eviction sorts them.
 STEP_BYTES, STEP_HOLDER_BYTES = 256 << 10, 4 << 10
 EVICT_SHARE = 16  # a step is at most this fraction of the budget
+
+_SIZE = attrgetter("size_bytes")
+_with_slot, _with_packed_slot = partial(add, SLOT_BYTES), partial(add, PACKED_SLOT_BYTES)
 
 
 class Holder(Protocol):
@@ -42,6 +51,7 @@ class TailBudget:
         self.ephemeral_bytes = ephemeral_bytes
         self.size_bytes = 0
         self.observer = observer
+        self._show_size = binder_of(observer).gauge_of(Gauge.STREAM_BUFFER_BYTES)
         self._holders: dict[int, Holder] = {}
         self._made = 0
 
@@ -62,16 +72,10 @@ class TailBudget:
         self._holders[self._made] = holder
         return self._made
 
-    def report(self) -> None:
-        """Set the gauge to the current size."""
-        if self.observer is not SILENT:
-            self.observer.gauge(Gauge.STREAM_BUFFER_BYTES, self.size_bytes)
-
-    def grew(self, by_bytes: int, *, is_reported: bool = True) -> None:
+    def grew(self, by_bytes: int) -> None:
         """Account for added bytes. Over the limit, evict from the largest holders first."""
         self.size_bytes += by_bytes
-        if is_reported:
-            self.report()
+        self._show_size(self.size_bytes)
         if self.size_bytes <= self.limit_bytes:
             return
         step_bytes = STEP_BYTES + STEP_HOLDER_BYTES * len(self._holders)
@@ -85,9 +89,7 @@ class TailBudget:
     def freed(self, by_bytes: int, *, is_evicted: bool = True) -> None:
         """Account for bytes that a holder has released."""
         self.size_bytes -= by_bytes
-        if self.observer is SILENT:
-            return
-        self.observer.gauge(Gauge.STREAM_BUFFER_BYTES, self.size_bytes)
+        self._show_size(self.size_bytes)
         if is_evicted:
             self.observer.count(Counter.STREAM_EVICTED_BYTES, by_bytes)
 
@@ -97,7 +99,11 @@ class TailBudget:
 
 
 class Tail:
-    """The tail buffer of one leader, with its size charged to the node's budget."""
+    """The tail buffer of one leader, with its size charged to the node's budget.
+
+    Attributes:
+        next_offsets: by vcid, the offset after the last message that was acknowledged in this term.
+    """
 
     def __init__(
         self, budget: TailBudget, number: int, next_seq: int, visible: Callable[[], int]
@@ -105,8 +111,8 @@ class Tail:
         self._budget = budget
         self._number = number
         self._visible = visible
-        self._buffer: TailBuffer[Content] = TailBuffer(next_seq)
-        self._next = 0  # the number of the next slot
+        self._buffer: TailBuffer[Content] = TailBuffer(next_seq, _unpack)
+        self.next_offsets: dict[int, int] = {}
         self.ephemeral_dropped = 0
 
     @property
@@ -120,32 +126,24 @@ class Tail:
         seqs = range(self._buffer.first, end)
         return Buffered(seqs=seqs, size_bytes=self.size_bytes, free_bytes=free_bytes)
 
-    def append(self, piece: LogBatch) -> Slot[Content]:
-        """Append the next acknowledged batch and return its slot. Call ``report`` afterwards."""
-        slot = self._buffer.append(piece.meta, piece, piece.size_bytes + SLOT_BYTES)
-        self._next = slot.number + 1
-        self._budget.grew(slot.size_bytes, is_reported=False)
-        return slot
-
-    def report(self) -> None:
-        """Update the gauge of the budget, once for all the batches that were appended."""
-        self._budget.report()
+    def extend(self, turn: Turn) -> None:
+        """Append the next acknowledged batches."""
+        if turn.columns:
+            sizes = [*map(_with_packed_slot, map(len, turn.contents))]
+        else:
+            sizes = [*map(_with_slot, map(_SIZE, turn.contents))]
+        self._buffer.extend(turn.metas, turn.contents, sizes, turn.next_offsets, turn.columns)
+        self.next_offsets.update(zip(turn.vcids, turn.next_offsets, strict=False))
+        self._budget.grew(sum(sizes))
 
     def append_ephemeral(self, ephemeral: Ephemeral) -> Slot[Content] | None:
         """Append ephemeral messages and return their slot, or None if they are too large."""
-        before = self._buffer.size_bytes
-        self.ephemeral_dropped += self._buffer.append_ephemeral(
-            ephemeral.vcid, ephemeral.tick, ephemeral, ephemeral.size_bytes,
-            most_bytes=self._budget.ephemeral_bytes,
-        )  # fmt: skip
-        slot = self._newest()
-        self._budget.grew(self._buffer.size_bytes - before)
-        return slot
-
-    def _newest(self) -> Slot[Content] | None:
-        slot = self._buffer.read(self._next)
-        if slot is not None:
-            self._next = slot.number + 1
+        buffer, before = self._buffer, self._buffer.size_bytes
+        self.ephemeral_dropped += buffer.append_ephemeral(
+            ephemeral.vcid, ephemeral, ephemeral.size_bytes, most_bytes=self._budget.ephemeral_bytes
+        )
+        slot = buffer.read(buffer.next_number - 1)
+        self._budget.grew(buffer.size_bytes - before)
         return slot
 
     @property
@@ -163,6 +161,38 @@ class Tail:
         Raises: KeyError: the slot was evicted, so the reader must catch up from the log.
         """
         return self._buffer.read(number)
+
+    def batches(
+        self, seqs: range, most_count: int, most_bytes: int
+    ) -> list[LogBatch | PackedBatch]:
+        """Return the first few batches that begin in a range, or none if the buffer lacks its start."""
+        found: list[LogBatch | PackedBatch] = []
+        number = self._buffer.attach(seqs.start)
+        while number is not None and number < self._buffer.next_number and not found:
+            for end, tick, head, content in self._buffer.rows(number, most_count):
+                if type(content) is bytes:
+                    seq, most_bytes = end - 1, most_bytes - len(content)
+                    batch: LogBatch | PackedBatch = PackedBatch(seq, tick, head, content)
+                elif type(content) is LogBatch:
+                    seq, most_bytes, batch = head.seq, most_bytes - content.size_bytes, content
+                else:
+                    continue
+                if seq >= seqs.stop:
+                    return found
+                if seq >= seqs.start:
+                    found.append(batch)
+                if most_bytes <= 0 and found:
+                    break
+            number += most_count
+        return found
+
+    def from_offset(self, vcid: int, offset: int) -> Iterator[tuple[int, int, int, int, Any]]:
+        """See ``TailBuffer.from_offset``. The content of a Kafka producer's batch is its bytes."""
+        return self._buffer.from_offset(vcid, offset)
+
+    def tick_at(self, vcid: int, offset: int) -> int:
+        """Return the first tick of the batch that has this offset, or -1 if it is not here."""
+        return self._buffer.tick_at(vcid, offset)
 
     def skip(self, number: int, vcid: int) -> int:
         """Return the number from which to read on, past the batches of other channels."""
@@ -187,3 +217,8 @@ class Tail:
         self._budget.freed(self._buffer.size_bytes, is_evicted=False)
         self._budget.closed(self._number)
         self._buffer = TailBuffer(0)
+
+
+def _unpack(payload: bytes, column: bytes, seq: int, tick: int) -> tuple[BatchMeta, Content]:
+    batch = PackedBatch(seq, tick, column, payload).unpack()
+    return batch.meta, batch

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from woodpecker.streaming.core.batch_meta import Grant
@@ -22,12 +23,36 @@ class TailListener(Protocol):
 class TailListeners:
     """The listeners of one pchannel, grouped by channel.
 
-    The cost of a batch depends only on the number of listeners of its own channel.
+    A *listener* is shown each batch of its channel. A *watcher* is only called once for all that
+    changed it in one turn. The cost of a batch depends only on those of its own channel.
     """
 
     def __init__(self) -> None:
         self._by_vcid: dict[int, dict[int, TailListener]] = {}
+        self._watchers: dict[int, dict[int, Callable[[], None]]] = {}
         self._joined = 0
+
+    def watch(self, vcid: int, on_change: Callable[[], None]) -> Callable[[], None]:
+        """Register a watcher, and return a function that unregisters it."""
+        number = self._joined = self._joined + 1
+        watchers = self._watchers.setdefault(vcid, {})
+        watchers[number] = on_change
+
+        def unwatch() -> None:
+            if watchers.pop(number, None) and not watchers:
+                del self._watchers[vcid]
+
+        return unwatch
+
+    def tell(self, vcids: Iterable[int]) -> None:
+        """Call the watchers of these channels."""
+        for vcid in self._watchers.keys() & vcids:
+            for on_change in list(self._watchers.get(vcid, {}).values()):
+                on_change()
+
+    def listen_to(self, vcids: Iterable[int]) -> bool:
+        """Return whether any of these channels has a listener."""
+        return not self._by_vcid.keys().isdisjoint(vcids)
 
     def join(self, consumer: TailListener) -> int:
         """Register a listener and return the number to pass to ``leave``."""

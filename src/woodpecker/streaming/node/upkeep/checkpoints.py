@@ -123,7 +123,7 @@ async def fold_rest(
                 for piece in pieces_of(batch, log.name):
                     fold.apply(piece.meta)
                     if index is not None:
-                        index.add(piece.meta, piece.size_bytes)
+                        index.add([piece.meta], piece.size_bytes)
                 progress.done = fold.next_seq - begin
     except OutOfRange as error:
         raise Corrupt(

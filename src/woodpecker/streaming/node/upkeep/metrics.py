@@ -5,15 +5,17 @@ from __future__ import annotations
 import logging
 from collections import Counter as Tally
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+
+from msgspec import Struct
 
 from woodpecker.errors import Corrupt
-from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.observability.refusals import Seldom
+from woodpecker.observability.series import binder_of
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.batch_meta import BatchMeta, Data
+from woodpecker.streaming.core.batch_meta import BatchMeta, Data, Records
 from woodpecker.streaming.core.cluster.traffic import LogTraffic, report
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import TABLE_FULL, Refusal
@@ -27,13 +29,13 @@ _MODES = {Mode.NORMAL: 0, Mode.SLOWDOWN: 1, Mode.REJECT: 2}
 _log = logging.getLogger("woodpecker.streaming")
 
 
-@dataclass(slots=True)
-class Traffic:
+class Traffic(Struct, gc=False):
     """What was written to one channel and delivered from it."""
 
     messages: int = 0
     size_bytes: int = 0
     delivered: int = 0
+    delivered_bytes: int = 0
 
 
 class Counts:
@@ -53,6 +55,8 @@ class Counts:
         self._pchannel = pchannel
         self._batches = self._bytes = self._repeats = self._delivered = 0
         self._messages = 0
+        self._observe_ack = binder_of(observer).histogram_of(Histogram.STREAM_ACK)
+        self._recent = defaultdict[int, Traffic](Traffic)  # not in the sums yet
         self._traffic = defaultdict[int, Traffic](Traffic)
         self._moved_bytes = defaultdict[int, int](int)  # received and served, by vcid
         self.last_second = LogTraffic(pchannel=pchannel)
@@ -61,24 +65,28 @@ class Counts:
         self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
         self._others: Tally[tuple[Counter, tuple[tuple[str, str], ...]]] = Tally()
 
-    def ack(self, size_bytes: int, took_ms: float) -> None:
-        """Count a batch that was acknowledged to its producer, and record its latency."""
-        self._batches += 1
+    def ack(self, batches: int, size_bytes: int, took_ms: float) -> None:
+        """Count batches that were acknowledged to their producers, and record their latency."""
+        self._batches += batches
         self._bytes += size_bytes
         if not self.is_silent:
-            self._observer.observe(Histogram.STREAM_ACK, took_ms)
+            self._observe_ack(took_ms, batches)
 
-    def written(self, meta: BatchMeta) -> None:
-        """Count a batch that has become durable."""
-        messages, column = meta.messages, meta.column
-        # The commit of a transaction delivers messages, even if it holds none.
-        if messages or type(column.body) is Data:
-            self._messages += messages
-            self.end_seqs[column.vcid] = meta.end
-            traffic, size_bytes = self._traffic[column.vcid], meta.size_bytes
+    def written(self, metas: Iterable[BatchMeta]) -> None:
+        """Count batches that have become durable."""
+        for meta in metas:
+            body, vcid = meta.column.body, meta.column.vcid
+            if type(body) is Records:
+                messages, size_bytes = body.count, body.size_bytes
+            # The commit of a transaction delivers messages, even if it holds none.
+            elif (messages := meta.messages) or type(body) is Data:
+                size_bytes = meta.size_bytes
+            else:
+                continue
+            self.end_seqs[vcid] = meta.seq + meta.count
+            traffic = self._recent[vcid]
             traffic.messages += messages
             traffic.size_bytes += size_bytes
-            self._moved_bytes[column.vcid] += size_bytes
 
     def repeat(self) -> None:
         """Count a duplicate batch."""
@@ -87,19 +95,34 @@ class Counts:
     def delivered(self, vcid: int, messages: int, size_bytes: int) -> None:
         """Count messages that were sent to a consumer."""
         if messages:
-            self._delivered += messages
-            self._traffic[vcid].delivered += messages
-            self._moved_bytes[vcid] += size_bytes
+            traffic = self._recent[vcid]
+            traffic.delivered += messages
+            traffic.delivered_bytes += size_bytes
 
     def forget(self, vcid: int) -> None:
         """Drop what was counted for a channel that is deleted."""
+        self._add_up()
         self.end_seqs.pop(vcid, None)
         self._traffic.pop(vcid, None)
 
     def take_traffic(self) -> Mapping[int, Traffic]:
         """Return the traffic by vcid since the last call."""
+        self._add_up()
         taken, self._traffic = self._traffic, defaultdict(Traffic)
         return taken
+
+    def _add_up(self) -> None:
+        """Move the recent traffic into the sums that ``tell`` and ``take_traffic`` report."""
+        for vcid, recent in self._recent.items():
+            self._messages += recent.messages
+            self._delivered += recent.delivered
+            self._moved_bytes[vcid] += recent.size_bytes + recent.delivered_bytes
+            traffic = self._traffic[vcid]
+            traffic.messages += recent.messages
+            traffic.size_bytes += recent.size_bytes
+            traffic.delivered += recent.delivered
+            traffic.delivered_bytes += recent.delivered_bytes
+        self._recent.clear()
 
     def corrupt(self, error: Corrupt) -> None:
         """Report stored bytes that have failed their checks."""
@@ -117,6 +140,7 @@ class Counts:
 
     def tell(self) -> None:
         """Pass everything counted since the last call to the observer."""
+        self._add_up()
         count = self._observer.count
         for name, n in (
             (Counter.STREAM_PRODUCE_BATCHES, self._batches),

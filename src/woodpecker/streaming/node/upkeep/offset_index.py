@@ -6,7 +6,7 @@ import asyncio
 import logging
 from bisect import bisect_right
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 
 from woodpecker import Log
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
@@ -63,11 +63,11 @@ class OffsetIndex:
         self._cache: OrderedDict[str, Part | None] = OrderedDict()
         self._cached_bytes = 0
 
-    def add(self, meta: BatchMeta, size_bytes: int) -> None:
-        """Index the next batch, which must already be acknowledged and folded."""
-        if meta.seq == self._fold.counted_from:
-            self._marking = Marking(meta.seq, self._fold.first_counted(meta.tick))
-        self._marking.add(meta, size_bytes)
+    def add(self, metas: Sequence[BatchMeta], size_bytes: int) -> None:
+        """Index the next batches, which must be acknowledged and folded. A term record comes alone."""
+        if metas[0].seq == self._fold.counted_from:
+            self._marking = Marking(metas[0].seq, self._fold.first_counted(metas[0].tick))
+        self._marking.add(metas, size_bytes)
 
     # --- lookups ---
 

@@ -113,7 +113,8 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 self._answered.clear()
                 await self._answered.wait()
             # A client that does not read its responses must not make the outbox grow.
-            await self._outbox.wait_below(CREDIT_BYTES)
+            if self._outbox.size_bytes >= CREDIT_BYTES:
+                await self._outbox.wait_below(CREDIT_BYTES)
             if isinstance(frame, frames.Batch):
                 fold = self._leader.sequencer.fold
                 if self._channel_authorizer.is_undecided(Action.WRITE, fold, frame.vcid):
@@ -159,8 +160,10 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             self._unanswered -= 1
             self._unanswered_bytes -= cost + FRAME_BYTES
             self._outbox.put(say() if refusal is None else _refused(session, sequence, refusal))
-            self._answered.set()
-            self._close_if_answered()
+            if self._unanswered_bytes + cost + FRAME_BYTES > CREDIT_BYTES:
+                self._answered.set()
+            if self._is_closing:
+                self._close_if_answered()
 
         return answer
 
@@ -267,7 +270,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         leader, data = self._leader, admit.data
 
         def say() -> frames.Ack:
-            leader.counts.ack(size, (leader.sequencer.settled_us - now.monotonic_us) / 1000)
+            leader.counts.ack(1, size, (leader.sequencer.settled_us - now.monotonic_us) / 1000)
             return ack
 
         answer = self._reply(batch.session, batch.sequence, cost, say)

@@ -90,6 +90,11 @@ class Link(asyncio.Transport):
     def writelines(self, list_of_data: Iterable[Any]) -> None:
         self._responses.feed_data(b"".join(list_of_data))
 
+    def pause_reading(self) -> None:
+        """Do nothing, because the client sends one request at a time."""
+
+    resume_reading = pause_reading
+
     def is_closing(self) -> bool:
         return self._is_closed
 

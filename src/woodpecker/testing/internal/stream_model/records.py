@@ -18,7 +18,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.refusals import ErrorCode
-from woodpecker.streaming.core.write.admission import Pressure, Refuse, meta_of
+from woodpecker.streaming.core.write.admission import Refuse, meta_of
 from woodpecker.streaming.core.write.kafka_admission import Again, validate_records
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
@@ -262,7 +262,6 @@ class RecordsModel(Model[State]):
             VCID,
             records,
             tick=FOREVER,
-            pressure=Pressure(),
             held_back=None if owner.held < 0 else (0, owner.held),
         )
         what = ("owner", number, "gets batch", at)

@@ -36,7 +36,7 @@ def buffer_of(first: int, next_: int) -> TailBuffer[int]:
     """The buffer after ``next_`` batches of which those below ``first`` were evicted."""
     buffer = TailBuffer[int](0)
     for seq in range(next_):
-        buffer.append(BatchMeta(seq=seq, count=1, tick=seq, column=COLUMN), seq, 1)
+        buffer.extend([BatchMeta(seq=seq, count=1, tick=seq, column=COLUMN)], [seq], [1])
     buffer.evict(visible=first, excess_bytes=first)
     return buffer
 

@@ -52,17 +52,15 @@ STREAM = "stream"
 
 @mutant("a batch is acknowledged when it is durable", STREAM)
 def stream_acks_when_sequenced() -> Patches:
-    submit = Sequencer._submit
+    hand_over = Sequencer._hand_over
 
-    def hasty(
-        self: Any, meta: BatchMeta, messages: Any, size_bytes: int, answer: Any, *more: Any
-    ) -> BatchMeta:
-        done = submit(self, meta, messages, size_bytes, None, *more)
-        if answer is not None:
+    def hasty(self: Any, turn: Any, *more: Any) -> None:
+        answers, turn.answers = turn.answers, []
+        hand_over(self, turn, *more)
+        for answer in answers:
             asyncio.get_running_loop().call_soon(answer, None)
-        return done
 
-    return [(Sequencer, "_submit", hasty)]
+    return [(Sequencer, "_hand_over", hasty)]
 
 
 @mutant("a repeat gets the first result", STREAM)

@@ -39,7 +39,7 @@ REQUESTS: dict[str, Callable[[Fold], object]] = {
     "first batch": partial(_batch, sequence=0),
     "second batch": partial(_batch, sequence=1),
     "Kafka batch": lambda fold: validate_records(
-        fold, MOVING, _RECORDS(producer=8), tick=fold.next_seq, pressure=admission.Pressure()
+        fold, MOVING, _RECORDS(producer=8), tick=fold.next_seq
     ),
     "read": lambda fold: channel_in(fold, MOVING),
     "marker": lambda fold: marker_for(fold, MOVING, 7, 1, is_commit=True),

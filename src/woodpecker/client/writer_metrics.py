@@ -1,0 +1,60 @@
+"""What a writer reports to its client's observer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sized
+
+from woodpecker.client.environment import Environment
+from woodpecker.client.queue import AppendQueue
+from woodpecker.codec.block import BlockHeader
+from woodpecker.core.ids import Kind
+from woodpecker.observability.levels import Level
+from woodpecker.observability.names import Counter, Gauge, Histogram
+from woodpecker.observability.series import binder_of
+
+
+class WriterMetrics:
+    """Holds a writer's series for one kind of segment. A writer without an observer has none.
+
+    Attributes:
+        is_sampled: whether the observer reads the gauges itself, so that ``show_levels`` is needless.
+    """
+
+    def __init__(self, env: Environment, kind: Kind, queue: AppendQueue, in_flight: Sized) -> None:
+        binder, label = binder_of(env.observer), str(kind)
+        self.kind = kind
+        self._entries = binder.counter_of(Counter.APPENDS, kind=label)
+        self._payload_bytes = binder.counter_of(Counter.APPENDED_BYTES, kind=label)
+        self._blocks = binder.counter_of(Counter.BLOCKS, kind=label)
+        self._block_bytes = binder.counter_of(Counter.BLOCK_BYTES, kind=label)
+        self._block_size = binder.histogram_of(Histogram.BLOCK_SIZE, kind=label)
+        self._latency = binder.histogram_of(Histogram.APPEND_LATENCY, kind=label)
+        self._shares: list[tuple[Level, Callable[[], int]]] = [
+            (env.levels.of(Gauge.OPEN_WRITERS), lambda: 1),
+            (env.levels.of(Gauge.QUEUE_BYTES), lambda: queue.taken_bytes),
+            (env.levels.of(Gauge.IN_FLIGHT_BLOCKS, kind=label), lambda: len(in_flight)),
+        ]
+        for level, share in self._shares:
+            level.add(share)
+        self.is_sampled = level.is_sampled
+
+    def count_block(self, header: BlockHeader, payload_bytes: int, latency_ms: float) -> None:
+        """Count a block that has become durable."""
+        self._entries(header.count)
+        self._payload_bytes(payload_bytes)
+        self._blocks(1)
+        self._block_bytes(header.size_bytes)
+        self._block_size(header.size_bytes, 1)
+        self._latency(latency_ms, 1)
+        if not self.is_sampled:
+            self.show_levels()
+
+    def show_levels(self) -> None:
+        """Report this writer's share of each gauge, if it has changed."""
+        for level, share in self._shares:
+            level.report(share)
+
+    def close(self) -> None:
+        """Take this writer out of the gauges."""
+        for level, share in self._shares:
+            level.remove(share)

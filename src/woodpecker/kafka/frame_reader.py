@@ -1,0 +1,123 @@
+"""Cuts the bytes of one Kafka connection into requests."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from msgspec import Struct
+
+from woodpecker.kafka.produce_calls import Envelope, KnownEnvelopes, ProduceCall, call_of
+from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.wire.bare import is_token, read_token
+from woodpecker.kafka.wire.frames import SIZE, Request, read_request
+from woodpecker.kafka.wire.oversized import OversizedRequest
+from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.kafka.wire.tables import Malformed, Part
+
+FRAME_MIN_BYTES, FRAME_MAX_BYTES = 8, 32 << 20
+BUFFER_BYTES = 256 << 10  # shared by all connections
+KEPT_BYTES = 64 << 10  # the smallest buffer for an incomplete frame
+GROWTH = 4
+
+
+class Call(Struct, eq=False):
+    """Holds any request but Produce until its response is sent.
+
+    Attributes:
+        size: The memory that it counts with.
+        frame: The response, or None until it is ready.
+    """
+
+    request: Request
+    size: int
+    frame: list[Part] | None = None
+
+
+class FrameReader:
+    """Receives the bytes of one connection, and decodes each complete frame.
+
+    Args:
+        shared: The receive buffer that all connections of an event loop share. Only an incomplete
+            frame is copied out of it, so idle clients need no buffer of their own.
+        call_bytes: What a request other than Produce counts with, beside its own size.
+    """
+
+    def __init__(
+        self, session: KafkaConnectionState, shared: memoryview, envelopes: dict[bytes, Envelope],
+        call_bytes: int,
+    ) -> None:  # fmt: skip
+        self._session = session
+        self._shared = self._buffer = shared
+        self._filled = 0
+        self._known = KnownEnvelopes(envelopes)
+        self._call_bytes = call_bytes
+        self._oversized: OversizedRequest | None = None
+
+    def free_space(self) -> memoryview:
+        """Return where the next bytes go."""
+        return self._buffer[self._filled :]
+
+    def discard(self) -> None:
+        """Drop an incomplete frame, because the connection takes no more requests."""
+        self._buffer, self._filled, self._oversized = self._shared, 0, None
+
+    def read(self, received_bytes: int, calls: deque[Call | ProduceCall]) -> int:
+        """Append the requests that are complete now to ``calls``, and return their total size.
+
+        Raises: Malformed, UnknownVersion.
+        """
+        data, filled = self._buffer, self._filled + received_bytes
+        begin = total = 0
+        while begin < filled:
+            call: Call | ProduceCall | None
+            if self._oversized is not None:
+                begin += self._oversized.feed(data[begin:filled])
+                if not self._oversized.is_complete:
+                    break
+                call = self._call_of(self._oversized.request(), self._oversized.kept_bytes)
+                self._oversized = None
+            else:
+                if (body := begin + 4) > filled:
+                    break
+                (size,) = SIZE.unpack_from(data, begin)
+                if size < FRAME_MIN_BYTES:
+                    raise Malformed(f"a request of {size} bytes")
+                if size > FRAME_MAX_BYTES:
+                    self._oversized, begin = OversizedRequest(size, FRAME_MAX_BYTES), body
+                    continue
+                if (end := body + size) > filled:
+                    break
+                call, begin = self._known.find(data, body, end) or self._decode(data[body:end]), end
+            calls.append(call)
+            total += call.size
+        if begin == filled:
+            self._buffer, self._filled = self._shared, 0
+        else:
+            self._keep(begin, filled)
+        return total
+
+    def _decode(self, frame: memoryview) -> Call | ProduceCall:
+        if self._session.is_bare and is_token(frame):
+            return self._call_of(read_token(frame, self._session.client), len(frame))
+        call = self._call_of(read_request(frame), len(frame))
+        if type(call) is ProduceCall:
+            self._known.learn(frame, call)
+        return call
+
+    def _call_of(self, request: Request, size: int) -> Call | ProduceCall:
+        if type(request.body) is ProduceRequest:
+            return call_of(request, request.body, size)
+        return Call(request, size + self._call_bytes)
+
+    def _keep(self, begin: int, filled: int) -> None:
+        """Keep the bytes of an incomplete frame in a private buffer.
+
+        The buffer grows as bytes arrive, so that a client cannot reserve memory just by announcing
+        a large frame.
+        """
+        rest = self._filled = filled - begin
+        if self._buffer is self._shared or begin or rest == len(self._buffer):
+            kept = self._buffer[begin:filled]
+            whole = SIZE.size + SIZE.unpack_from(kept)[0] if rest >= SIZE.size else 0
+            self._buffer = memoryview(bytearray(max(KEPT_BYTES, min(whole, GROWTH * rest))))
+            self._buffer[:rest] = kept

@@ -1,0 +1,154 @@
+"""A connection answers what it has begun before it closes, and then needs no garbage collection."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import weakref
+
+import pytest
+from tests.unit.kafka.acl_kit import logs_in
+from tests.unit.kafka.service_kit import a_service, batch, produce_request
+from tests.unit.kafka.test_back_pressure import a_producer, next_result, stall_the_bucket
+
+from woodpecker.kafka import connection
+from woodpecker.kafka.wire import records_api
+from woodpecker.kafka.wire.session_api import ApiVersionsRequest, SaslHandshakeRequest
+from woodpecker.kafka.wire.topics_api import MetadataRequest
+from woodpecker.streaming.core.access import users
+from woodpecker.testing.virtual import on_virtual_time
+
+GARBAGE = bytes(12)
+
+
+def waiting_fetch():
+    asked = records_api.FetchPartition(partition=0, fetch_offset=1, partition_max_bytes=1_000)
+    topics = [records_api.FetchTopic(topic="t", partitions=[asked])]
+    return records_api.FetchRequest(max_wait_ms=20_000, min_bytes=1, topics=topics)
+
+
+async def add_user(service, name):
+    access = service.context.access
+    await access.change(lambda old: users.with_user(old, name))
+
+
+async def by_garbage(_, client):
+    client.send_bytes(GARBAGE)
+
+
+async def by_first_user(service, _):
+    await add_user(service, "ann")
+
+
+async def by_the_server(service, _):
+    for one in list(service.server._connections):
+        one.close()
+
+
+@pytest.mark.parametrize("close", [by_garbage, by_first_user, by_the_server])
+@on_virtual_time
+async def test_exactly_the_written_batches_are_answered(monkeypatch, close):
+    async with a_service() as service:
+        client = await a_producer(service)
+        partition = await service.context.partitions.open("t", 0)
+        stall_the_bucket(monkeypatch, 0.5)
+        for _ in range(3):
+            client.send(produce_request("t", batch(b"begun")))
+        await asyncio.sleep(0.01)
+        await close(service, client)
+        client.send(produce_request("t", batch(b"too late")))
+        assert [(await next_result(client)).base_offset for _ in range(3)] == [1, 2, 3]
+        with pytest.raises(EOFError):
+            await next_result(client)
+        await asyncio.sleep(1)
+        assert partition.end == 4
+
+
+@on_virtual_time
+async def test_a_waiting_fetch_does_not_delay_the_end():
+    async with a_service() as service:
+        client = await a_producer(service)
+        client.send(waiting_fetch())
+        await asyncio.sleep(1)
+        await by_the_server(service, client)
+        assert client.is_closed
+
+
+@on_virtual_time
+async def test_a_response_that_never_comes_does_not_keep_the_connection(monkeypatch):
+    monkeypatch.setattr(connection, "CLOSING_S", 1)
+    async with a_service() as service:
+        client = await a_producer(service)
+        stall_the_bucket(monkeypatch, 4)
+        client.send(produce_request("t", batch(b"stuck")))
+        client.send_bytes(GARBAGE)
+        await asyncio.sleep(2)
+        assert client.is_closed
+
+
+@on_virtual_time
+async def test_a_change_of_the_users_does_not_interrupt_a_login():
+    async with a_service() as service:
+        anonymous, client = service.connect(), service.connect()
+        await anonymous.ask(MetadataRequest(topics=[]))
+        await client.ask(ApiVersionsRequest())
+        await client.ask(SaslHandshakeRequest(mechanism="SCRAM-SHA-256"))
+        await add_user(service, "ann")
+        await service.context.access.change(
+            lambda old: users.with_plain_password(old, "ann", "a long secret", bytes(16))
+        )
+        await add_user(service, "bob")
+        assert anonymous.is_closed
+        assert await logs_in(client, "ann", "a long secret")
+
+
+async def idle(client):
+    await client.ask(ApiVersionsRequest())
+
+
+async def half_a_request(client):
+    client.send_bytes(client.frame(produce_request("t", batch(bytes(1_000))))[:500])
+
+
+async def produced(client):
+    for data in batch(b"a"), batch(b"b"), b"not a batch":
+        await client.produce("t", data)
+    await client.produce("unknown", batch(b"c"))
+    client.send(produce_request("t", batch(b"in flight")))
+
+
+async def fetching(client):
+    client.send(waiting_fetch())
+    await asyncio.sleep(1)
+
+
+async def thrown_out(client):
+    await client.ask(MetadataRequest(topics=None))
+    client.send_bytes(GARBAGE)
+
+
+@pytest.mark.parametrize("visit", [idle, half_a_request, produced, fetching, thrown_out])
+@on_virtual_time
+async def test_a_closed_connection_leaves_no_reference_cycle(visit):
+    async def come_and_go():
+        client = service.connect()
+        await visit(client)
+        client.close()
+        return weakref.ref(vars(client).pop("_connection"))
+
+    async with a_service() as service:
+        await a_producer(service)
+        gc.collect()
+        gc.disable()
+        try:
+            gone = await come_and_go()
+            await asyncio.sleep(1)
+            assert gone() is None
+            gc.set_debug(gc.DEBUG_SAVEALL)
+            gc.collect()
+            modules = {type(one).__module__ for one in gc.garbage}
+        finally:
+            gc.set_debug(0)
+            gc.garbage.clear()
+            gc.enable()
+        assert not [one for one in modules if one.startswith("woodpecker.kafka")]
