@@ -31,7 +31,7 @@ LOCKED := pyproject.toml constraints-dev.txt
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
 .PHONY: test-promises test-share shares durations kafka-jars lint-macos demo-macos test-newest-short
-.PHONY: servers installed sim kill-short kill bench-guard check lint proto openapi reference docs manifests screenshots format clean
+.PHONY: servers installed sim kill-short kill counts bench-guard check lint proto openapi reference docs manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -52,7 +52,8 @@ help:
 	@echo 'make kill       kill, pause and disconnect real processes for hours (KILLS=500)'
 	@echo 'make servers    install Go and the servers that tests start (needs micromamba and npm)'
 	@echo 'make sim        run the fault simulator on a fixed range of seeds (SEEDS=400 FIRST=0)'
-	@echo 'make bench-guard fail if a benchmark is much slower than in .ci/bench-baseline.json'
+	@echo 'make counts     fail if a small request costs more bytecodes than its limit'
+	@echo 'make bench-guard run make counts, and fail if a benchmark is much slower than in .ci/bench-baseline.json'
 	@echo 'make check      check lint, formatting, types and imports, and test the architecture and the manual'
 	@echo 'make docs       build the manual as a site with search, and fail on a broken link'
 	@echo 'make proto      regenerate the Python code after a change of a .proto file'
@@ -166,7 +167,10 @@ kill: $(DEV)
 	@$(FAULTS) exit --store quorum
 	@$(FAULTS) partition --minutes 10 || test $$? = 3  # exit code 3: this machine cannot run the test
 
-bench-guard: $(DEV)
+counts: $(DEV)
+	@$(BIN)/python -m tests.counts $(ARGS)
+
+bench-guard: $(DEV) counts
 	@$(BIN)/python -m woodpecker bench guard --baseline .ci/bench-baseline.json
 
 check: lint lint-macos

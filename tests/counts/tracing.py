@@ -1,0 +1,62 @@
+"""Runs ``woodpecker`` and counts the bytecodes of its main thread, by function.
+
+SIGUSR1 starts the count, and SIGUSR2 ends it. Each then writes the file that the first argument
+names, so that the caller knows when the signal has taken effect.
+"""
+
+from __future__ import annotations
+
+import json
+import runpy
+import signal
+import sys
+from collections import Counter
+from pathlib import Path
+
+
+class Function:
+    """Counts the bytecodes of one function."""
+
+    def __init__(self, code):
+        self.code, self.count = code, 0
+
+    def on_step(self, _frame, event, _):
+        self.count += event == "opcode"
+        return self.on_step
+
+
+def main(report: Path, arguments: list[str]) -> None:
+    counts = {}  # by the id of the code, whose hash is slow
+
+    def on_call(frame, *_):
+        frame.f_trace_opcodes, frame.f_trace_lines = True, False
+        code = frame.f_code
+        return (counts.get(id(code)) or counts.setdefault(id(code), Function(code))).on_step
+
+    def write():
+        by_name = Counter()
+        for one in counts.values():
+            file = one.code.co_filename
+            if file != __file__:
+                by_name[f"{file.rpartition('/woodpecker/')[2]} {one.code.co_qualname}"] += one.count
+        draft = report.with_suffix(".new")
+        draft.write_text(json.dumps(by_name))
+        draft.rename(report)
+
+    def start(*_):
+        counts.clear()
+        write()
+        sys.settrace(on_call)
+
+    def stop(*_):
+        sys.settrace(None)
+        write()
+
+    signal.signal(signal.SIGUSR1, start)
+    signal.signal(signal.SIGUSR2, stop)
+    sys.argv = ["woodpecker", *arguments]
+    runpy.run_module("woodpecker", run_name="__main__")
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), sys.argv[2:])
