@@ -13,8 +13,10 @@ from tests.integration.streaming_kit import Sender, judge, payloads
 from tests.kill.test_upgrade_to_archive import read
 from tests.kill.upgrade_load import PARTITIONS, TOPIC, Reader, Transactions, by_partition, until
 from tests.processes import COMMAND, clean_env
+from tests.unit.backup.test_live_backup import during
 
 import woodpecker as wp
+from woodpecker.app.backup import back_up, cutting
 from woodpecker.app.streaming import connect
 from woodpecker.streaming import Standalone
 from woodpecker.streaming.core.features import LEVEL
@@ -23,7 +25,6 @@ from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 
 pytestmark = pytest.mark.timeout(600)
 
-BACKUP_TRIES = 10
 # The feature level of each release.
 RELEASES = {"27bd2caa": 4, "6b252928": 5, "e1653240": 6}
 # From this level on, the members help a backup to find one moment.
@@ -56,6 +57,17 @@ class Cluster:
         done = await asyncio.to_thread(subprocess.run, argv, env=clean_env(), **options)
         assert done.returncode == code, done.stderr
         return done.stdout + done.stderr
+
+    async def back_up_while(self, write, path):
+        """Back up with ``write`` between the two looks at the logs, and return the backup's warning.
+
+        If the logs happened to stand still, a backup would need no help from the members [C223].
+        """
+        _, store, _, metadata = self._where
+        with pytest.MonkeyPatch.context() as patch:
+            during(patch, cutting, "_have_stood_still", before=write)
+            async with wp.connect(store, metadata=metadata, background=False) as client:
+                return (await back_up(client, path, lambda *_: None)).caveat
 
     async def upgrade(self, member):
         await member.stop()
@@ -143,16 +155,10 @@ async def test_a_rolling_upgrade_loses_nothing(tmp_path, release):
 
         await make_progress()
         await cluster.upgrade(cluster.members[0])
-        backups = {}
-        # If no write ends between a backup's two looks at the logs, it has found one moment without
-        # the members' help [C223]. That happens on a loaded machine.
-        for number in range(BACKUP_TRIES):
-            await make_progress()
-            backups[mixed := tmp_path / f"mixed-{number}"] = len(committed)
-            is_one_moment = "not one moment" not in await cluster.run("backup", mixed)
-            if level >= HELPS_BACKUPS or not is_one_moment:
-                break
-        assert is_one_moment == (level >= HELPS_BACKUPS)
+        await make_progress()
+        backups = {tmp_path / "mixed": len(committed)}
+        caveat = await cluster.back_up_while(make_progress, tmp_path / "mixed")
+        assert ("not one moment" in caveat) == (level < HELPS_BACKUPS), caveat
         if level < LEVEL:
             assert "upgrade them first" in await cluster.run("cluster", "upgrade", code=3)
         for member in cluster.members[1:]:
