@@ -14,8 +14,6 @@ WAITING_JOBS ?= $(CORES)
 # Compiling every module would take most of an installation's time, and few of them are imported.
 PINS ?= -c constraints-dev.txt --no-compile
 KILLS ?= 500
-SEEDS ?= 400
-FIRST ?= 0
 ARGS ?=
 # Many images set this. Each process that a test starts would then compile Woodpecker again.
 unexport PYTHONDONTWRITEBYTECODE
@@ -51,9 +49,9 @@ help:
 	@echo 'make test-newest  run the fast tests with the newest dependencies and without uvloop'
 	@echo 'make kill       kill, pause and disconnect real processes for hours (KILLS=500)'
 	@echo 'make servers    install Go and the servers that tests start (needs micromamba and npm)'
-	@echo 'make sim        run the fault simulator on a fixed range of seeds (SEEDS=400 FIRST=0)'
 	@echo 'make counts     fail if a small request costs more bytecodes than its limit'
 	@echo 'make bench-guard run make counts, and fail if a benchmark is much slower than in .ci/bench-baseline.json'
+	@echo 'make sim        run the four fault simulators with the seeds of this commit'
 	@echo 'make check      check lint, formatting, types and imports, and test the architecture and the manual'
 	@echo 'make docs       build the manual as a site with search, and fail on a broken link'
 	@echo 'make proto      regenerate the Python code after a change of a .proto file'
@@ -137,7 +135,7 @@ kafka-jars: $(DEV)
 installed: $(DEV)
 
 sim: $(DEV)
-	@$(BIN)/python -m woodpecker sim run --first $(FIRST) --seeds $(SEEDS) --jobs $(CORES)
+	@$(BIN)/python -m tests.simulation --jobs $(CORES)
 
 FAULTS := $(BIN)/python -m woodpecker.testing.faults
 

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from woodpecker.testing.sim.run import run_seed
+
 ROOT = Path(__file__).resolve().parents[2]
 SEEDS = [1, 4, 7, 11, 20]
 RUN = """
@@ -48,10 +50,19 @@ def test_seeds_differ() -> None:
     assert len({line.split()[2] for line in lines}) == len(SEEDS)
 
 
+@pytest.mark.parametrize(
+    ("kind", "seed"), [("stream", 0), ("stream", 2), ("kafka", 2), ("queue", 2)]
+)
+def test_the_same_seed_of_a_service_is_the_same_run(kind: str, seed: int) -> None:
+    first: list[str] = []
+    second: list[str] = []
+    for lines in (first, second):
+        assert run_seed(seed, kind=kind, write=lines.append).is_good
+    assert first == second
+
+
 @pytest.mark.parametrize("seed", [1, 4])
 def test_a_trace_tells_who_said_what_to_whom(seed: int) -> None:
-    from woodpecker.testing.sim.run import run_seed
-
     lines: list[str] = []
     run_seed(seed, write=lines.append)
     text = "".join(lines)

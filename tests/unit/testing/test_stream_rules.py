@@ -145,6 +145,17 @@ def test_nothing_is_there_twice_and_nothing_ephemeral_is_kept() -> None:
     assert broken(rules.told(Book("ch", passing={b"a"}), WHOLE)) == ["S1"]
 
 
+def test_only_the_first_batch_that_is_kept_may_lack_its_beginning() -> None:
+    first, second = (
+        A._replace(position=Position(3, at, low=3), payload=b"%d" % at) for at in (0, 1)
+    )
+    book = Book("ch", sent=[Sent("k", [b"0", b"1"], outcome="ack", offset=0)])
+    view = View("early", events=[first, second])
+    for kept_from, faults in ((3, []), (2, ["S5", "S7"])):
+        history = rules.merged([second], kept_from, [view])
+        assert broken([*rules.told(book, history), *rules.agreement(view, history)]) == faults
+
+
 def test_what_is_trimmed_is_not_missed() -> None:
     book = Book("ch", sent=[Sent("p", [b"x"], outcome="ack", position=at(2))])
     assert not broken(rules.told(book, History(all=[C, D], kept_from=3)))

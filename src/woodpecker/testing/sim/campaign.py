@@ -23,7 +23,7 @@ from woodpecker.testing.sim.run import run_seed
 from woodpecker.testing.sim.weather import Fault
 
 LONG_ENOUGH = 300  # seeds, after which every kind of fault must have struck
-AT_ONCE = 8  # seeds that a process takes
+AT_ONCE = 2  # seeds that a process takes
 SHOWN_CHARS = 2_000
 MEMORY_BYTES = 3 << 30  # of a process, address space
 ACTIONS = (  # what the protocol must have done in a run that is long enough
@@ -56,6 +56,7 @@ ACTIONS = (  # what the protocol must have done in a run that is long enough
 STREAM_ACTIONS = (  # the same, of a streaming service
     "takeovers",
     "fenced",
+    "replaced leader asked",
     "message acknowledged",
     "transaction committed",
     "transaction given up",
@@ -136,8 +137,11 @@ class Campaign:
     @property
     def missing(self) -> list[str]:
         """Faults that never struck and actions that never happened, if the run was long enough."""
-        if self.seeds < LONG_ENOUGH:
-            return []
+        return self.not_yet if self.seeds >= LONG_ENOUGH else []
+
+    @property
+    def not_yet(self) -> list[str]:
+        """Faults that have not struck and actions that have not happened so far."""
         faults: Sequence[Fault] = tuple(Fault)
         actions: Sequence[str] = ACTIONS
         if self.kind == STREAM:
@@ -161,7 +165,11 @@ class Campaign:
         lines += [f"  {count:11,}  {what}" for what, count in sorted(self.injected.items())]
         lines.append("what happened")
         lines += [f"  {count:11,}  {what}" for what, count in sorted(self.coverage.items())]
-        lines += [f"NEVER HAPPENED: {what}" for what in self.missing]
+        return "\n".join([*lines, self.summary()])
+
+    def summary(self) -> str:
+        """What never happened, how many seeds failed, and what they cost."""
+        lines = [f"NEVER HAPPENED: {what}" for what in self.missing]
         minutes = max(self.seconds, 1e-9) / 60
         lines.append(
             f"{self.seeds:,} seeds in {self.seconds:.0f} s ({self.seeds / minutes:,.0f} a minute), "
@@ -199,11 +207,13 @@ def run_many(
     mutant: str = "",
     seconds: float | None = None,
     say: Callable[[str], object] = lambda _: None,
+    enough: int | None = None,
 ) -> Campaign:
     """Run seeds ``first`` up to ``first + count``; ``say`` gets each failure as it is found.
 
     Args:
         seconds: end after this long, however many seeds are left.
+        enough: end after this many seeds, or as soon after as every fault and action has occurred.
     """
     campaign, began_s = Campaign(kind=kind), time.monotonic()
     for result in _results(range(first, first + count), kind, jobs, mutant):
@@ -211,6 +221,8 @@ def run_many(
         if not result.is_good:
             say(told(result, kind, mutant))
         if seconds is not None and time.monotonic() - began_s > seconds:
+            break
+        if enough is not None and campaign.seeds >= enough and not campaign.not_yet:
             break
     campaign.seconds = time.monotonic() - began_s
     return campaign

@@ -64,6 +64,7 @@ class Fleet:
     Args:
         weathers: of the lines of a new process to the stores.
         disk_bytes: of each disk; small ones fill up.
+        queue_bytes: a node refuses blocks while so much is waiting for its disk.
         strike: told each message of a node, by kind, before it is served and after.
     """
 
@@ -71,6 +72,7 @@ class Fleet:
     rng: random.Random
     weathers: Callable[[], tuple[Weather, Weather]]
     disk_bytes: int = ROOMY_BYTES
+    queue_bytes: int = 4 << 20
     sync_ms: tuple[float, float] = (0.05, 0.5)
     nodes: list[SimNode] = field(default_factory=list)
     strike: Callable[[SimNode, str, str], None] = lambda _, __, ___: None
@@ -196,7 +198,7 @@ class Fleet:
             file_bytes=FILE_BYTES,
             keep_free_bytes=FILE_BYTES,
             cache_bytes=4 << 20,
-            queue_max_bytes=4 << 20,
+            queue_max_bytes=self.queue_bytes,
         )
         server = await Node.open(
             disk, machine.runtime, settings=settings, boot_seen=boot_seen, progress=session.progress
@@ -206,8 +208,9 @@ class Fleet:
         server.attach(keeper)
         parts.push_async_callback(keeper.stop)
         handler = WatchedHandler(
-            server, world.coverage, lambda kind, when: self.strike(node, kind, when)
-        )
+            server, machine.process, world.witness.nodes, world.coverage,
+            lambda kind, when: self.strike(node, kind, when),
+        )  # fmt: skip
         parts.push_async_callback(session.stop)
         await session.register(
             boot=server.boot,

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from types import ModuleType
 
 from woodpecker.core import fence_walk, hedging, indexing, lone_append, retention
 from woodpecker.metadata import history
+from woodpecker.segments.object.writer import ObjectSegmentWriter
+from woodpecker.segments.quorum.writer import QuorumSegmentWriter
 
 TINY = (
     (retention, "INLINE_SEALED_MAX", 4),
@@ -21,12 +22,17 @@ TINY = (
     (hedging, "LATE_FACTOR", 1.0),
     (hedging, "LEAST_DELAY_MS", 1.0),
 )
+# Only full blocks are sent while another is in flight, and no simulated load fills a real one.
+SMALL_BLOCKS = (
+    (ObjectSegmentWriter, "cut_bytes", 4_000),
+    (QuorumSegmentWriter, "cut_bytes", 4_000),
+)
 # Appends then skip the queue after any lone block, however slow the simulated store is.
 LONE = ((lone_append, "STREAK_BLOCKS", 1), (lone_append, "QUICK_MS", 1e9))
 
 
 @contextmanager
-def changed(limits: Sequence[tuple[ModuleType, str, float]], *, when: bool) -> Iterator[None]:
+def changed(limits: Sequence[tuple[object, str, float]], *, when: bool) -> Iterator[None]:
     """Apply ``limits`` inside the block."""
     before = [getattr(module, name) for module, name, _ in limits]
     try:

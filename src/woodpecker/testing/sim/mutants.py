@@ -1,6 +1,6 @@
 """Bugs planted on purpose in rules and drivers: each must be found, or the simulator proves nothing.
 
-A mutant takes one rule of the log protocol away. ``tests/simulation/test_mutants.py`` has the seeds that find them.
+A mutant takes one rule of the log protocol away. ``tests/simulation/test_mutants.py`` searches for each.
 """
 
 from __future__ import annotations

@@ -34,6 +34,7 @@ class Nemesis:
 
     Args:
         late: stopped processes stay so until ``wake_all``, now and then.
+        stop_s: how long a process is stopped on average, unless it is taken for dead.
         on_nodes: strikes that are not of clients or stores.
         ambushed: requests at which processes are struck.
     """
@@ -48,6 +49,7 @@ class Nemesis:
         late: bool,
         long_stop_s: tuple[float, float],
         replace: Callable[[Machine], None],
+        stop_s: float = 2.0,
         on_nodes: Callable[[Fault], None] = lambda _: None,
         ambushed: tuple[str, ...] = AMBUSHED,
     ) -> None:
@@ -56,20 +58,30 @@ class Nemesis:
         self._strikes = strikes
         self._every_s = every_s
         self._late = late
+        self._stop_s = stop_s
         self._long_stop_s = long_stop_s
         self._on_nodes = on_nodes
         self._replace = replace
         self._ambushed = ambushed
         self._trap: _Trap | None = None
-        self._countdowns: dict[str, tuple[int, Fault]] = {}
+        self._countdowns: dict[str, tuple[int, Fault, str]] = {}
         self.sleepers: dict[str, Machine] = {}
         self._late_sleepers: set[str] = set()
         for server in world.servers:
             server.ambush = self
 
-    async def run(self) -> None:
-        """Strike again and again until cancelled."""
+    async def run(self, progress: str = "") -> None:
+        """Strike again and again until cancelled.
+
+        Args:
+            progress: a count of the world's coverage that must grow between two strikes. Without
+                it, frequent strikes may leave nothing in flight that they could hit.
+        """
+        coverage = self._world.coverage
         while True:
+            count = coverage[progress]
+            while progress and coverage[progress] == count:  # noqa: ASYNC110  virtual time is free
+                await asyncio.sleep(0.02)
             await asyncio.sleep(self._rng.expovariate(1 / self._every_s))
             self._strike(self._rng.choice(self._strikes))
 
@@ -117,6 +129,12 @@ class Nemesis:
     def _can_be_struck(self, machine: Machine) -> bool:
         return not machine.has_ended and machine.name not in self.sleepers
 
+    def kill_all(self, letter: str) -> None:
+        """Kill the running processes whose names begin with ``letter``."""
+        for machine in list(self._world.machines.values()):
+            if machine.name[0] == letter and self._can_be_struck(machine):
+                self._kill(machine, Fault.KILLED)
+
     def _kill(self, machine: Machine, fault: Fault) -> None:
         self._world.inject(fault, machine.name)
         machine.kill()
@@ -124,7 +142,11 @@ class Nemesis:
 
     def _stop(self, machine: Machine, fault: Fault) -> None:
         is_long = fault is Fault.STOPPED_LONG
-        for_s = self._rng.uniform(*self._long_stop_s) if is_long else self._rng.expovariate(0.5)
+        for_s = (
+            self._rng.uniform(*self._long_stop_s)
+            if is_long
+            else self._rng.expovariate(1 / self._stop_s)
+        )
         if self._late and (is_long or self._rng.random() < 0.3):
             for_s = float("inf")
         self._world.inject(fault, machine.name, f"for {for_s:.3f} s")
@@ -163,9 +185,9 @@ class Nemesis:
 
     # --- ambushes ---
 
-    def ambush(self, machine: Machine, requests: int, fault: Fault) -> None:
-        """Kill or stop a machine once it has made this many more requests, of whatever kind."""
-        self._countdowns[machine.name] = requests, fault
+    def ambush(self, machine: Machine, requests: int, fault: Fault, what: str = "") -> None:
+        """Kill or stop a machine once it has made this many more requests that begin with ``what``."""
+        self._countdowns[machine.name] = requests, fault, what
 
     def before(self, process: Process, what: str) -> None:
         """See ``line.Ambush``."""
@@ -174,11 +196,11 @@ class Nemesis:
     def after(self, process: Process, what: str) -> None:
         """See ``line.Ambush``."""
         self._spring(process, what, is_before=False)
-        if process.name in self._countdowns:
+        if process.name in self._countdowns and what.startswith(self._countdowns[process.name][2]):
             machine = self._world.machines[process.name]
-            requests, fault = self._countdowns.pop(process.name)
+            requests, fault, counted = self._countdowns.pop(process.name)
             if requests:
-                self.ambush(machine, requests - 1, fault)
+                self.ambush(machine, requests - 1, fault, counted)
             elif self._can_be_struck(machine):
                 self._strike_at_request(machine, fault, f"after {what}")
 

@@ -9,6 +9,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.testing.sim.fleet import Fleet, SimNode
 from woodpecker.testing.sim.network import Conditions
+from woodpecker.testing.sim.plan import DOWN_S
 from woodpecker.testing.sim.weather import DESTROYING, Fault
 from woodpecker.testing.sim.world import World
 
@@ -31,11 +32,13 @@ class NodeNemesis:
         *,
         strikes: Sequence[Fault],
         run: Callable[..., object],
+        down_s: Sequence[float] = DOWN_S,
     ) -> None:
         self._world = world
         self._fleet = fleet
         self._rng = rng
         self._run = run
+        self._down_s = down_s
         self._trap: tuple[str, str] | None = None
         self._stopped: dict[str, SimNode] = {}
         # a lost disk and a torn journal elsewhere together are more than the protocol survives alone
@@ -124,7 +127,7 @@ class NodeNemesis:
                 raise AssertionError(fault)
 
     def _down(self, node: SimNode, *, power: bool) -> None:
-        self._fleet.kill(node, power=power, down_s=self._rng.choice((0.0, 1.0, 15.0)))
+        self._fleet.kill(node, power=power, down_s=self._rng.choice(self._down_s))
 
     def _all_down(self) -> None:
         self._world.inject(Fault.NODES_ALL_DOWN, "all nodes")
@@ -151,7 +154,11 @@ class NodeNemesis:
         for number, data in sorted(node.disk.journal.items()):
             used = len(bytes(data).rstrip(b"\0"))
             if used and (self._rng.random() < 0.5 or number == max(node.disk.journal)):
-                node.disk.flip(number, self._rng.randrange(used), 1 << self._rng.randrange(8))
+                # Damage to the last record looks like a torn write.
+                begin = self._rng.choice((0, used - 1, used - 1))
+                node.disk.flip(
+                    number, self._rng.randrange(begin, used), 1 << self._rng.randrange(8)
+                )
                 return
 
     def _set_back(self, node: SimNode) -> None:

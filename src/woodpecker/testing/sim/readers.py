@@ -156,6 +156,8 @@ class CarerRole(ReadingRole):
             ways[self._alter] = 10
         if self.plan.deletes:
             ways[self._delete] = 10
+        if self.plan.chores:
+            ways = {getattr(self, f"_{self.plan.chores[self.slot % len(self.plan.chores)]}"): 1}
         (way,) = self.rng.choices(list(ways), list(ways.values()))
         await way(client, log)
 
@@ -166,7 +168,7 @@ class CarerRole(ReadingRole):
         tail = await self.told(self.recorder.call("tail"), log.tail, as_is)
         if not tail:
             return
-        before = self.rng.randint(0, tail)
+        before = self.rng.choice((tail, self.rng.randint(0, tail)))
         hold = self.plan.trims == "hold" or self.rng.random() < 0.5
         number = self.recorder.call("trim", before=before, hold=hold)
         await self.told(number, lambda: log.trim(before, hold=hold), lambda r: r.trim_point)
@@ -205,6 +207,15 @@ class CarerRole(ReadingRole):
         made = await self.cursor(log, f"{self.machine.name}-{next(self.names)}", start)
         if made is not None:
             self._cursors[made.name] = made.position
+
+    async def _brief_cursor(self, _: Client, log: Log) -> None:
+        """Read from a new cursor and delete it, so that it holds trims back only for a moment."""
+        cursor = await self.cursor(log, f"{self.machine.name}-{next(self.names)}")
+        if cursor is not None:
+            await self.pause(self.plan.care_ms)
+            await self.read(log, cursor.position)
+            number = self.recorder.call("cursor", name=cursor.name)
+            await self.told(number, cursor.delete, lambda _: 0)
 
     async def _use_cursor(self, _: Client, log: Log) -> None:
         """What a cursor holds must be there; then it goes back, on, or away."""

@@ -15,7 +15,7 @@ from woodpecker.testing.sim import limits
 from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.judge import Judge
 from woodpecker.testing.sim.loop import SimLoop, run_after, simulated_loop
-from woodpecker.testing.sim.nemesis import JUMP_US, Nemesis
+from woodpecker.testing.sim.nemesis import AMBUSHED, JUMP_US, Nemesis
 from woodpecker.testing.sim.network import Conditions
 from woodpecker.testing.sim.node_nemesis import NodeNemesis
 from woodpecker.testing.sim.plan import KAFKA, QUEUE, STREAM, Plan, draw
@@ -23,13 +23,14 @@ from woodpecker.testing.sim.readers import CarerRole, FollowerRole
 from woodpecker.testing.sim.result import Result, complaint_text
 from woodpecker.testing.sim.stage import Role, Stage
 from woodpecker.testing.sim.trace import Trace
-from woodpecker.testing.sim.weather import Fault
+from woodpecker.testing.sim.weather import DESTROYING, Fault
 from woodpecker.testing.sim.world import Machine, World
 from woodpecker.testing.sim.writers import WriterRole
 from woodpecker.testing.virtual import Hang
 
 REST_S = 2_000.0  # virtual: whoever lives must have come to its end by then
 MAX_MACHINES = 20
+FAR = 30  # the factor by which the requests of a distant process take longer
 MAX_REQUESTS = 4_000  # then the faults end: a seed must not cost minutes,
 MAX_ROLLS = 120  # ... and manifests must not get long
 
@@ -59,6 +60,7 @@ def run_seed(
     with (
         simulated_loop(rng) as loop,
         limits.changed(limits.TINY, when=plan.tiny),
+        limits.changed(limits.SMALL_BLOCKS, when=plan.small_blocks),
         limits.changed(limits.LONE, when=plan.lone),
     ):
         trace = None if write is None else Trace(loop.time, write)
@@ -106,6 +108,7 @@ class Show:
             long_stop_s=plan.long_stop_s,
             replace=self._replace,
             on_nodes=self._strike_nodes,
+            ambushed=plan.ambushed or AMBUSHED,
         )
         self._admins: list[asyncio.Task[None]] = []
         self._fleet: Fleet | None = None
@@ -145,12 +148,18 @@ class Show:
             random.Random(f"{world.seed} fleet"),
             plan.weathers,
             disk_bytes=plan.disk_bytes,
+            queue_bytes=plan.node_queue_bytes,
             sync_ms=plan.sync_ms,
         )
         world.witness.copies_of = self._fleet.copies_of
         rng = random.Random(f"{world.seed} node nemesis")
         self._node_nemesis = NodeNemesis(
-            world, self._fleet, rng, strikes=plan.node_strikes, run=self._do
+            world,
+            self._fleet,
+            rng,
+            strikes=plan.node_strikes,
+            run=self._do,
+            down_s=plan.node_down_s,
         )
 
     def _do(self, work: Coroutine[Any, Any, None]) -> None:
@@ -160,6 +169,8 @@ class Show:
     def _strike_nodes(self, fault: Fault) -> None:
         if self._node_nemesis is not None:
             self._node_nemesis.strike(fault)
+            if self._plan.writers_die_too and fault in DESTROYING:
+                self._nemesis.kill_all("w")
 
     async def _create_logs(self) -> None:
         for number in range(self._plan.logs):
@@ -179,13 +190,15 @@ class Show:
     def _start(self, role: type[Role], slot: str, log: str, number: int) -> None:
         life = sum(name.partition(".")[0] == slot for name in self._world.machines)
         machine = self._world.machine(f"{slot}.{life}", *self._plan.weathers())
+        if self._plan.uneven and number % 2:
+            for line in machine.lines:
+                line.weather.latency_ms *= FAR
         if self._plan.clocks_wrong and self._rng.random() < 0.7:
             error_us = self._rng.choice((*JUMP_US, 1_000, -200_000))
             self._world.inject(Fault.CLOCK_WRONG, machine.name, f"by {error_us / 1e6:.3f} s")
             machine.runtime.clock_error_us = error_us
         actor = role(self._stage, machine, log)
-        if isinstance(actor, WriterRole):
-            actor.slot = number
+        actor.slot = number
         self._roles[machine.name] = role, log, number
         self._world.say("world", f"{machine} starts")
         delay_s = self._rng.random() * 0.3
@@ -204,7 +217,7 @@ class Show:
 
     async def _suffer(self) -> None:
         strikes = self._plan.strikes or self._plan.node_strikes
-        storm = asyncio.ensure_future(self._nemesis.run()) if strikes else None
+        storm = asyncio.ensure_future(self._nemesis.run(self._plan.progress)) if strikes else None
         until_s = self._loop.time() + self._plan.active_s
         while self._goes_on(until_s):  # noqa: ASYNC110  several things end it; virtual time is free
             await asyncio.sleep(0.05)

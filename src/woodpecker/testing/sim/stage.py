@@ -91,6 +91,8 @@ class Stage:
 class Role:
     """One simulated process that works on one log. Subclasses define what it does."""
 
+    slot = 0  # its number among the processes of its role
+
     def __init__(self, stage: Stage, machine: Machine, name: str) -> None:
         self.stage = stage
         self.plan = stage.plan

@@ -12,6 +12,8 @@ from woodpecker.codec.messages import Message, Reply, Request, Welcome
 from woodpecker.errors import WoodpeckerError
 from woodpecker.rpc.base import Answer, Handler, Link, Responder, ResponseCallback, Transport
 from woodpecker.rpc.calls import waiting
+from woodpecker.testing.sim.loop import Process
+from woodpecker.testing.sim.node_witness import NodeWitness
 from woodpecker.testing.sim.trace import Trace
 
 TOLD = ("number", "first", "seq", "limit", "end", "lac", "epoch", "tip", "complete", "sizes",
@@ -27,16 +29,23 @@ def as_text(message: Message) -> str:
 
 
 class WatchedHandler:
-    """A node's handler: counts requests, and springs the trap that was laid for one.
+    """A node's handler: shows its messages to the witness, and springs the traps laid for them.
 
     Args:
         strike: told the kind of each request, "before" it is served and "after"; may kill the node.
     """
 
     def __init__(
-        self, node: Handler, seen: Counter[str], strike: Callable[[str, str], None]
+        self,
+        node: Handler,
+        process: Process,
+        witness: NodeWitness,
+        seen: Counter[str],
+        strike: Callable[[str, str], None],
     ) -> None:
         self._node = node
+        self._process = process
+        self._witness = witness
         self._seen = seen
         self._strike = strike
 
@@ -53,23 +62,29 @@ class WatchedHandler:
         kind = type(request).__name__
         self._seen[f"message {kind}"] += 1
         self._strike(kind, "before")
-        self._node.handle(request, payload, Watched(responder, self._seen))
+        self._witness.on_request(self._process.name, request, payload)
+        self._node.handle(request, payload, Watched(responder, partial(self._on_reply, request)))
         self._strike(kind, "after")
+
+    def _on_reply(self, request: Request, reply: Reply) -> None:
+        verdict = getattr(reply, "verdict", None)
+        if verdict is not None:
+            self._seen[f"answer {verdict}"] += 1
+        if not self._process.is_dead:
+            self._witness.on_reply(self._process.name, request, reply)
 
 
 class Watched:
-    """A responder that counts what is refused, and why."""
+    """A responder that shows each response to ``on_reply`` first."""
 
-    def __init__(self, responder: Responder, seen: Counter[str]) -> None:
+    def __init__(self, responder: Responder, on_reply: Callable[[Reply], None]) -> None:
         self.is_last = responder.is_last
         self._responder = responder
-        self._seen = seen
+        self._on_reply = on_reply
 
     def reply(self, message: Reply, payload: Buffer | list[Buffer] = b"") -> None:
         """Pass it on."""
-        verdict = getattr(message, "verdict", None)
-        if verdict is not None:
-            self._seen[f"answer {verdict}"] += 1
+        self._on_reply(message)
         self._responder.reply(message, payload)
 
 

@@ -16,6 +16,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.memory import MemoryBucket
 from woodpecker.testing.history import Began, Event, Seen
 from woodpecker.testing.internal.faults.payloads import item_of
+from woodpecker.testing.sim.node_witness import NodeWitness
 
 GRAVE_MS = 30 * 86_400_000
 AFTER_NS = 1 << 62  # the archive is read when the run is over
@@ -55,6 +56,7 @@ class Witness:
         self._indexed: dict[tuple[str, int], Segment] = {}  # also those that are in pages by now
         self.archive: dict[str, list[Event]] = {}
         self.unseen: set[str] = set()
+        self.nodes = NodeWitness(fail)
 
     # --- manifests ---
 
@@ -72,6 +74,7 @@ class Witness:
             self._fail("manifest", f"{manifest.name}: {fault}")
         before = self._last.get(manifest.log_id)
         self._last[manifest.log_id] = manifest
+        self.nodes.after_put(before, manifest)
         if before is not None and not manifest.is_tombstone:
             self._compare(before, manifest)
 

@@ -23,8 +23,6 @@ class WriterRole(Role):
     Processes with the same ``slot`` succeed one another and share a producer.
     """
 
-    slot = 0
-
     async def run(self, client: Client) -> None:
         """Writer after writer until told to stop."""
         for _ in range(self.plan.lives):
@@ -34,7 +32,7 @@ class WriterRole(Role):
                 await self._use(writer)
             if self.machine.is_over:
                 break
-            await self.pause(self.rng.choice((10, 1_000, 5_000)))
+            await self.pause(self.rng.choice(self.plan.rest_ms))
 
     async def _open(self, log: Log) -> LogWriter | None:
         producer = None

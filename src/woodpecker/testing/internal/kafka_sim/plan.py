@@ -39,6 +39,46 @@ class KafkaPlan(stream_plan.Plan):
 
 def draw(seed: int) -> KafkaPlan:
     """Return the plan of a seed."""
+    plan = draw_without_theme(seed)
+    if theme := THEMES.get(seed % 10):
+        plan.theme = theme.__name__.removeprefix("_")
+        theme(plan)
+    return plan
+
+
+def _calm(plan: KafkaPlan) -> None:
+    """Leave out the faults that keep clients from making progress."""
+    plan.strikes = tuple(one for one in plan.strikes if one in (Fault.NET_RESET, Fault.NET_CUT))
+    plan.rivals, plan.upgrade_s, plan.pace_ms, plan.active_s = False, None, 300.0, 8.0
+    plan.net_ms = (0.1, 2.0)
+
+
+def _abandoned(plan: KafkaPlan) -> None:
+    """Transactional producers often give up a request, which arrives during a later transaction."""
+    _calm(plan)
+    plan.topics, plan.users, plan.late_share = plan.topics[:1], "ttg", 0.2
+
+
+def _tombstones(plan: KafkaPlan) -> None:
+    """A topic is compacted again and again, while all its tombstones must stay."""
+    _calm(plan)
+    plan.topics = (Topic(name=KEPT), Topic(name="compacted", is_compacted=True))
+    plan.users, plan.tombstone_ms, plan.late_share = "kpg", 60_000, 0.0
+
+
+def _heirs(plan: KafkaPlan) -> None:
+    """After each split, the child's member sleeps while the parent frees space."""
+    _calm(plan)
+    plan.stops_heirs, plan.members, plan.users, plan.active_s = True, 3, "kpg", 14.0
+    plan.settings = replace(plan.settings, pchannels=1, checkpoint_age_ms=1_000, free_patience_ms=1)
+
+
+# By the last digit of the seed. A theme brings together what would rarely meet by chance.
+THEMES = {1: _abandoned, 2: _heirs, 3: _tombstones, 6: _abandoned, 7: _heirs}
+
+
+def draw_without_theme(seed: int) -> KafkaPlan:
+    """Return the plan of a seed as chance alone makes it."""
     rng = random.Random(f"kafka plan {seed}")
     intensity = rng.choice((0.0, 0.2, 0.6, 1.0))
     is_calm = rng.random() < 0.05

@@ -53,7 +53,7 @@ class WorkPlan(kafka_plan.KafkaPlan):
 def draw(seed: int) -> WorkPlan:
     """Return the plan of a seed."""
     rng = random.Random(f"queue plan {seed}")
-    base = kafka_plan.draw(seed)
+    base = kafka_plan.draw_without_theme(seed)
     base.upgrade_s, base.rivals, base.topics = None, False, base.topics[:2]
     base.users = rng.choice(("t", "tp", "tk", "kp", "p")) + rng.choice(("", "o", "oo"))
     # Most of what a queue can get wrong needs a change of leader.

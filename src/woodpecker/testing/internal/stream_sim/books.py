@@ -139,14 +139,18 @@ class History:
     Attributes:
         kept_from: seq; all from there on is still there.
         spans: (first, last) seq of stretches below it that are known without a gap.
+        cut: the first message that is kept, if retention has stopped inside its batch.
     """
 
     all: list[Shown]
     kept_from: int = 0
     spans: list[tuple[int, int]] = field(default_factory=list)
+    cut: Position | None = None
 
     def knows(self, place: Position) -> bool:
         """Whether a message at this place would have been seen: all that reading it takes is there, or was."""
+        if self.cut is not None and place.seq == self.cut.seq and place < self.cut:
+            return False
         low = place.low if place.low >= 0 else place.seq
         return low >= self.kept_from or any(
             first <= place.seq <= last for first, last in self.spans
@@ -168,6 +172,7 @@ class Written(NamedTuple):
     kind: str
     payloads: tuple[bytes, ...] = ()
     number: int = 0
+    limit: int = 0  # its leader may show ticks below this one without writing again
 
 
 class Trims(NamedTuple):

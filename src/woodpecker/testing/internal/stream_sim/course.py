@@ -13,9 +13,11 @@ from typing import Any
 from unittest.mock import patch
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
+from woodpecker.streaming.core.read import marks
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.upkeep import retention
 from woodpecker.streaming.requests import Drain
+from woodpecker.testing.internal.stream_sim.deposing import ask_the_deposed, depose
 from woodpecker.testing.internal.stream_sim.plan import Plan
 from woodpecker.testing.internal.stream_sim.splitting import Splitter, count_splits, layout_of
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, serve
@@ -31,7 +33,9 @@ REST_S = 900.0  # virtual: producers must have come to their end by then
 MAX_MACHINES = 60
 MAX_REQUESTS = 12_000
 LONGEST_CUT_S = 15.0
+EVERYBODY = "everybody"
 AMBUSHED = ("create block", "create block", "create block", "put manifest", "put cursor")
+MARK_BYTES = 1_000  # between the marks of the offset index; no run writes the usual megabyte
 TRIM_MS = 2_000.0  # virtual: between looks at what may go; a run is too short for the usual minute
 
 
@@ -42,7 +46,11 @@ def run_course(
     result = Result(seed=seed)
     began_s = time.process_time()
     rng = random.Random(f"stream loop {seed}") if plan.interleave else None
-    with simulated_loop(rng) as loop, patch.object(retention, "EVERY_MS", TRIM_MS):
+    with (
+        simulated_loop(rng) as loop,
+        patch.object(retention, "EVERY_MS", TRIM_MS),
+        patch.object(marks, "APART_BYTES", MARK_BYTES),
+    ):
         trace = None if write is None else Trace(loop.time, write)
         town = Town(loop, seed, plan, trace)
         town.say("plan", str(plan))
@@ -89,6 +97,7 @@ class Course(ABC):
             late=False,
             long_stop_s=(20.0, 60.0),
             replace=self._replace,
+            stop_s=8.0 if self._plan.deposes else 2.0,
             on_nodes=self._strike_network,
             ambushed=self.ambushed,
         )
@@ -117,6 +126,7 @@ class Course(ABC):
             work = serve(town, machine, slot)
         else:
             work = self.work_of(slot, machine)
+            machine.is_client = not self._plan.spares_users
         town.say("world", f"{machine} starts")
         machine.task = machine.process.start(run_after(self._rng.random() * 0.3, work), "main")
         machine.task.add_done_callback(lambda task: self._ended(machine, task))
@@ -163,9 +173,15 @@ class Course(ABC):
         town = self.town
         if Fault.CLOCK_JUMP in self._plan.strikes:
             self._jump()
-        tasks = [asyncio.ensure_future(self._nemesis.run())] if self._plan.strikes else []
+        tasks = []
+        if self._plan.strikes:
+            tasks.append(asyncio.ensure_future(self._nemesis.run(self._plan.progress)))
         if self._plan.splits:
             tasks.append(asyncio.ensure_future(Splitter(town, self._nemesis).run()))
+        if self._plan.deposes:
+            tasks.append(asyncio.ensure_future(depose(town, self._nemesis)))
+        if town.books:
+            tasks.append(asyncio.ensure_future(ask_the_deposed(town)))
         until_s = town.loop.time() + self._plan.active_s
         while (  # noqa: ASYNC110  several things end it; virtual time is free
             town.loop.time() < until_s and town.requests < MAX_REQUESTS
@@ -195,9 +211,13 @@ class Course(ABC):
         if len(alive) < 2:
             return
         one, other = rng.sample(alive, 2)
+        if fault is Fault.NET_RESET and (leaders := town.leaders()) and rng.random() < 0.7:
+            # Most pairs of machines have no connection to reset.
+            one, other = EVERYBODY, rng.choice(leaders)[0].name
         town.inject(fault, f"{one} {other}")
         if fault is Fault.NET_RESET:
-            town.streams.snap(one, other)
+            for name in alive if one == EVERYBODY else [one]:
+                town.streams.snap(name, other)
         elif fault is Fault.NET_SLOW:
             town.streams.delay_ms = (0.0, rng.choice((100.0, 1_000.0)))
             town.loop.at_ms(rng.random() * 5_000, self._be_quick)

@@ -39,7 +39,7 @@ from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
 
 SETTLE_S = 300.0  # virtual: how long readers may take to have everything
-RESUMES = 6
+RESUMES, LAST_RESUMES = 6, 12
 
 
 class Judge:
@@ -128,7 +128,8 @@ class Judge:
     async def _check_resumes(self, channel: Channel, history: History) -> None:
         """S6: from any message, exactly the rest, whatever the filter."""
         kept = [one for one in history.all if one.position.seq >= history.kept_from]
-        for one in self._rng.sample(kept, min(RESUMES, len(kept))):
+        # The last ones are cheap to read, and a small tail buffer begins among them.
+        for one in [*self._rng.sample(kept, min(RESUMES, len(kept))), *kept[-LAST_RESUMES:]]:
             where = self._rng.choice((ANYTHING, Where(type="a")))
             with suppress(OutOfRange):  # trimmed meanwhile
                 rest = await _read(channel, one.position, kept[-1].position.after(), where)
@@ -215,7 +216,7 @@ class Judge:
                 if self._town.loop.time() > until_s:
                     self._town.fail("S9", f"{name}: {error}")
                     return
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(5 if folds and folds[0].open else AGAIN_S)
         rows = folds[0].subscriptions
         self._town.coverage["subscriptions migrated"] += bool(rows) and rows.subscriptions_from > 0
         if folds[0].open:
@@ -307,6 +308,7 @@ async def _batches(log: Log, begin: int) -> list[Written]:
                         type(body).__name__,
                         tuple(_payloads(piece)),
                         body.id if isinstance(body, Broadcast) else 0,
+                        meta.column.limit,
                     )
                 )
     return found

@@ -23,6 +23,7 @@ from woodpecker.testing.sim.world import Machine
 
 CALL_S = 8.0
 FETCH_BYTES = 300
+LOST_RESPONSES = 0.1  # of a producer, which then sends its batches again
 AGAIN = frozenset(
     {Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT}
 )
@@ -170,6 +171,10 @@ class KafkaProducerUser:
             self._connections.pop(node, None)  # it is broken: there will be another one
             self._town.coverage[f"kafka producer waits: {type(error).__name__}"] += 1
             await asyncio.sleep(AGAIN_S)
+            return
+        if self._town.plan.strikes and self._machine.rng.random() < LOST_RESPONSES:
+            self._connections.pop(node, None)
+            self._town.coverage["kafka response lost"] += 1
             return
         for batch, answer in zip(batches, answers, strict=True):
             self._take(batch, answer)

@@ -20,6 +20,7 @@ from woodpecker.streaming.client.write.in_flight import Draft
 from woodpecker.streaming.coordinator import broadcasting
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
 from woodpecker.streaming.core.access.permissions import Permissions
+from woodpecker.streaming.core.archive import freeing
 from woodpecker.streaming.core.batch_meta import BatchMeta, Delete, Records
 from woodpecker.streaming.core.channels import broadcasts
 from woodpecker.streaming.core.fold import Fold
@@ -254,7 +255,7 @@ def stream_trims_to_the_newer_checkpoint() -> Patches:
     def greedy(found: CheckpointsRecord, **more: Any) -> Any:
         return trim_point(CheckpointsRecord(checkpoints=found.checkpoints[:1] * 2), **more)
 
-    return [(retention, "trim_point", greedy)]
+    return [(retention, "trim_point", greedy), (freeing, "trim_point", greedy)]
 
 
 @mutant("a cursor holds what a resume has to read", STREAM)

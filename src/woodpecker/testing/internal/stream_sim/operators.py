@@ -14,7 +14,6 @@ from woodpecker.testing.internal.stream_sim.books import Announced
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, created
 from woodpecker.testing.sim.world import Machine
 
-BROADCASTS = 12
 RESOURCES = ((), ("schema",), ("schema",), ("rights", "schema"))
 
 
@@ -66,8 +65,8 @@ class BroadcasterUser:
             for one in list(self._mine):
                 if one.positions is None:
                     await self._tell(client, one)
-            while not self._machine.is_over and len(self._mine) < BROADCASTS:
-                await asyncio.sleep(rng.expovariate(0.5))
+            while not self._machine.is_over and len(self._mine) < plan.broadcasts:
+                await asyncio.sleep(rng.expovariate(1 / plan.broadcast_s))
                 if self._mine and rng.random() < 0.2:
                     await self._tell(client, rng.choice(self._mine))
                     continue

@@ -39,7 +39,9 @@ class Plan:
         named: producers go by a name, so that a new life fences the one before.
         rivals: they all go by the same name, and subscribers by the same cursor.
         transactions: share of the calls. moves: an operator moves pchannels and drains nodes.
+        hesitation: the share of the messages in transactions that are followed by a long pause.
         deleters, broadcasters: how many there are. filters: some readers want one type only.
+        broadcasts: how many each broadcaster sends, one every ``broadcast_s`` on average.
         ephemerals: producers also send to listeners only.
         kafka_producers, kafka_readers: programs that speak Kafka.
         guests: users with few rights, which change.
@@ -48,6 +50,10 @@ class Plan:
             upgraded after this time. With None it begins at the newest level.
         splits: logs are split while the faults strike.
         old_clients: the letters of the slots whose native clients know nothing of splits.
+        theme: the function of ``THEMES`` that has shaped this plan, if any.
+        progress: what must happen between two strikes, as in ``Nemesis.run``.
+        stops_heirs: after every split, the member that gets the child is stopped.
+        deposes: leaders are stopped and replaced. spares_users: only members are killed or stopped.
     """
 
     members: int = 3
@@ -67,10 +73,13 @@ class Plan:
     clocks_wrong: bool = False
     named: bool = True
     transactions: float = 0.3
+    hesitation: float = 0.1
     moves: bool = True
     rivals: bool = False
     deleters: int = 1
     broadcasters: int = 1
+    broadcasts: int = 12
+    broadcast_s: float = 2.0
     filters: bool = True
     ephemerals: bool = True
     timeout_s: float = 60.0
@@ -85,6 +94,11 @@ class Plan:
     migrate_s: float | None = None
     splits: bool = False
     old_clients: str = ""
+    theme: str = ""
+    progress: str = ""
+    deposes: bool = False
+    stops_heirs: bool = False
+    spares_users: bool = False
 
     def __str__(self) -> str:
         return " ".join(
@@ -138,6 +152,10 @@ def draw(seed: int) -> Plan:
         guests=rng.choice((0, 1, 2)),
         migrate_s=rng.choice((None, None, None, 4.0, 10.0, math.inf)),
     )
+    if theme := THEMES[seed % len(THEMES)]:
+        plan.theme = theme.__name__.removeprefix("_")
+        theme(plan, rng)
+        return plan
     draw_splits(seed, plan)
     if plan.splits:
         plan.channels = 3
@@ -145,8 +163,77 @@ def draw(seed: int) -> Plan:
     return plan
 
 
+def _small(plan: Plan) -> None:
+    """Leave one producer and one consumer on a quick network, so that a short run suffices."""
+    plan.producers = plan.consumers = plan.channels = 1
+    plan.subscribers = plan.deleters = plan.broadcasters = plan.guests = 0
+    plan.kafka_producers = plan.kafka_readers = 0
+    plan.calls, plan.pace_ms, plan.burst, plan.active_s = 1_000, 300.0, 2, 10.0
+    plan.moves, plan.rivals, plan.retention_age_s, plan.net_ms = False, False, None, (1.0, 20.0)
+    plan.settings = replace(plan.settings, session_ttl_ms=3_000)
+
+
+def _deposed(plan: Plan, rng: random.Random) -> None:
+    """Leaders and their heirs sleep through their replacement, and clocks differ."""
+    _small(plan)
+    plan.deposes, plan.clocks_wrong, plan.combined, plan.coordinators = True, True, False, 1
+    plan.members, plan.strikes, plan.active_s = 2, (), rng.choice((15.0, 25.0))
+    plan.producers, plan.named, plan.transactions, plan.hesitation = 2, False, 0.4, 0.3
+    # Without the tiny archive the log is not trimmed, so the judge sees every change of leader.
+    plan.settings = replace(_settings(rng), pchannels=1, session_ttl_ms=3_000)
+
+
+def _resets(plan: Plan, rng: random.Random) -> None:
+    """Connections break while commits and batches are on their way."""
+    _small(plan)
+    plan.producers, plan.kafka_producers, plan.transactions = 2, 1, 0.7
+    plan.subscribers, plan.migrate_s = 1, rng.choice((None, math.inf))
+    plan.hesitation, plan.pace_ms, plan.active_s = 0.0, 20.0, 6.0
+    plan.members, plan.combined = 2, True
+    plan.settings = replace(plan.settings, pchannels=1, tail_bytes=rng.choice((1_000, 3_000)))
+    plan.strikes, plan.strike_s = (Fault.NET_RESET,), rng.choice((0.05, 0.15))
+    plan.progress = "transaction committed"
+    plan.on_objects.latency_ms = 50.0
+
+
+def _checkpoints(plan: Plan, rng: random.Random) -> None:
+    """Checkpoints are frequent, and overtake blocks that are slow or lost."""
+    _small(plan)
+    plan.producers, plan.transactions, plan.subscribers = 3, rng.choice((0.0, 0.3)), 1
+    plan.pace_ms, plan.active_s, plan.retention_age_s = 200.0, 6.0, rng.choice((None, 2, 2))
+    plan.ephemerals, plan.filters = True, False
+    settings = with_tiny_archive(rng, plan.settings)
+    plan.settings = replace(settings, checkpoint_age_ms=500, checkpoint_bytes=2_000)
+    plan.on_objects = Weather(rates={Fault.REQUEST_LOST: 0.12}, latency_ms=3.0, timeout_ms=1_000.0)
+
+
+def _impatient(plan: Plan, rng: random.Random) -> None:
+    """Leaders die with a block on its way, and producers give up before the next one serves."""
+    _small(plan)
+    plan.producers, plan.timeout_s, plan.transactions, plan.spares_users = 2, 2.0, 0.0, True
+    plan.members, plan.combined, plan.active_s = 2, False, rng.choice((10.0, 15.0))
+    plan.strikes, plan.strike_s = (Fault.KILLED_AT_REQUEST,), 0.3
+    plan.progress = "message acknowledged"
+
+
+def _broadcasts(plan: Plan, rng: random.Random) -> None:
+    """Coordinators die in the middle of broadcasts, while others wait for the same resources."""
+    _small(plan)
+    plan.producers, plan.consumers, plan.channels, plan.broadcasters = 0, 0, 3, 3
+    plan.broadcasts, plan.broadcast_s, plan.active_s = 20, 0.1, 20.0
+    plan.members, plan.combined, plan.spares_users = 2, True, True
+    plan.strikes, plan.strike_s = (Fault.KILLED,), rng.choice((0.3, 1.0))
+    plan.progress = "broadcast done"
+    plan.settings = replace(plan.settings, pchannels=2)
+    plan.on_objects.latency_ms = 100.0
+
+
+# Seeds take turns. A theme brings together what would rarely meet by chance; None stands for none.
+THEMES = (_deposed, _resets, None, _checkpoints, _broadcasts, _impatient, None)
+
+
 def draw_splits(seed: int, plan: Plan) -> None:
-    """Make two of every five seeds split their logs."""
+    """Make the seeds that end in 0, 2, 5 or 7 split their logs."""
     if seed % 5 in (0, 2):
         rng = random.Random(f"stream splits {seed}")
         plan.splits = True

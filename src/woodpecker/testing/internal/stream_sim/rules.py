@@ -58,6 +58,8 @@ def merged(kept: Sequence[Shown], kept_from: int, views: Sequence[View]) -> Hist
     """One history of what is there and what was there; views that differ are found by ``agreement``."""
     places = {one.position: one for one in kept}
     spans = []
+    # A subscription may hold the second half of a batch, after the first half has expired.
+    is_cut = kept and kept[0].position.seq == kept_from and kept[0].position.index
     for view in views:
         got = view.got
         if view.type is not None or not got:
@@ -67,7 +69,10 @@ def merged(kept: Sequence[Shown], kept_from: int, views: Sequence[View]) -> Hist
                 places.setdefault(one.position, one)
         spans.append((0 if view.is_first else got[0].position.seq, got[-1].position.seq))
     return History(
-        all=[places[place] for place in sorted(places)], kept_from=kept_from, spans=spans
+        all=[places[place] for place in sorted(places)],
+        kept_from=kept_from,
+        spans=spans,
+        cut=kept[0].position if is_cut else None,
     )
 
 
@@ -123,7 +128,8 @@ def told(book: Book, history: History) -> Faults:
 
 
 def _told_wrong(sent: Sent, found: list[Position], history: History) -> Faults:
-    if found and len(found) != len(sent.payloads):
+    expired = found[0].index if found and found[0] == history.cut else 0
+    if found and len(found) < len(sent.payloads) - expired:
         yield "S5", f"{len(found)} of {len(sent.payloads)} messages are there"
     elif sent.is_txn and len({position.seq for position in found}) > 1:
         yield "S5", f"in several places: {found}"
@@ -223,13 +229,15 @@ def broadcast_order(all_: Sequence[Announced], histories: Mapping[str, History])
 
 
 def log(pchannel: str, batches: Iterable[Written]) -> Faults:
-    """S3, S12, S16: of the log of one pchannel, as it stands."""
+    """S3, S12, S16, C13: of the log of one pchannel, as it stands."""
     ended: set[int] = set()
     announced: set[tuple[int, int]] = set()
     batches = list(batches)
     for before, after in pairwise(batches):
         if after.tick <= before.tick or after.seq <= before.seq or after.term < before.term:
             yield "S3", f"{pchannel}: {after} stands behind {before}"
+        elif after.term > before.term and after.tick < before.limit:
+            yield "C13", f"{pchannel}: {after} begins among the ticks that {before} had reserved"
     for batch in batches:
         if batch.kind == "Delete":
             ended.add(batch.vcid)

@@ -94,7 +94,7 @@ class Sender:
             async with producer.transaction(keep_alive_s=rng.choice((1.0, 10.0))) as txn:
                 for message in messages:
                     await txn.send(message)
-                    if rng.random() < 0.1:
+                    if rng.random() < self._town.plan.hesitation:
                         await asyncio.sleep(rng.random() * 3)
                 if rng.random() < 0.2:
                     raise GivenUp

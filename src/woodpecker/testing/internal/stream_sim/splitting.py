@@ -81,6 +81,7 @@ class Splitter:
             self._nemesis.ambush(machine, rng.randrange(SPLIT_REQUESTS), rng.choice(STRIKES))
         await self._dialer.endpoint(machine.name).call(order, timeout_ms=2_000)
         heir = town.machines[town.newest[portions[0].node]]
-        if town.plan.strikes and heir is not machine and rng.random() < 0.4:
+        is_stopped = town.plan.stops_heirs or (town.plan.strikes and rng.random() < 0.4)
+        if is_stopped and heir is not machine:
             # The parent then frees space while the child still needs all that it has inherited.
             self._nemesis.ambush(heir, rng.randrange(SPLIT_REQUESTS // 4), Fault.STOPPED_LONG)

@@ -20,6 +20,7 @@ from woodpecker.testing.internal.stream_sim.books import Announced, Book
 from woodpecker.testing.internal.stream_sim.brokers import Side, broker
 from woodpecker.testing.internal.stream_sim.old_clients import OldDialer
 from woodpecker.testing.internal.stream_sim.plan import Plan
+from woodpecker.testing.internal.stream_sim.witness import StreamWitness
 from woodpecker.testing.sim.loop import SimLoop
 from woodpecker.testing.sim.trace import Trace
 from woodpecker.testing.sim.weather import Weather
@@ -42,6 +43,7 @@ class Town(World):
     def __init__(self, loop: SimLoop, seed: int, plan: Plan, trace: Trace | None) -> None:
         super().__init__(loop, seed, trace)
         self.plan = plan
+        self.witness = StreamWitness(self.bucket, self.runtime, self.fail, self.coverage)
         self.streams = MemoryNetwork(self.runtime)
         self.streams.delay_ms = plan.net_ms
         self.newest: dict[str, str] = {}

@@ -1,0 +1,72 @@
+"""Checks the rules of a streaming service that concern the stores, at the moment of each change."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+from woodpecker.codec import endmark, keys
+from woodpecker.codec.block import parse_header
+from woodpecker.codec.records import Cursor, decode_cursor
+from woodpecker.core.ids import Kind
+from woodpecker.core.manifest import Manifest
+from woodpecker.streaming.codec import cursors, records
+from woodpecker.streaming.codec.records import BROADCASTS, CHECKPOINTS
+from woodpecker.streaming.core.records import BroadcastRecord, BroadcastState, CheckpointsRecord
+from woodpecker.streaming.node.subscriptions.in_cursors import vcid_of
+from woodpecker.testing.sim.witness import Witness
+
+
+class StreamWitness(Witness):
+    """Also checks the claims and checkpoints of leaders, cursors, and the locks of broadcasts."""
+
+    @cached_property
+    def _pending(self) -> dict[int, BroadcastRecord]:
+        return {}
+
+    def after_put(self, key: str, value: bytes) -> None:
+        super().after_put(key, value)
+        if key.startswith(CHECKPOINTS.prefix):
+            self._check_checkpoints(key, records.decode(value, CheckpointsRecord, where=key))
+        elif key.startswith(keys.CURSORS) and vcid_of(keys.parse_cursor(key)[1]) is not None:
+            self._check_cursor(key, decode_cursor(value))
+        elif key.startswith(BROADCASTS.prefix):
+            self._check_locks(records.decode(value, BroadcastRecord, where=key))
+
+    def _check_cursor(self, key: str, cursor: Cursor) -> None:
+        done = cursors.decode_cursor(cursor.data, position=cursor.position, where=key).done
+        if 0 <= done.low < cursor.position:
+            self._fail("C22", f"{key} holds the log from {cursor.position}, but resumes at {done}")
+
+    def _check_locks(self, record: BroadcastRecord) -> None:
+        self._pending.pop(record.id, None)
+        if record.state is not BroadcastState.PENDING:
+            return
+        for other in self._pending.values():
+            if not set(other.resources).isdisjoint(record.resources):
+                self._fail("S12", f"{record} began while {other} held one of its resources")
+        self._pending[record.id] = record
+
+    def _check_checkpoints(self, key: str, record: CheckpointsRecord) -> None:
+        manifest = self._last.get(records.name_of(key, CHECKPOINTS))
+        end = None if manifest is None else self._stored_end(manifest)
+        for ref in record.checkpoints:
+            if end is not None and ref.seq > end:
+                self._fail("S8", f"{key}: a checkpoint covers {ref.seq}, but the log ends at {end}")
+
+    def _compare(self, before: Manifest, after: Manifest) -> None:
+        super()._compare(before, after)
+        if before.claim and after.claim and after.claim.number < before.claim.number:
+            self._fail("C24", f"{after.name}: {after.claim} took the log from {before.claim}")
+
+    def _stored_end(self, manifest: Manifest) -> int | None:
+        """Return the seq up to which a log is stored without a gap, or None if nodes hold its end."""
+        segment, end, number = manifest.open_segment, manifest.next_seq, 0
+        if segment is None:
+            return end
+        if segment.kind is not Kind.OBJECT:
+            return None
+        while stored := self._bucket.objects.get(keys.block(manifest.log_id, segment.id, number)):
+            if endmark.is_mark_size(len(stored.data)):
+                break
+            end, number = parse_header(stored.data, where=manifest.name).end_seq, number + 1
+        return end

@@ -1,0 +1,67 @@
+"""Runs the seeds of this commit in every kind of simulator, which is what ``make sim`` does.
+
+With ``--mutants``, it plants each bug in turn and reports whether those seeds catch it.
+"""
+
+# ruff: noqa: T201  it is a command
+
+from __future__ import annotations
+
+import argparse
+import os
+import sys
+
+from tests.seeds import first_seed, first_seed_of
+from tests.simulation.mutant_kit import OUT_OF_REACH, find_mutant, kind_of, likeliest_first
+
+from woodpecker.testing.sim import campaign
+from woodpecker.testing.sim.mutants import all_mutants
+
+SEEDS = {"any": 240, "stream": 72, "kafka": 60, "queue": 24}
+# A kind that has not met every fault and action by then gets more seeds, up to this many.
+MOST_SEEDS = 2 * campaign.LONG_ENOUGH
+REQUIRED_SHARE = 0.9
+
+
+def simulate(first: int, jobs: int) -> bool:
+    is_good = True
+    for kind, count in SEEDS.items():
+        print(f"== woodpecker sim run --kind {kind} --first {first} --seeds {count}", flush=True)
+        done = campaign.run_many(first, MOST_SEEDS, kind=kind, jobs=jobs, say=print, enough=count)
+        print(done.summary(), flush=True)
+        is_good &= done.is_good
+    return is_good
+
+
+def hunt(first: int, names: list[str]) -> bool:
+    caught = 0
+    for name in names:
+        if name in OUT_OF_REACH:
+            print(f"{name:42} MISSED, not tried: {OUT_OF_REACH[name]}")
+            continue
+        seeds = likeliest_first(name, range(first, first + SEEDS[kind_of(name)]))
+        if found := find_mutant(name, seeds):
+            caught += 1
+            rule, tries = found.violations[0].partition(":")[0], seeds.index(found.seed) + 1
+            print(f"{name:42} seed {found.seed}, try {tries}: {rule}", flush=True)
+        else:
+            print(f"{name:42} MISSED by {len(seeds)} seeds", flush=True)
+    print(f"The seeds from {first} on catch {caught} of {len(names)} mutants.")
+    return caught >= REQUIRED_SHARE * len(names)
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
+    parser.add_argument("--commit", help="use the seeds of this commit on the present code")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="not for --mutants")
+    parser.add_argument("--mutants", nargs="*", choices=all_mutants(), metavar="NAME")
+    args = parser.parse_args()
+    first = first_seed_of(args.commit) if args.commit else first_seed()
+    campaign.prepare_process()
+    if args.mutants is None:
+        return not simulate(first, args.jobs)
+    return not hunt(first, args.mutants or list(all_mutants()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
