@@ -35,7 +35,7 @@ def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:
         lines = shell.run("woodpecker consume orders --format jsonl").splitlines()
         return sorted((m["partition"], m["offset"], m["payload"]) for m in map(json.loads, lines))
 
-    for port in (7300, 7400, 9092, 9192):
+    for port in (7300, 7500, 9092, 9192):
         shell.move_ports(port, 1)
     shell.env["WOODPECKER_STORE"] = shell.text("/tmp/woodpecker-service")
     shell.serve("woodpecker up --workers 1 --port 7300 --kafka 127.0.0.1:9092", is_ready)
