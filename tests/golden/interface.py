@@ -21,7 +21,7 @@ MODULES = (
     "woodpecker", "woodpecker.blocking", "woodpecker.streaming", "woodpecker.blocking_streaming",
     "woodpecker.errors", "woodpecker.observability.base", "woodpecker.observability.logging",
     "woodpecker.observability.otel", "woodpecker.observability.prometheus",
-    "woodpecker.observability.several",
+    "woodpecker.observability.several", "woodpecker.testing.kafka",
 )  # fmt: skip
 
 

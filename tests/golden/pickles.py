@@ -48,6 +48,8 @@ async def of_channels(client):
         values.append(streaming.Compaction())
     if hasattr(streaming, "ChannelTrim"):
         values.append(await channel.trim(0))
+    if hasattr(streaming, "Appended"):
+        values.append(streaming.Appended(rows=2, files=1, commits=1))
     return values
 
 

@@ -408,7 +408,8 @@ BINARY = [
         make=lambda: encode_checkpoint(txn_samples.FOLD),
         value=txn_samples.FOLD,
     ),
-    # The next three belong to feature level 4, as commit d1b090a writes it.
+    # The samples of share groups and queues belong to feature level 4, as commit d1b090a writes it.
+    # Those of subscriptions, mirrors, moved groups, splits and starts are as 0.2.0 writes them.
     Golden(
         file="stream-share-columns.v1",
         make=lambda: stream_samples.encode_columns(share_samples.COLUMNS),

@@ -18,6 +18,7 @@ RECORDS = {
     "81fc9c8": "interface-81fc9c8.json",
     "27bd2caa": "interface-27bd2caa.json",
     "6b252928": "interface-6b252928.json",
+    "e1653240": "interface-e1653240.json",  # 0.2.0
 }
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 
@@ -102,7 +103,7 @@ def test_json_fields(released, today) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["http", "grpc"])
-@pytest.mark.parametrize("commit", ["81fc9c8", "27bd2caa", "6b252928"])
+@pytest.mark.parametrize("commit", ["81fc9c8", "27bd2caa", "6b252928", "e1653240"])
 def test_routes_and_messages(commit, protocol, today) -> None:
     before = recorded(commit)[protocol]
     assert len(before) > 40
