@@ -20,7 +20,7 @@ from woodpecker.streaming.core.batch_meta import (
     Trim,
 )
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, Place
+from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, RecordPosition
 from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
 from woodpecker.streaming.core.tables.producers import ProducerTable, Result, Session, Verdict
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
@@ -84,7 +84,7 @@ FOLD = Fold(
             size_bytes=77,
         )
     }, ignored=1),
-    broadcasts=BroadcastTable({(4, 1): Place(seq=50, tick=51, low=49)}, broadcast_floor=3),
+    broadcasts=BroadcastTable({(4, 1): RecordPosition(seq=50, tick=51, low=49)}, broadcast_floor=3),
 )  # fmt: skip
 
 

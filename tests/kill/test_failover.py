@@ -27,7 +27,7 @@ from tests.tiers import size
 
 import woodpecker as wp
 from woodpecker.testing.internal.faults.paused import _is_locked
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.servers.process import wait_until_stopped
 
 SAVED = re.compile(rb"(\S+) is saved at seq (\d+)\n")
@@ -37,7 +37,7 @@ PATIENCE_S = 120
 class Trial:
     """The processes, and what they have acknowledged."""
 
-    def __init__(self, place: Place, url: str, reader: Store, stack: AsyncExitStack) -> None:
+    def __init__(self, place: RunStore, url: str, reader: Store, stack: AsyncExitStack) -> None:
         self.place, self.url, self.reader, self.stack = place, url, reader, stack
         self.saved: dict[int, str] = {}  # keys by seq
         self.writers = []  # in the order of their first change after a takeover
@@ -107,7 +107,7 @@ class Trial:
 
 async def run(directory: Path, mode: str, faults: int) -> None:
     rng = random.Random(faults)
-    async with Place(mode, directory) as place, AsyncExitStack() as stack:
+    async with RunStore(mode, directory) as place, AsyncExitStack() as stack:
         url = place.doors[-1][0]
         clients = stack.enter_context(ExitStack())
         log = clients.enter_context(wp.blocking.connect(url)).create_log(LOG, mode=mode)

@@ -371,10 +371,10 @@ class _Parts:
             raise InvalidRequest(
                 "this client has no access to buckets: change the storage from a client that has credentials"
             )
-        from woodpecker.storage.cloud_config import place_of
+        from woodpecker.storage.cloud_config import store_address
 
         settings = parse_store_url(storage)
-        if place_of(settings, os.environ) == place_of(self._settings, os.environ):
+        if store_address(settings, os.environ) == store_address(self._settings, os.environ):
             return ""
         assert self._claims is not None, "the client is open"
         known = self._objects.get(settings.public_url)

@@ -13,10 +13,10 @@ from woodpecker.streaming.core.values import Position
 _PLACE = re.compile(r"(\d{1,19})(?:\.(\d{1,9}))?\Z", re.ASCII)
 _TICK = re.compile(r"tick:(\d{1,19})\Z", re.ASCII)
 
-Place = int | datetime | Tick | Position
+ParsedPosition = int | datetime | Tick | Position
 
 
-def start_of(text: str, flag: str = "--from") -> str | Place:
+def start_of(text: str, flag: str = "--from") -> str | ParsedPosition:
     """Parse a start: ``earliest``, ``latest`` or a position.
 
     Raises: InvalidRequest, whose message names ``flag``.
@@ -24,14 +24,14 @@ def start_of(text: str, flag: str = "--from") -> str | Place:
     return text if text in {"earliest", "latest"} else _place_of(text, flag, "earliest, latest")
 
 
-def end_of(text: str | None) -> str | Place | None:
+def end_of(text: str | None) -> str | ParsedPosition | None:
     """Parse the value of ``--to``, if given: ``tail`` or a position. Raises: InvalidRequest."""
     if text is None or text in ("tail", "latest"):
         return text and "tail"
     return _place_of(text, "--to", "tail")
 
 
-def _place_of(text: str, flag: str, words: str) -> Place:
+def _place_of(text: str, flag: str, words: str) -> ParsedPosition:
     """Parse a seq, ``seq.index``, a time or ``tick:T``."""
     place = _PLACE.match(text)
     if place is not None:

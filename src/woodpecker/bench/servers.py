@@ -20,7 +20,7 @@ SERVERS = ("seaweed", "minio", "localbucket")
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class StoreUrls:
     """Store URL, and the bucket for segments where metadata has to lie elsewhere."""
 
     store: str
@@ -28,7 +28,7 @@ class Place:
 
 
 @asynccontextmanager
-async def started(name: str, base: Path | None = None) -> AsyncIterator[Place]:
+async def started(name: str, base: Path | None = None) -> AsyncIterator[StoreUrls]:
     """Start server ``name``, and put its credentials into this process's environment.
 
     Its data goes into a scratch directory in ``base``, or else in the temporary directory.
@@ -45,7 +45,7 @@ async def started(name: str, base: Path | None = None) -> AsyncIterator[Place]:
 
 
 @asynccontextmanager
-async def _seaweed(directory: Path) -> AsyncIterator[Place]:
+async def _seaweed(directory: Path) -> AsyncIterator[StoreUrls]:
     """A real S3 server that syncs nothing and hashes much."""
     try:
         from woodpecker.testing.servers.seaweed import SeaweedServer  # noqa: PLC0415  an extra
@@ -57,13 +57,13 @@ async def _seaweed(directory: Path) -> AsyncIterator[Place]:
     await server.start()
     os.environ.update(server.credentials)
     try:
-        yield Place(server.url(BUCKET))
+        yield StoreUrls(server.url(BUCKET))
     finally:
         await server.stop()
 
 
 @asynccontextmanager
-async def _minio(directory: Path) -> AsyncIterator[Place]:
+async def _minio(directory: Path) -> AsyncIterator[StoreUrls]:
     """A real S3 server that syncs each object to its one drive."""
     try:
         from woodpecker.testing.servers.minio import MinioServer  # noqa: PLC0415  an extra
@@ -75,13 +75,13 @@ async def _minio(directory: Path) -> AsyncIterator[Place]:
     await server.start()
     os.environ.update(server.credentials)
     try:
-        yield Place(server.url(BUCKET))
+        yield StoreUrls(server.url(BUCKET))
     finally:
         await server.kill()
 
 
 @asynccontextmanager
-async def _localbucket(directory: Path) -> AsyncIterator[Place]:
+async def _localbucket(directory: Path) -> AsyncIterator[StoreUrls]:
     """The quickest S3 server that pip installs. It cannot compare and swap: metadata lies elsewhere."""
     if find_spec("localbucket") is None:
         raise InvalidRequest("localbucket is not installed: pip install localbucket==1.2.1")
@@ -97,4 +97,4 @@ async def _localbucket(directory: Path) -> AsyncIterator[Place]:
     ]
     os.environ.update({"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"})
     async with serving(argv, port, directory / "server.log"):
-        yield Place(str(directory / "store"), f"s3://{BUCKET}/?endpoint=http://{HOST}:{port}")
+        yield StoreUrls(str(directory / "store"), f"s3://{BUCKET}/?endpoint=http://{HOST}:{port}")

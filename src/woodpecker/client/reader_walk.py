@@ -19,7 +19,7 @@ from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.reading import (
     EndSpot,
     Fit,
-    Place,
+    ReaderPosition,
     Spot,
     check_place,
     enter,
@@ -69,7 +69,7 @@ class Walk:
         self._wait = TailWait(env, name, log_id, max_pause_ms)
         self._range = Range(start=0, end_seq=None, end_us=None)
         self._start_us = 0  # entries before this time are skipped
-        self._place = Place(seq=0)
+        self._place = ReaderPosition(seq=0)
         self._is_done = False
         self._opened: tuple[Segment, BlockSource] | None = None
         self._ahead = ReadAhead(env.runtime)
@@ -107,7 +107,7 @@ class Walk:
             self._env, self._name, self._log_id,
             start=self._start, end=self._end, follow=self._follow,
         )  # fmt: skip
-        self._place = Place(seq=self._range.start)
+        self._place = ReaderPosition(seq=self._range.start)
         self._start_us = self._range.start_us
         end_seq = self._range.end_seq
         self._is_done = end_seq is not None and self._range.start >= end_seq
@@ -210,7 +210,9 @@ class Walk:
         if end_us is not None and block.count and block.last_timestamp_us >= end_us:
             end = min(end, block.index_at(end_us))
             self._is_done = True
-        self._place = Place(seq=header.end_seq, digest=header.digest, segment_id=segment.id)
+        self._place = ReaderPosition(
+            seq=header.end_seq, digest=header.digest, segment_id=segment.id
+        )
         self._retries.success()
         self._waiting.progress()
         self._lost = 0

@@ -36,7 +36,7 @@ EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class ReaderPosition:
     """A reader's position. Everything below ``seq`` was returned or is before its start.
 
     ``digest`` is None until a block was taken or a segment entered at its beginning.
@@ -55,7 +55,9 @@ class Fit(Enum):
     BREAK = "break"
 
 
-def fit(place: Place, *, base_seq: int, count: int, prev_digest: bytes, digest: bytes) -> Fit:
+def fit(
+    place: ReaderPosition, *, base_seq: int, count: int, prev_digest: bytes, digest: bytes
+) -> Fit:
     """Judge the block (base_seq, count, digests) that a source yields to a reader at ``place``."""
     end_seq = base_seq + count
     if place.digest is None:  # nothing taken yet: the start may lie inside this block
@@ -67,7 +69,7 @@ def fit(place: Place, *, base_seq: int, count: int, prev_digest: bytes, digest: 
     return Fit.SKIP if digest == place.digest or end_seq <= place.seq else Fit.BREAK
 
 
-def enter(place: Place, segment: Segment, manifest: Manifest) -> Place | None:
+def enter(place: ReaderPosition, segment: Segment, manifest: Manifest) -> ReaderPosition | None:
     """The place from which ``segment`` is read, or None if there is nothing in it for the reader.
 
     Raises:
@@ -80,7 +82,7 @@ def enter(place: Place, segment: Segment, manifest: Manifest) -> Place | None:
         if segment.base_seq > place.seq:
             raise _gap(place, segment)
         digest = here if segment.base_seq == place.seq else None
-        return Place(seq=place.seq, digest=digest, segment_id=segment.id)
+        return ReaderPosition(seq=place.seq, digest=digest, segment_id=segment.id)
     if segment.id == place.segment_id:
         return place
     if segment.base_seq != place.seq:
@@ -94,10 +96,10 @@ def enter(place: Place, segment: Segment, manifest: Manifest) -> Place | None:
             f"seq {place.seq}",
             where=f"{manifest.name} segment {segment.id}",
         )
-    return Place(seq=place.seq, digest=here, segment_id=segment.id)
+    return ReaderPosition(seq=place.seq, digest=here, segment_id=segment.id)
 
 
-def _is_behind(place: Place, segment: Segment) -> bool:
+def _is_behind(place: ReaderPosition, segment: Segment) -> bool:
     if segment.end is None:
         return segment.id < place.segment_id
     if place.digest is None:
@@ -107,14 +109,14 @@ def _is_behind(place: Place, segment: Segment) -> bool:
     return segment.id < place.segment_id
 
 
-def _gap(place: Place, segment: Segment) -> Corrupt:
+def _gap(place: ReaderPosition, segment: Segment) -> Corrupt:
     return Corrupt(
         f"segment {segment.id} begins at seq {segment.base_seq}, a reader is at {place.seq}",
         where=f"segment {segment.id}",
     )
 
 
-def is_read_through(place: Place, segment: Segment) -> bool:
+def is_read_through(place: ReaderPosition, segment: Segment) -> bool:
     """Whether a closed segment was read to its end E.
 
     Raises:
@@ -131,7 +133,7 @@ def is_read_through(place: Place, segment: Segment) -> bool:
     return place.digest is not None and place.digest.hex() == end.digest
 
 
-def check_place(place: Place, manifest: Manifest) -> None:
+def check_place(place: ReaderPosition, manifest: Manifest) -> None:
     """Check a reader's position against the current manifest before it continues.
 
     Raises:
@@ -152,7 +154,7 @@ def check_place(place: Place, manifest: Manifest) -> None:
         )
 
 
-def is_finished(place: Place, manifest: Manifest) -> bool:
+def is_finished(place: ReaderPosition, manifest: Manifest) -> bool:
     """Whether the log was ended and everything in it read: nothing will ever follow.
 
     Raises:

@@ -10,7 +10,7 @@ import pyarrow as pa
 from woodpecker.arrow.rows import Rows
 from woodpecker.errors import OutOfRange
 from woodpecker.iceberg import Appended
-from woodpecker.iceberg.core.progress import Place, Progress
+from woodpecker.iceberg.core.progress import PartitionPosition, Progress
 from woodpecker.lazy_dataclasses import dataclass
 
 
@@ -53,28 +53,32 @@ class Topic(Protocol):
     async def subscribe(self, subscription: str) -> None:
         """Create the subscription in each partition that lacks it, at the earliest message."""
 
-    async def hold(self, subscription: str, places: Sequence[Place], *, may_rewind: bool) -> None:
+    async def hold(
+        self, subscription: str, places: Sequence[PartitionPosition], *, may_rewind: bool
+    ) -> None:
         """Move the subscription to these places, as far as they are still in the channel."""
 
-    async def first(self, subscription: str, partition: int, *, is_added: bool) -> Place:
+    async def first(
+        self, subscription: str, partition: int, *, is_added: bool
+    ) -> PartitionPosition:
         """Return where to begin in a partition that has no place yet.
 
         Reading from there reports what the partition has lost since it is held, or all that it has
         ever lost if it was added after the table's first rows.
         """
 
-    async def ends(self) -> list[Place]:
+    async def ends(self) -> list[PartitionPosition]:
         """Return, for each partition that exists now, how far it can be read without waiting."""
 
     def read(
-        self, partition: int, start: Place, end: Place
-    ) -> AsyncGenerator[tuple[Rows, Place], None]:
+        self, partition: int, start: PartitionPosition, end: PartitionPosition
+    ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
         """Yield the committed messages, and with each batch the place after it.
 
         Raises: OutOfRange: a trim or a restore has left a gap.
         """
 
-    async def after_gap(self, partition: int, gap: OutOfRange) -> Place:
+    async def after_gap(self, partition: int, gap: OutOfRange) -> PartitionPosition:
         """Return the first place after a gap whose ``earliest`` is known."""
 
 

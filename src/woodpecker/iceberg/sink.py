@@ -25,7 +25,7 @@ from woodpecker.iceberg import Appended
 from woodpecker.iceberg.conversion import Conversion
 from woodpecker.iceberg.core.names import subscription_name, table_of
 from woodpecker.iceberg.core.progress import (
-    Place,
+    PartitionPosition,
     Progress,
     RowId,
     Verdict,
@@ -78,7 +78,7 @@ class Sink:
         self.given = given
         self.options = options
         self.has_started = False
-        self.until: Sequence[Place] = ()
+        self.until: Sequence[PartitionPosition] = ()
         self._new_table = new_table
         self._total = Appended()
         self._backoff = Backoff(runtime, first_ms=500.0, limit_ms=MAX_PAUSE_MS)
@@ -130,7 +130,7 @@ class _Attempt:
         self._table = table
         form = sink.options.form
         self._conversion = Conversion(form, sink.own, sink.given, table, self._add_fields)
-        self._places: list[Place] = []
+        self._places: list[PartitionPosition] = []
         # Small reads wait for each other, so that new fields are inferred from many payloads.
         self._waiting: list[Rows] = []
         self._waiting_bytes = self._read_bytes = self._misfits = 0
@@ -205,7 +205,7 @@ class _Attempt:
             _log.warning("%s", error)
             return True
 
-    def _keep_places(self, ends: Sequence[Place], *, is_held: bool) -> None:
+    def _keep_places(self, ends: Sequence[PartitionPosition], *, is_held: bool) -> None:
         """Take over the table's positions, if they belong to this channel."""
         places, channel = self._base.places, self._topic.name
         count = same_partitions(places, ends)
@@ -278,7 +278,7 @@ class _Attempt:
                 await self._skip_gap(partition, error)
                 end = (await self._topic.ends())[partition]  # noqa: PLW2901  a restore moves it
 
-    async def _read(self, partition: int, end: Place) -> WoodpeckerError | None:
+    async def _read(self, partition: int, end: PartitionPosition) -> WoodpeckerError | None:
         """Return the channel's error, if any. After the table's errors, no row may be committed."""
         async with aclosing(self._topic.read(partition, self._places[partition], end)) as found:
             while True:

@@ -59,8 +59,8 @@ NO_TOPIC = (
 NO_SHARE_GROUP = (Error.GROUP_ID_NOT_FOUND, Error.INVALID_REQUEST, Error.UNSUPPORTED_VERSION)
 CENTURY_MS = range(978_307_200_000, 4_102_444_800_000)  # 2001 to 2100
 
-Place = tuple[str, int]  # topic, partition
-Leaders = dict[Place, Address | None]
+TopicPartition = tuple[str, int]  # topic, partition
+Leaders = dict[TopicPartition, Address | None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +95,7 @@ class GroupFacts:
     type: str
     clients: Sequence[str]
     partitions: Sequence[Progress]
-    assigned: Sequence[Sequence[Place]] = ()
+    assigned: Sequence[Sequence[TopicPartition]] = ()
 
     @property
     def messages(self) -> int:
@@ -192,7 +192,7 @@ class GroupAdmin(Admin):
         _check(found.error_code, group)
         return "consumer"
 
-    async def pending(self, group: str) -> set[Place]:
+    async def pending(self, group: str) -> set[TopicPartition]:
         """Return the partitions in which an open transaction has offsets for the group."""
         home = await self._home(group)
         if not await self._offers(home, OFFSET_FETCH, REQUIRE_STABLE_FROM):
@@ -207,7 +207,7 @@ class GroupAdmin(Admin):
 
     async def reset(
         self, group: str, topic: str, time: int | None, offset: int | None, partition: int | None
-    ) -> dict[Place, int]:
+    ) -> dict[TopicPartition, int]:
         """Move a group to an offset or a time, and return the new offsets by topic and partition.
 
         ``time`` is in milliseconds, or EARLIEST or LATEST.
@@ -225,7 +225,7 @@ class GroupAdmin(Admin):
 
     async def places(
         self, topic: str, time: int | None, offset: int | None, partition: int | None = None
-    ) -> dict[Place, int]:
+    ) -> dict[TopicPartition, int]:
         """Return the offsets that ``reset`` would commit.
 
         A partition that ends before ``offset`` gets its end.
@@ -326,7 +326,7 @@ class GroupAdmin(Admin):
             ],
         )
 
-    async def _restart(self, group: str, topic: str, wanted: dict[Place, int]) -> None:
+    async def _restart(self, group: str, topic: str, wanted: dict[TopicPartition, int]) -> None:
         starts = [
             shares.NewShareStart(partition_index=index, start_offset=offset)
             for (_, index), offset in wanted.items()
@@ -349,7 +349,7 @@ class GroupAdmin(Admin):
         _check(answer.error_code, group)
         return answer.host, answer.port
 
-    async def _committed(self, home: Address, group: str) -> dict[Place, int]:
+    async def _committed(self, home: Address, group: str) -> dict[TopicPartition, int]:
         answer = await self._ask(home, OffsetFetchRequest(group_id=group, topics=None))
         _check(answer.error_code, group)
         return {
@@ -359,7 +359,7 @@ class GroupAdmin(Admin):
             if one.committed_offset >= 0
         }
 
-    async def _commit(self, group: str, topic: str, wanted: dict[Place, int]) -> None:
+    async def _commit(self, group: str, topic: str, wanted: dict[TopicPartition, int]) -> None:
         partitions = [
             CommittedPartition(partition_index=index, committed_offset=offset)
             for (_, index), offset in wanted.items()
@@ -372,7 +372,9 @@ class GroupAdmin(Admin):
             is_of_topic = one.error_code == Error.TOPIC_AUTHORIZATION_FAILED
             _check(one.error_code, topic if is_of_topic else group)
 
-    async def _progress(self, committed: dict[Place, int], leaders: Leaders) -> list[Progress]:
+    async def _progress(
+        self, committed: dict[TopicPartition, int], leaders: Leaders
+    ) -> list[Progress]:
         ends = await self._offsets(committed, LATEST, leaders)
         unread = [place for place, offset in committed.items() if offset < ends.get(place, 0)]
         begins = await self._offsets(unread, EARLIEST, leaders)
@@ -416,8 +418,11 @@ class GroupAdmin(Admin):
         }
 
     async def _offsets(
-        self, places: Sequence[Place] | dict[Place, int], time: int, leaders: Leaders
-    ) -> dict[Place, int]:
+        self,
+        places: Sequence[TopicPartition] | dict[TopicPartition, int],
+        time: int,
+        leaders: Leaders,
+    ) -> dict[TopicPartition, int]:
         """Return each partition's first offset at or after ``time``, or -1 if there is none."""
         asked: dict[Address, dict[str, list[ListOffsetsPartition]]] = defaultdict(
             lambda: defaultdict(list)
@@ -439,7 +444,9 @@ class GroupAdmin(Admin):
                     found[topic.name, one.partition_index] = one.offset
         return found
 
-    async def _find_first_unread(self, leader: Address, backlogs: dict[Place, _Backlog]) -> None:
+    async def _find_first_unread(
+        self, leader: Address, backlogs: dict[TopicPartition, _Backlog]
+    ) -> None:
         """Move each backlog past its gaps, and find the age of its first message."""
         empty_fetches = 0
         while empty_fetches < MOST_EMPTY_FETCHES and (
@@ -450,7 +457,9 @@ class GroupAdmin(Admin):
             for place, data in batches.items():
                 backlogs[place].look_at(data, self._runtime.now_us() / 1e6)
 
-    async def _batches_at(self, leader: Address, offsets: dict[Place, int]) -> dict[Place, bytes]:
+    async def _batches_at(
+        self, leader: Address, offsets: dict[TopicPartition, int]
+    ) -> dict[TopicPartition, bytes]:
         """Return the first committed batch from each offset on, where the broker has one ready."""
         asked: dict[str, list[FetchPartition]] = defaultdict(list)
         for (topic, index), offset in offsets.items():

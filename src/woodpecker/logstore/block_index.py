@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from woodpecker.codec.header import BlockHeader
 from woodpecker.codec.journal import ALIGN_BYTES
 
-Place = tuple[int, int]
+RecordAddress = tuple[int, int]
 """Number of a journal file, and offset of a record's header in it."""
 
 _WORDS = 4  # place, size and flags, base seq, time
@@ -30,7 +30,7 @@ class BlockIndex:
     def __len__(self) -> int:
         return len(self._words) // _WORDS
 
-    def append(self, header: BlockHeader, place: Place) -> None:
+    def append(self, header: BlockHeader, place: RecordAddress) -> None:
         """Add the next block.
 
         Indexed times never decrease, even if an empty block has an older one.
@@ -44,7 +44,7 @@ class BlockIndex:
             (_word(place), header.size_bytes << _SIZE_SHIFT | flags, header.base_seq, time)
         )
 
-    def move(self, number: int, place: Place) -> None:
+    def move(self, number: int, place: RecordAddress) -> None:
         """Record a block's new location."""
         self._words[number * _WORDS] = _word(place)
 
@@ -52,7 +52,7 @@ class BlockIndex:
         """Keep the first ``count`` blocks."""
         del self._words[count * _WORDS :]
 
-    def place(self, number: int) -> Place:
+    def place(self, number: int) -> RecordAddress:
         """Where the record of a block lies."""
         word = self._words[number * _WORDS]
         return word >> _OFFSET_BITS, (word & _OFFSET_MASK) * ALIGN_BYTES
@@ -107,6 +107,6 @@ class BlockIndex:
         return number if end <= lac_seq + 1 else number - 1
 
 
-def _word(place: Place) -> int:
+def _word(place: RecordAddress) -> int:
     file, offset = place
     return file << _OFFSET_BITS | offset // ALIGN_BYTES

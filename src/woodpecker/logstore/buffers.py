@@ -21,20 +21,20 @@ _LARGEST_POOLED_BYTES = 4 << 20
 _TRIES = 4  # oldest buffers looked at before a new one is made
 
 
-class Place(mmap):
+class PooledBuffer(mmap):
     """A page-aligned buffer of one pool."""
 
     pool: Buffers
 
 
-def _references(pool: deque[Place]) -> int:
+def _references(pool: deque[PooledBuffer]) -> int:
     """Return the reference count of a pool's newest buffer."""
     return sys.getrefcount(pool[-1])
 
 
 def _references_unused() -> int:
     """Return the reference count of an unused buffer, or 0 if a view does not add one to it."""
-    pool = deque([Place(-1, 4096)])
+    pool = deque([PooledBuffer(-1, 4096)])
     unused = _references(pool)
     view = memoryview(pool[-1])[1:2]
     seen = _references(pool)
@@ -54,14 +54,14 @@ class Buffers:
     def __init__(self, keep_bytes: int) -> None:
         self._keep_bytes = keep_bytes
         self._bytes = 0
-        self._pools: dict[int, deque[Place]] = {}
+        self._pools: dict[int, deque[PooledBuffer]] = {}
 
     @property
     def size_bytes(self) -> int:
         """The total size of the tracked buffers, in use or not."""
         return self._bytes
 
-    def take(self, size_bytes: int) -> Place:
+    def take(self, size_bytes: int) -> PooledBuffer:
         """Return a buffer of at least ``size_bytes``, in whole units and with arbitrary contents."""
         size = _class_of(size_bytes)
         if size > _LARGEST_POOLED_BYTES + _SLACK_BYTES or not _UNUSED:
@@ -80,14 +80,14 @@ class Buffers:
 
     def owns(self, block: memoryview) -> bool:
         """Whether it came from ``for_block`` of this pool."""
-        return isinstance(block.obj, Place) and block.obj.pool is self
+        return isinstance(block.obj, PooledBuffer) and block.obj.pool is self
 
-    def _new(self, size_bytes: int) -> Place:
-        place = Place(-1, size_bytes)
+    def _new(self, size_bytes: int) -> PooledBuffer:
+        place = PooledBuffer(-1, size_bytes)
         place.pool = self
         return place
 
-    def _make(self, pool: deque[Place], size: int) -> Place:
+    def _make(self, pool: deque[PooledBuffer], size: int) -> PooledBuffer:
         if self._bytes + size > self._keep_bytes:
             self._forget_oldest()
         place = self._new(size)

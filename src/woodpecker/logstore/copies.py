@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from woodpecker.codec.header import BlockHeader
 from woodpecker.codec.journal import RECORD_BYTES, aligned
 from woodpecker.core.replica import Replica, new_floor
-from woodpecker.logstore.block_index import BlockIndex, Place
+from woodpecker.logstore.block_index import BlockIndex, RecordAddress
 
 
 class Copy:
@@ -96,7 +96,7 @@ class Copies:
         """Every copy; nothing may be added or dropped meanwhile."""
         return (copy for log in self.logs.values() for copy in log.copies.values())
 
-    def stored(self, copy: Copy, header: BlockHeader, place: Place) -> None:
+    def stored(self, copy: Copy, header: BlockHeader, place: RecordAddress) -> None:
         """Record that a copy's next block is in the journal."""
         size = header.size_bytes
         if not copy.size_bytes:
@@ -118,7 +118,7 @@ class Copies:
             self.unsealed_segments += 1
             self.unsealed_bytes += copy.size_bytes
 
-    def moved(self, copy: Copy, number: int, place: Place) -> None:
+    def moved(self, copy: Copy, number: int, place: RecordAddress) -> None:
         """Record that a block was rewritten at a new location."""
         size = record_bytes(copy.index.size(number))
         old = copy.index.file(number)

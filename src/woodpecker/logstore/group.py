@@ -16,7 +16,7 @@ from woodpecker.codec.journal import (
     begin_group,
     padded,
 )
-from woodpecker.logstore.buffers import Buffers, Place
+from woodpecker.logstore.buffers import Buffers, PooledBuffer
 
 STAGE_BYTES = 256 << 10
 _ZEROS = memoryview(bytes(UNIT_BYTES))
@@ -98,7 +98,7 @@ class WriteGroup:
             self._head = view, at
         return view, at, self.records_at + self.size_bytes + at - self._from
 
-    def in_place(self, place: Place, payload_bytes: int) -> tuple[memoryview, int, int]:
+    def in_place(self, place: PooledBuffer, payload_bytes: int) -> tuple[memoryview, int, int]:
         """Add a block that is in ``place``, after room for its record header.
 
         Returns as ``small``.

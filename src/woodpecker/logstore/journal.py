@@ -23,7 +23,7 @@ from woodpecker.codec.journal import (
 from woodpecker.core.ids import NO_BLOCK
 from woodpecker.core.node_disk import Closing, DiskState
 from woodpecker.errors import Unavailable
-from woodpecker.logstore.block_index import Place as RecordPlace
+from woodpecker.logstore.block_index import RecordAddress
 from woodpecker.logstore.buffers import Buffers
 from woodpecker.logstore.disk import Disk, JournalFile
 from woodpecker.logstore.group import Done, Stage, WriteGroup
@@ -118,7 +118,7 @@ class Journal:
     def put_block(
         self, kind: Kind, payload: memoryview, done: Done, *, is_placed: bool, era: int,
         log_id: str, segment_id: int, epoch: int, block: int,
-    ) -> RecordPlace:  # fmt: skip
+    ) -> RecordAddress:  # fmt: skip
         """Append a block and return the location of its record.
 
         ``is_placed`` means that the payload is a view from ``Buffers.for_block`` that nobody will

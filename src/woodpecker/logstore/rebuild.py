@@ -18,7 +18,7 @@ from woodpecker.codec.journal_walk import Found
 from woodpecker.core.ids import NO_BLOCK, NO_ENTRY
 from woodpecker.core.replica import Replica, Tip, new_floor, on_end, on_lac
 from woodpecker.errors import Corrupt
-from woodpecker.logstore.block_index import BlockIndex, Place
+from woodpecker.logstore.block_index import BlockIndex, RecordAddress
 from woodpecker.logstore.copies import Copies
 
 
@@ -92,7 +92,7 @@ class _Draft:
         self.replica = replica
         self.index = BlockIndex()
         self._tip: Tip | None = None  # of the last block in the index
-        self._ahead: dict[int, tuple[BlockHeader, Place]] = {}  # blocks after a hole
+        self._ahead: dict[int, tuple[BlockHeader, RecordAddress]] = {}  # blocks after a hole
         self._highest = NO_BLOCK  # the highest block that any record mentions
         self._lac_seq = NO_ENTRY
         self._why = ""  # what was lost
@@ -136,7 +136,7 @@ class _Draft:
         )
         return self._why
 
-    def _take_block(self, block: BlockHeader, place: Place) -> None:
+    def _take_block(self, block: BlockHeader, place: RecordAddress) -> None:
         self._lac_seq = max(self._lac_seq, block.lac)
         if block.number < len(self.index):
             self.index.move(block.number, place)
@@ -145,7 +145,7 @@ class _Draft:
         while (following := self._ahead.pop(len(self.index), None)) is not None:
             self._add(*following)
 
-    def _add(self, block: BlockHeader, place: Place) -> None:
+    def _add(self, block: BlockHeader, place: RecordAddress) -> None:
         if self._tip is not None and block.prev_digest != self._tip.digest:
             self._why = f"block {block.number} does not follow the one before"
             return

@@ -10,7 +10,7 @@ from woodpecker.codec.compression import Buffer
 from woodpecker.codec.journal import Kind, encode_copy
 from woodpecker.core.node_disk import DiskState
 from woodpecker.errors import Corrupt, Unavailable
-from woodpecker.logstore.block_index import Place
+from woodpecker.logstore.block_index import RecordAddress
 from woodpecker.logstore.copies import Copies, Copy, HeldLog
 from woodpecker.logstore.disk import Disk
 from woodpecker.logstore.journal import Journal
@@ -282,7 +282,7 @@ class JournalUpkeep:
                     return found
         return found
 
-    def _put_moved(self, copy: Copy, number: int, block: Buffer) -> Place:
+    def _put_moved(self, copy: Copy, number: int, block: Buffer) -> RecordAddress:
         replica = copy.replica
         return self._journal.put_block(
             Kind.MOVED, memoryview(block), _ignore, is_placed=False,

@@ -11,12 +11,14 @@ from woodpecker.errors import Unavailable
 from woodpecker.mirror.core.batches import LONGEST_WAIT_MS, aborts_in, pick_committed
 from woodpecker.mirror.source import Source, SourcePartition, require
 
-Place = tuple[Source, SourcePartition]
+RemotePartition = tuple[Source, SourcePartition]
 Messages = dict[int, tuple[bytes, bytes]]
 """Keys and values by offset."""
 
 
-async def find_difference(copy: Place, source: Place, shared: range) -> int | None:
+async def find_difference(
+    copy: RemotePartition, source: RemotePartition, shared: range
+) -> int | None:
     """Return an offset in the copy's last batch at which the source has another message.
 
     A message that one side lacks proves nothing, because compaction may have removed it.
@@ -27,7 +29,7 @@ async def find_difference(copy: Place, source: Place, shared: range) -> int | No
     return min((at for at in ours.keys() & theirs if ours[at] != theirs[at]), default=None)
 
 
-async def _last_batch(place: Place, offsets: range) -> Messages:
+async def _last_batch(place: RemotePartition, offsets: range) -> Messages:
     """Look back in growing steps, because markers and aborted messages leave gaps at the end."""
     last, end, back = Messages(), offsets.stop, 1
     while not last and end > offsets.start:
@@ -39,7 +41,7 @@ async def _last_batch(place: Place, offsets: range) -> Messages:
     return last
 
 
-async def _batch_at(place: Place, offset: int) -> tuple[Messages, int]:
+async def _batch_at(place: RemotePartition, offset: int) -> tuple[Messages, int]:
     """Return the committed messages of the batch at or after an offset, and where it ends."""
     cluster, partition = place
     # A request for one byte is answered at once, with one whole batch.

@@ -122,8 +122,8 @@ def sorts_listings(settings: StoreSettings, env: Mapping[str, str]) -> bool:
     return not is_express(settings) and (settings.sorted_listing or not compatible)
 
 
-def place_of(settings: StoreSettings, env: Mapping[str, str]) -> tuple[str, str, str]:
-    """Which place a URL means: one bucket name may stand for buckets of several servers."""
+def store_address(settings: StoreSettings, env: Mapping[str, str]) -> tuple[str, str, str]:
+    """Return what identifies a store, because several servers may have a bucket of the same name."""
     return settings.url, endpoint_of(settings, env).rstrip("/"), settings.account
 
 

@@ -7,7 +7,7 @@ import random
 from contextlib import asynccontextmanager
 
 from woodpecker.app import backup, client
-from woodpecker.app.backup.place import Place
+from woodpecker.app.backup.place import BackupRepository
 from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.faulty import Faults, FaultyObjectStore
@@ -60,7 +60,7 @@ class Site:
     def place(self, faults=None):
         """The place as another process sees it."""
         inner = MemoryObjectStore(self.bucket, self.runtime, name="place")
-        return Place(Watched(inner, faults or Faults(self.runtime)), self.runtime)
+        return BackupRepository(Watched(inner, faults or Faults(self.runtime)), self.runtime)
 
     def payloads(self, count, size=1000):
         return [self._chance.randbytes(size) for _ in range(count)]

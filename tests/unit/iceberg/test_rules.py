@@ -10,7 +10,13 @@ from hypothesis import strategies as st
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core import names
-from woodpecker.iceberg.core.progress import Place, RowId, decode, encode, stored_progress
+from woodpecker.iceberg.core.progress import (
+    PartitionPosition,
+    RowId,
+    decode,
+    encode,
+    stored_progress,
+)
 
 # Commit e5529a0d introduced this format.
 SAMPLE = Path(__file__).with_name("progress.v1.json").read_text().strip()
@@ -19,7 +25,7 @@ OLDER = encode(msgspec.structs.replace(decode(SAMPLE), sequence=5))
 
 def test_the_stored_sample_is_read_and_written_as_it_is():
     progress = decode(SAMPLE)
-    assert progress.places[0] == Place(1, 812, 3, 1_798_557_000_000_000, 810, 2)
+    assert progress.places[0] == PartitionPosition(1, 812, 3, 1_798_557_000_000_000, 810, 2)
     assert progress.first_row == RowId(0, 805, 0, 1_798_556_999_000_000)
     assert encode(progress) == SAMPLE
 

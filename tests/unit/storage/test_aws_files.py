@@ -10,7 +10,7 @@ from tests.unit.storage.answers_kit import Answer, serving
 from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.cloud_config import open_store, place_of, sorts_listings
+from woodpecker.storage.cloud_config import open_store, sorts_listings, store_address
 from woodpecker.storage.url import parse_store_url
 
 URL = "https://s3.example.org"
@@ -54,7 +54,7 @@ def config(env, query=""):
 def test_the_endpoint_counts_wherever_the_keys_come_from(files, text, env, query):
     env, settings = files(text, **env), parse_store_url(f"s3://b/p{query}")
     assert config(env, query)["endpoint"] == URL
-    assert place_of(settings, env) == ("s3://b/p", URL, "")
+    assert store_address(settings, env) == ("s3://b/p", URL, "")
     assert not sorts_listings(settings, env)
 
 

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from typing import Self
 
-from woodpecker.app.backup.place import CHUNKS_AHEAD_BYTES, CHUNKS_AT_ONCE, Place
+from woodpecker.app.backup.place import CHUNKS_AHEAD_BYTES, CHUNKS_AT_ONCE, BackupRepository
 from woodpecker.client.export_output import Advance, Earlier, Output
 from woodpecker.client.import_file import Frames
 from woodpecker.codec import backup_place, records
@@ -32,7 +32,7 @@ class UploadFailed(Exception):
 class Uploads:
     """Writes the chunks of one backup in the background, bounded in number and bytes."""
 
-    def __init__(self, place: Place, backup: str) -> None:
+    def __init__(self, place: BackupRepository, backup: str) -> None:
         self.sent_bytes = 0
         self._place = place
         self._backup = backup
@@ -193,7 +193,7 @@ class ChunkOutput(Output):
 class ChunkFrames(Frames):
     """The frames of a log in a place. Call ``aclose`` afterwards."""
 
-    def __init__(self, place: Place, recipe: Chunk, advance: Advance | None) -> None:
+    def __init__(self, place: BackupRepository, recipe: Chunk, advance: Advance | None) -> None:
         super().__init__(advance)
         self._place = place
         self._recipe = recipe

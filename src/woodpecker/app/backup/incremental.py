@@ -13,7 +13,7 @@ from functools import partial
 from woodpecker.app.backup.chunks import ChunkOutput, UploadFailed, Uploads
 from woodpecker.app.backup.copying import Target, copy_store, note_success
 from woodpecker.app.backup.index import Meter, Told, encode_index
-from woodpecker.app.backup.place import Place
+from woodpecker.app.backup.place import BackupRepository
 from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport
@@ -29,7 +29,12 @@ _log = logging.getLogger("woodpecker.backup")
 
 
 async def back_up_to(
-    client: Client, place: Place, told: Told, *, is_full: bool = False, meter: Meter | None = None
+    client: Client,
+    place: BackupRepository,
+    told: Told,
+    *,
+    is_full: bool = False,
+    meter: Meter | None = None,
 ) -> Finished:
     """Add a backup of all logs and channels to a place, while they are in use.
 
@@ -81,7 +86,7 @@ async def back_up_to(
 
 @asynccontextmanager
 async def _running(
-    place: Place, store_id: str, now_ms: int, *, is_full: bool
+    place: BackupRepository, store_id: str, now_ms: int, *, is_full: bool
 ) -> AsyncIterator[tuple[Running, Uploads]]:
     """Keep a new backup in the catalog as running, and give it up if the block fails."""
     token = place.runtime.token()
@@ -108,7 +113,7 @@ async def _running(
         raise
 
 
-async def _keep_renewing(place: Place, name: str) -> None:
+async def _keep_renewing(place: BackupRepository, name: str) -> None:
     while True:
         await place.runtime.sleep_ms(rules.RENEW_MS)
         now_ms = place.runtime.now_us() // 1000
@@ -121,7 +126,7 @@ async def _keep_renewing(place: Place, name: str) -> None:
 class _Copies:
     """Makes the output for each log of one backup, and collects their recipes."""
 
-    def __init__(self, place: Place, uploads: Uploads, meter: Meter | None) -> None:
+    def __init__(self, place: BackupRepository, uploads: Uploads, meter: Meter | None) -> None:
         self.recipes: dict[str, Chunk] = {}
         self._place = place
         self._uploads = uploads

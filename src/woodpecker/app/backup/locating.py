@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path, PurePosixPath
 
 from woodpecker.app.backup.index import INDEX
-from woodpecker.app.backup.place import Place
+from woodpecker.app.backup.place import BackupRepository
 from woodpecker.app.store.directory import OBJECTS_DIR
 from woodpecker.app.store.urls import as_url
 from woodpecker.codec.keys import STORE_MARKER
@@ -19,7 +19,7 @@ from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.segments.prefetch import closing
 from woodpecker.storage.base import ObjectStore
 from woodpecker.storage.cloud import CloudObjectStore
-from woodpecker.storage.cloud_config import place_of
+from woodpecker.storage.cloud_config import store_address
 from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.url import StoreSettings, parse_store_url
 
@@ -29,7 +29,7 @@ STORAGE_MARKERS = "stores/"
 @asynccontextmanager
 async def open_place(
     url: str, *, writes: bool = False, creates: bool = False, runtime: Runtime | None = None
-) -> AsyncIterator[Place]:
+) -> AsyncIterator[BackupRepository]:
     """Open a place. Its URL takes the same options as that of a store.
 
     Args:
@@ -43,7 +43,7 @@ async def open_place(
     settings, runtime = _settings(url), runtime or SystemRuntime()
     objects = _objects(settings, runtime, read_only=not (writes or creates))
     try:
-        place = Place(objects, runtime, settings.url)
+        place = BackupRepository(objects, runtime, settings.url)
         if creates:
             await _refuse_stores_around(settings, runtime)
         elif not await place.exists():
@@ -58,8 +58,8 @@ def refuse_store_inside(store: str, place: str) -> None:
     if as_url(store).startswith(("wp:", "memory:")):
         return
     inner, outer = (_resolved(parse_store_url(as_url(url))) for url in (store, place))
-    around = [place_of(one, os.environ) for one in _with_parents(inner)]
-    if place_of(outer, os.environ) in around:
+    around = [store_address(one, os.environ) for one in _with_parents(inner)]
+    if store_address(outer, os.environ) in around:
         raise InvalidRequest(
             f"the store {inner.url} would lie among the backups in {outer.url}: choose another --store"
         )
@@ -82,7 +82,7 @@ def _objects(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> O
     return LocalObjectStore(settings.path, runtime, read_only=read_only)
 
 
-async def _no_place(place: Place, settings: StoreSettings) -> NotFound:
+async def _no_place(place: BackupRepository, settings: StoreSettings) -> NotFound:
     if settings.scheme == "file" and await place.objects.head(INDEX):
         return NotFound(
             f"{place.url} is a single backup: name it by its plain path, {settings.path}"

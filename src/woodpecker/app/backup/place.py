@@ -58,8 +58,8 @@ class Index:
     recipes: Mapping[str, Chunk]
 
 
-class Place:
-    """The objects of a place. Every method can raise the errors of its object store."""
+class BackupRepository:
+    """The objects in a place for backups. Every method can raise the errors of its object store."""
 
     def __init__(self, objects: ObjectStore, runtime: Runtime, url: str = "") -> None:
         self.objects = objects

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from woodpecker.app.backup.chunks import ChunkFrames
 from woodpecker.app.backup.index import INDEX, LOGS, Backup, Meter, Told, read_index
-from woodpecker.app.backup.place import Place
+from woodpecker.app.backup.place import BackupRepository
 from woodpecker.app.backup.service import restore_service
 from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport
@@ -53,7 +53,12 @@ async def restore(
 
 
 async def restore_from(
-    client: Client, place: Place, chosen: Finished, told: Told, *, meter: Meter | None = None
+    client: Client,
+    place: BackupRepository,
+    chosen: Finished,
+    told: Told,
+    *,
+    meter: Meter | None = None,
 ) -> None:
     """Like ``restore``, but from a place, to which it writes nothing.
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from functools import partial
 
 from woodpecker.app.backup.index import Meter
-from woodpecker.app.backup.place import CHUNKS_AHEAD_BYTES, CHUNKS_AT_ONCE, PROBES, Place
+from woodpecker.app.backup.place import CHUNKS_AHEAD_BYTES, CHUNKS_AT_ONCE, PROBES, BackupRepository
 from woodpecker.codec import backup_place as form
 from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
@@ -49,7 +49,9 @@ class Pruned:
     bytes: int
 
 
-async def verify(place: Place, name: str | None = None, meter: Meter | None = None) -> Verified:
+async def verify(
+    place: BackupRepository, name: str | None = None, meter: Meter | None = None
+) -> Verified:
     """Read every object of one backup or of all. A shared object is read once. Nothing is written.
 
     Raises: NotFound: there is no such backup. Corrupt: the catalog is lost.
@@ -84,7 +86,7 @@ async def verify(place: Place, name: str | None = None, meter: Meter | None = No
     )
 
 
-async def mark_damage(place: Place, verified: Verified) -> None:
+async def mark_damage(place: BackupRepository, verified: Verified) -> None:
     """Make later backups copy again what is damaged, instead of sharing it."""
     for one in verified.damage:
         _, is_chunk, name = one.object.partition(f"{place.url}/{form.DATA}")
@@ -93,7 +95,10 @@ async def mark_damage(place: Place, verified: Verified) -> None:
 
 
 async def _read_all(
-    place: Place, chunks: Collection[Chunk], note: Callable[[Corrupt], None], meter: Meter | None
+    place: BackupRepository,
+    chunks: Collection[Chunk],
+    note: Callable[[Corrupt], None],
+    meter: Meter | None,
 ) -> None:
     async def check(chunk: Chunk) -> int:
         try:
@@ -112,7 +117,9 @@ async def _read_all(
                 meter.advance(size)
 
 
-async def prune(place: Place, *, keep: int | None = None, names: Sequence[str] = ()) -> Pruned:
+async def prune(
+    place: BackupRepository, *, keep: int | None = None, names: Sequence[str] = ()
+) -> Pruned:
     """Remove backups, and delete all data that no backup needs, also that of killed runs [C242].
 
     Args:
@@ -149,7 +156,9 @@ async def prune(place: Place, *, keep: int | None = None, names: Sequence[str] =
     return Pruned(removed=removed, objects=count, bytes=size_bytes)
 
 
-async def _needed(place: Place, catalog: Catalog) -> tuple[Catalog, defaultdict[str, set[int]]]:
+async def _needed(
+    place: BackupRepository, catalog: Catalog
+) -> tuple[Catalog, defaultdict[str, set[int]]]:
     """Return this catalog or a later one, and the numbers of the chunks in use by their backup."""
     needed = defaultdict[str, set[int]](set)
     waiting = rules.in_use(catalog)
@@ -172,7 +181,7 @@ async def _needed(place: Place, catalog: Catalog) -> tuple[Catalog, defaultdict[
 
 
 async def _chunks_of(
-    place: Place, backup: Finished, note: Callable[[Corrupt], None]
+    place: BackupRepository, backup: Finished, note: Callable[[Corrupt], None]
 ) -> AsyncIterator[Chunk]:
     """Yield all chunks that a backup needs, except those that a damaged index or recipe hides."""
 
@@ -198,7 +207,7 @@ async def _chunks_of(
                 yield chunk
 
 
-async def _delete_leftovers(place: Place, now_ms: int) -> None:
+async def _delete_leftovers(place: BackupRepository, now_ms: int) -> None:
     """Delete old versions of the catalog, marks of deleted chunks, and the probes of killed processes."""
     keys = [form.version_key(number) for number in (await place.versions())[:-KEPT_VERSIONS]]
     async for page in place.objects.list(form.DAMAGED):

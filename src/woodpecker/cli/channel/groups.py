@@ -15,7 +15,7 @@ from woodpecker.cli.common.session import Session
 from woodpecker.core.text import one_line
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, Place
+    from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, TopicPartition
 
 T = TypeVar("T")
 
@@ -110,7 +110,7 @@ def reset(
         raise typer.BadParameter(f"{topic!r}: give TOPIC or TOPIC:PARTITION")
     time_ms, offset = place_of(position)
 
-    async def work(admin: GroupAdmin) -> tuple[bool, dict[Place, int]]:
+    async def work(admin: GroupAdmin) -> tuple[bool, dict[TopicPartition, int]]:
         is_new = not await admin.exists(group)
         pending = await admin.pending(group)
         moved = await admin.reset(group, name, time_ms, offset, partition)
@@ -172,7 +172,7 @@ def _facts(found: GroupFacts) -> dict[str, Any]:
     }
 
 
-def _place(place: Place, offset: int) -> dict[str, Any]:
+def _place(place: TopicPartition, offset: int) -> dict[str, Any]:
     return {"topic": place[0], "partition": place[1], "offset": offset}
 
 

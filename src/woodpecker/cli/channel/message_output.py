@@ -10,7 +10,7 @@ from dataclasses import asdict
 from datetime import datetime
 from typing import Any, BinaryIO
 
-from woodpecker.app.positions import Place, end_of, start_of
+from woodpecker.app.positions import ParsedPosition, end_of, start_of
 from woodpecker.cli.channel.records import line_of
 from woodpecker.cli.common.formats import Shape
 from woodpecker.cli.common.output import warn
@@ -63,7 +63,7 @@ class ConsumeOptions:
             )
 
     @property
-    def begin(self) -> str | Place:
+    def begin(self) -> str | ParsedPosition:
         """The place given by ``--from``. Raises: InvalidRequest."""
         return "earliest" if self.start is None else start_of(self.start)
 
@@ -136,7 +136,7 @@ def _as_typed(text: str) -> bytes:
     return text.encode(errors="surrogateescape")
 
 
-def _is_reversed(start: str | Place, stop: str | Place | None) -> bool:
+def _is_reversed(start: str | ParsedPosition, stop: str | ParsedPosition | None) -> bool:
     """Whether both are times or both are positions, and the start is the later one."""
     if isinstance(start, str) or stop is None or isinstance(stop, str):
         return False
@@ -145,8 +145,11 @@ def _is_reversed(start: str | Place, stop: str | Place | None) -> bool:
 
 
 async def _reachable(
-    client: StreamingClient, channel: Channel, request: ConsumeOptions, stop: str | Place | None
-) -> tuple[str | Place | None, int | None]:
+    client: StreamingClient,
+    channel: Channel,
+    request: ConsumeOptions,
+    stop: str | ParsedPosition | None,
+) -> tuple[str | ParsedPosition | None, int | None]:
     """Return an end that needs no waiting, and a tick below which all printed messages must be."""
     if request.follow or stop is None or isinstance(stop, str):
         return stop, None
@@ -165,7 +168,7 @@ async def _reachable(
     return stop, None
 
 
-async def _end_in(part: Channel, stop: str | Place | None) -> str | Place | None:
+async def _end_in(part: Channel, stop: str | ParsedPosition | None) -> str | ParsedPosition | None:
     """Return ``stop``, or the start of an open Kafka transaction that comes before it."""
     # In this order, the second is lower only if a transaction is open.
     point = await part.read_point()
@@ -186,7 +189,7 @@ async def _end_in(part: Channel, stop: str | Place | None) -> str | Place | None
 
 @asynccontextmanager
 async def _reading(
-    runtime: Runtime, channel: Channel, request: ConsumeOptions, stop: str | Place | None
+    runtime: Runtime, channel: Channel, request: ConsumeOptions, stop: str | ParsedPosition | None
 ) -> AsyncIterator[AsyncIterator[list[Message]]]:
     """Read up to ``stop``. Without ``--follow``, end before any open Kafka transaction."""
     start, where = request.begin, request.where or ANYTHING

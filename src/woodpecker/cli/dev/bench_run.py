@@ -184,7 +184,7 @@ async def _report(run: Run, work: Work) -> Report:
     from woodpecker.bench.distant.proxy import delayed
     from woodpecker.bench.report import Report
     from woodpecker.bench.requests import priced
-    from woodpecker.bench.servers import Place, started
+    from woodpecker.bench.servers import StoreUrls, started
     from woodpecker.bench.target import open_target
     from woodpecker.host.machine import interpreter_build, load_average
 
@@ -196,11 +196,11 @@ async def _report(run: Run, work: Work) -> Report:
         if run.server is not None:
             place = await stack.enter_async_context(started(run.server))
         else:
-            place = Place(run.store or session.store)
+            place = StoreUrls(run.store or session.store)
         if run.put_ms is not None:
             distance = Distance(put_ms=run.put_ms)
             far = await stack.enter_async_context(delayed(place.storage or place.store, distance))
-            place = Place(far.url) if place.storage is None else Place(place.store, far.url)
+            place = StoreUrls(far.url) if place.storage is None else StoreUrls(place.store, far.url)
         scratch = open_target(place.store, place.storage, nodes=run.nodes or 0, metadata=metadata)
         target = await stack.enter_async_context(scratch)
         rows = priced(await work(target, say), run.prices)

@@ -27,7 +27,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.host.local_paths import scheme_of
 
 if TYPE_CHECKING:
-    from woodpecker.app.backup.place import Place
+    from woodpecker.app.backup.place import BackupRepository
     from woodpecker.app.backup.upkeep import Pruned, Verified
     from woodpecker.client.client import Client
     from woodpecker.client.export import ExportReport
@@ -168,7 +168,7 @@ def _restore_from_place(session: Session, url: str, name: str | None) -> None:
     from woodpecker.app.backup import restore_from
     from woodpecker.app.backup.locating import refuse_store_inside
 
-    async def work(place: Place) -> tuple[str, Finished]:
+    async def work(place: BackupRepository) -> tuple[str, Finished]:
         # A mistyped URL or name must not leave a new store behind.
         chosen = await place.find(name)
         refuse_store_inside(session.store, url)
@@ -273,7 +273,9 @@ def delete(
     ctx.obj.report(pruned, _pruned_text(pruned))
 
 
-def _with_place(url: str, work: Callable[[Place], Awaitable[T]], *, writes: bool = False) -> T:
+def _with_place(
+    url: str, work: Callable[[BackupRepository], Awaitable[T]], *, writes: bool = False
+) -> T:
     from woodpecker.app.backup import open_place
 
     async def main() -> T:

@@ -35,7 +35,7 @@ _ARGUMENTS: dict[Payloads, str] = {
 }
 
 
-class Place(Struct, frozen=True, array_like=True):
+class PartitionPosition(Struct, frozen=True, array_like=True):
     """A partition's vcid and the five fields of a position in it. This is a stored format."""
 
     vcid: int
@@ -72,7 +72,7 @@ class Progress(Struct, frozen=True, kw_only=True):
     payloads: Payloads
     commit: str = ""
     sequence: int = 0
-    places: tuple[Place, ...] = ()
+    places: tuple[PartitionPosition, ...] = ()
     first_row: RowId | None = None
 
 
@@ -165,7 +165,7 @@ def _commit_of(progress: Progress | None) -> str | None:
     return None if progress is None else progress.commit
 
 
-def same_partitions(places: Sequence[Place], ends: Sequence[Place]) -> int:
+def same_partitions(places: Sequence[PartitionPosition], ends: Sequence[PartitionPosition]) -> int:
     """Count the stored places, from partition 0 on, whose partitions the channel still has."""
     pairs = enumerate(zip(places, ends, strict=False))
     return next((at for at, (a, b) in pairs if a.vcid != b.vcid), min(len(places), len(ends)))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 
-from woodpecker.streaming.core.read.marks import Place
+from woodpecker.streaming.core.read.marks import BatchStart
 from woodpecker.streaming.node.leader import PchannelLeader
 
 PLACES = 64  # how many places of lagging consumers are remembered
@@ -23,7 +23,7 @@ class PartitionView:
         self._ends = leader.tail.next_offsets
         self._ends[vcid] = leader.sequencer.acked_offset(vcid)
         # Maps an offset to the place from which to scan for it.
-        self._places: OrderedDict[int, Place] = OrderedDict()
+        self._places: OrderedDict[int, BatchStart] = OrderedDict()
         self._listeners = leader.listeners
 
     @property
@@ -39,11 +39,11 @@ class PartitionView:
         """Call ``on_more`` whenever the partition changes. Return a function that stops this."""
         return self._listeners.watch(self.vcid, on_more)
 
-    def place_of(self, offset: int) -> Place:
+    def place_of(self, offset: int) -> BatchStart:
         """Return the place that ``remember`` stored for ``offset``, or else seq 0."""
         return self._places.get(offset, (0, 0))
 
-    def remember(self, offset: int, place: Place) -> None:
+    def remember(self, offset: int, place: BatchStart) -> None:
         """Remember that the batch with ``offset`` begins at ``place`` or later."""
         self._places[offset] = place
         self._places.move_to_end(offset)

@@ -11,7 +11,7 @@ from woodpecker.server.console.brokers import brokers_of
 from woodpecker.server.console.login import visiting_user
 
 if TYPE_CHECKING:
-    from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, Place
+    from woodpecker.kafka.group_admin import GroupAdmin, GroupFacts, TopicPartition
 
 SHARED_MS = 2_000.0
 
@@ -31,9 +31,9 @@ async def admin_of(backend: Backend) -> GroupAdmin | None:
     return GroupAdmin(found.addresses, tls=found.tls, logins=found.logins)
 
 
-def _readers(group: GroupFacts) -> dict[Place, list[str]]:
+def _readers(group: GroupFacts) -> dict[TopicPartition, list[str]]:
     """Map each partition to the group members that it is assigned to."""
-    found: dict[Place, list[str]] = {}
+    found: dict[TopicPartition, list[str]] = {}
     for client, places in zip(group.clients, group.assigned, strict=False):
         for place in places:
             found.setdefault(place, []).append(client)

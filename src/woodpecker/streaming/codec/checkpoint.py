@@ -97,7 +97,7 @@ _TABLES: dict[str, Callable[[Any], Any]] = {
     "vchannels": msgspec.msgpack.Decoder(tuple[int, rows.Vchannel]).decode,
     "sessions": msgspec.msgpack.Decoder(tuple[str, rows.Session]).decode,
     "open": msgspec.msgpack.Decoder(tuple[int, rows.Txn]).decode,
-    "broadcasts": msgspec.msgpack.Decoder(tuple[tuple[int, int], rows.Place]).decode,
+    "broadcasts": msgspec.msgpack.Decoder(tuple[tuple[int, int], rows.RecordPosition]).decode,
     "offsets": msgspec.msgpack.Decoder(tuple[int, rows.Offsets]).decode,
     "kafka_sessions": msgspec.msgpack.Decoder(tuple[tuple[int, int], rows.KafkaSession]).decode,
     "groups": msgspec.msgpack.Decoder(tuple[str, rows.Group]).decode,

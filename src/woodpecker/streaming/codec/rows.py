@@ -71,7 +71,7 @@ class Vchannel(msgspec.Struct, array_like=True):
     retention_bytes: int | None
 
 
-class Place(msgspec.Struct, array_like=True):
+class RecordPosition(msgspec.Struct, array_like=True):
     seq: int
     tick: int
     low: int
@@ -132,7 +132,7 @@ _ROWS: dict[type[Any], type[Any]] = {
     producers.Session: Session,
     transactions.Txn: Txn,
     channels.Vchannel: Vchannel,
-    broadcasts.Place: Place,
+    broadcasts.RecordPosition: RecordPosition,
     offsets.Offsets: Offsets,
     offsets.Written: Written,
     offsets.KafkaSession: KafkaSession,
@@ -149,7 +149,7 @@ _FLAT: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {  # of plain values:
         producers.Result,
         transactions.Txn,
         channels.Vchannel,
-        broadcasts.Place,
+        broadcasts.RecordPosition,
         offsets.Offsets,
         offsets.Written,
         groups.Member,

@@ -50,7 +50,7 @@ from woodpecker.streaming.core.tables.archive import (
     UncopiedTable,
 )
 from woodpecker.streaming.core.tables.base import Table
-from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, Place
+from woodpecker.streaming.core.tables.broadcasts import BroadcastTable, RecordPosition
 from woodpecker.streaming.core.tables.channels import ChannelTable, Vchannel
 from woodpecker.streaming.core.tables.consumer_groups import ConsumerGroupTable
 from woodpecker.streaming.core.tables.groups import GroupTable
@@ -79,6 +79,9 @@ from woodpecker.streaming.core.tables.subscriptions import SubscriptionTable
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalIdTable
 from woodpecker.streaming.core.tables.transactions import TransactionTable, Txn
 from woodpecker.streaming.core.txn import records as txn_records
+
+# Releases up to 0.2.0 exported it under this name.
+Place = RecordPosition
 
 __all__ = ["Fold", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from woodpecker.arrow.rows import BATCH_BYTES, BATCH_ROWS, Rows
 from woodpecker.errors import Fenced, NotFound, OutOfRange, Unavailable, WoodpeckerError
 from woodpecker.iceberg.core.names import table_of
-from woodpecker.iceberg.core.progress import Place
+from woodpecker.iceberg.core.progress import PartitionPosition
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -68,7 +68,9 @@ class ChannelTopic:
             await in_pool(create, added, REFRESHES_AT_ONCE)
             count += len(added)
 
-    async def hold(self, subscription: str, places: Sequence[Place], *, may_rewind: bool) -> None:
+    async def hold(
+        self, subscription: str, places: Sequence[PartitionPosition], *, may_rewind: bool
+    ) -> None:
         async def move(partition: int) -> None:
             info, wanted = self._layout.partitions[partition], _position(places[partition])
             admin = self._admin(info)
@@ -89,7 +91,9 @@ class ChannelTopic:
 
         await in_pool(move, range(len(places)), REFRESHES_AT_ONCE)
 
-    async def first(self, subscription: str, partition: int, *, is_added: bool) -> Place:
+    async def first(
+        self, subscription: str, partition: int, *, is_added: bool
+    ) -> PartitionPosition:
         info = self._layout.partitions[partition]
         admin = self._admin(info)
         state = await admin.state(subscription, create=True)
@@ -117,16 +121,16 @@ class ChannelTopic:
         finally:
             deliveries.close()
 
-    async def ends(self) -> list[Place]:
-        async def end(info: ChannelInfo) -> Place:
+    async def ends(self) -> list[PartitionPosition]:
+        async def end(info: ChannelInfo) -> PartitionPosition:
             point = await self._layout.read_point(info)
             return _place(info, point.stable or point.position)
 
         return await in_pool(end, await self._layout.catch_up(), REFRESHES_AT_ONCE)
 
     async def read(
-        self, partition: int, start: Place, end: Place
-    ) -> AsyncGenerator[tuple[Rows, Place], None]:
+        self, partition: int, start: PartitionPosition, end: PartitionPosition
+    ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
         info = self._layout.partitions[partition]
         reached, stop = _position(start), _position(end)
         # Under another term, the same position may lie beyond a restore, which only a read tells.
@@ -171,7 +175,7 @@ class ChannelTopic:
                 "check the service with `woodpecker status`"
             ) from None
 
-    async def after_gap(self, partition: int, gap: OutOfRange) -> Place:
+    async def after_gap(self, partition: int, gap: OutOfRange) -> PartitionPosition:
         info = self._layout.partitions[partition]
         admin = self._admin(info)
         try:
@@ -184,9 +188,9 @@ class ChannelTopic:
         return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)
 
 
-def _place(info: ChannelInfo, at: Position) -> Place:
-    return Place(info.vcid, at.seq, at.index, at.tick, at.low, at.term)
+def _place(info: ChannelInfo, at: Position) -> PartitionPosition:
+    return PartitionPosition(info.vcid, at.seq, at.index, at.tick, at.low, at.term)
 
 
-def _position(place: Place) -> Position:
+def _position(place: PartitionPosition) -> Position:
     return Position(place.seq, place.index, place.tick, place.low, place.term)

@@ -26,7 +26,7 @@ NOTHING = Offsets()
 
 Mark = tuple[int, int, int]
 """A seq, with a channel's next offset and newest time at that seq."""
-Place = tuple[int, int]
+BatchStart = tuple[int, int]
 """The seq at which a batch begins, with a channel's next offset at that seq."""
 
 
@@ -73,13 +73,13 @@ class Span(Protocol):
         """Return a channel's marks. There are none if it was not written in the span."""
 
 
-def place_of_offset(span: Span, vcid: int, offset: int) -> Place:
+def place_of_offset(span: Span, vcid: int, offset: int) -> BatchStart:
     """Return where to start scanning for ``offset``. The span must begin at or before it."""
     marks = span.marks_of(vcid)
     return _place(span, vcid, marks, bisect_right(marks.offsets, offset) - 1)
 
 
-def place_of_time(span: Span, vcid: int, time_ms: int) -> Place:
+def place_of_time(span: Span, vcid: int, time_ms: int) -> BatchStart:
     """Return where to start scanning for the first message at or after ``time_ms``.
 
     All messages before the span must be older.
@@ -88,13 +88,13 @@ def place_of_time(span: Span, vcid: int, time_ms: int) -> Place:
     return _place(span, vcid, marks, bisect_left(marks.times_ms, time_ms) - 1)
 
 
-def _place(span: Span, vcid: int, marks: Marks, at: int) -> Place:
+def _place(span: Span, vcid: int, marks: Marks, at: int) -> BatchStart:
     if at < 0:
         return span.begin, span.before(vcid)[0]
     return marks.seqs[at], marks.offsets[at]
 
 
-def offset_from(span: Span, vcid: int, seq: int) -> Place | None:
+def offset_from(span: Span, vcid: int, seq: int) -> BatchStart | None:
     """Return the first mark at or after ``seq``, or None if the channel has no such batch here."""
     marks = span.marks_of(vcid)
     at = bisect_left(marks.seqs, seq)

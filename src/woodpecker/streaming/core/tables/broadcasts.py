@@ -10,7 +10,7 @@ from woodpecker.streaming.core.tables.base import Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
+class RecordPosition:
     """Where a record was written. A ``seq`` of -1 means that the place is no longer known."""
 
     seq: int
@@ -18,14 +18,14 @@ class Place:
     low: int = -1
 
 
-class BroadcastTable(Table[tuple[int, int], Place]):
+class BroadcastTable(Table[tuple[int, int], RecordPosition]):
     """Holds the place of each broadcast by (id, vcid), so that none is written twice [C25].
 
     Broadcasts with an id below ``broadcast_floor`` are finished and need no row.
     """
 
     def __init__(
-        self, rows: Mapping[tuple[int, int], Place] | None = None, broadcast_floor: int = 0
+        self, rows: Mapping[tuple[int, int], RecordPosition] | None = None, broadcast_floor: int = 0
     ) -> None:
         super().__init__(rows or ())
         self.broadcast_floor = broadcast_floor
@@ -41,5 +41,5 @@ class BroadcastTable(Table[tuple[int, int], Place]):
             for key in [key for key in self if key[0] < broadcast.floor]:
                 del self[key]
         if broadcast.id >= self.broadcast_floor:
-            place = Place(seq=meta.seq, tick=meta.tick, low=meta.column.low)
+            place = RecordPosition(seq=meta.seq, tick=meta.tick, low=meta.column.low)
             self.setdefault((broadcast.id, meta.column.vcid), place)

@@ -24,7 +24,7 @@ from woodpecker.streaming.core.batch_meta import (
 )
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.tables.broadcasts import Place
+from woodpecker.streaming.core.tables.broadcasts import RecordPosition
 from woodpecker.streaming.core.tables.producers import Verdict, order_of
 from woodpecker.streaming.core.tables.transactions import REPLACED
 from woodpecker.streaming.core.write.admission import (
@@ -131,7 +131,7 @@ class Write:
 class Written:
     """It is in the log. Answer once everything below ``rests_on`` is acknowledged."""
 
-    place: Place
+    place: RecordPosition
     rests_on: int
 
 
@@ -145,7 +145,7 @@ def judge_create(
         return Refuse(refusal=gone(vcid), rests_on=fold.next_seq)
     known = fold.vchannels.get(vcid)
     if known is not None:
-        return _written(fold, Place(seq=known.seq, tick=known.tick, low=known.seq))
+        return _written(fold, RecordPosition(seq=known.seq, tick=known.tick, low=known.seq))
     if len(fold.vchannels) >= settings.vchannels_per_pchannel:
         return _refuse(
             fold, ErrorCode.LATER, f"{len(fold.vchannels)} channels are in this log: it is full"
@@ -158,7 +158,7 @@ def judge_delete(fold: Fold, vcid: int) -> Write | Written | Refuse:
     if moved := ceded(fold, vcid):
         return Refuse(refusal=moved)
     if vcid in fold.deleted:
-        return _written(fold, Place(seq=-1))
+        return _written(fold, RecordPosition(seq=-1))
     return Write(body=Delete(), vcid=vcid)
 
 
@@ -170,7 +170,7 @@ def judge_trim(fold: Fold, vcid: int, before: int) -> Write | Written | Refuse:
     if refusal := trim_refusal(fold, vcid):
         return Refuse(refusal=refusal, rests_on=fold.next_seq)
     if before <= known.trim_before:
-        return _written(fold, Place(seq=-1))
+        return _written(fold, RecordPosition(seq=-1))
     if before > fold.next_seq:
         return _refuse(
             fold, ErrorCode.INVALID, f"trim before {before}, the log ends at {fold.next_seq}"
@@ -189,7 +189,7 @@ def judge_keep(
         text = f"channel {vcid} has its age from a later change; repeat this one if it is wanted"
         return _refuse(fold, ErrorCode.INVALID, text)
     if known.retention_age_s == keep.retention_age_s:
-        return _written(fold, Place(seq=-1))
+        return _written(fold, RecordPosition(seq=-1))
     return Write(body=keep, vcid=vcid)
 
 
@@ -202,7 +202,7 @@ def judge_policy(fold: Fold, vcid: int, policy: Policy) -> Write | Written | Ref
         text = f"channel {vcid} has its policy from a later change; repeat this one if it is wanted"
         return _refuse(fold, ErrorCode.INVALID, text)
     if known == policy:
-        return _written(fold, Place(seq=-1))
+        return _written(fold, RecordPosition(seq=-1))
     return Write(body=SetPolicy(policy=policy), vcid=vcid)
 
 
@@ -228,7 +228,7 @@ def judge_broadcast(fold: Fold, vcid: int, broadcast: Broadcast) -> Write | Writ
     return Write(body=broadcast, vcid=vcid)
 
 
-def _written(fold: Fold, place: Place) -> Written:
+def _written(fold: Fold, place: RecordPosition) -> Written:
     return Written(place=place, rests_on=fold.next_seq)
 
 

@@ -17,7 +17,7 @@ from woodpecker.streaming.core.archive.search import Wanted, log_begins
 from woodpecker.streaming.core.batch_meta import BatchMeta, Broadcast, Data, Records, TxnRecords
 from woodpecker.streaming.core.offsets import BackwardCount, delivered
 from woodpecker.streaming.core.read.isolation import Visibility
-from woodpecker.streaming.core.read.marks import Place
+from woodpecker.streaming.core.read.marks import BatchStart
 from woodpecker.streaming.core.read.start import channel_in, first_counted_offset
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.channel_reader import ChannelReader
@@ -86,7 +86,7 @@ class OffsetReader:
         end: int,
         *,
         committed: bool = False,
-        place: Place = (0, 0),
+        place: BatchStart = (0, 0),
     ) -> None:
         self.next, self.end, self.place = first, end, place
         self._serving = serving

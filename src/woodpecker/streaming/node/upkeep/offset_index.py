@@ -15,9 +15,9 @@ from woodpecker.streaming.codec.marks import decode_part, encode_part
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.marks import (
+    BatchStart,
     Marking,
     Part,
-    Place,
     Span,
     offset_from,
     place_of_offset,
@@ -71,7 +71,7 @@ class OffsetIndex:
 
     # --- lookups ---
 
-    async def place_of_offset(self, vcid: int, offset: int) -> Place:
+    async def place_of_offset(self, vcid: int, offset: int) -> BatchStart:
         """Return a place at or before the batch that contains ``offset`` [C36].
 
         Its seq is 0 if the index knows none. Raises: Unavailable.
@@ -79,7 +79,7 @@ class OffsetIndex:
         span = await self._last(lambda span: span.before(vcid)[0] <= offset)
         return (0, 0) if span is None else place_of_offset(span, vcid, offset)
 
-    async def place_of_time(self, vcid: int, time_ms: int) -> Place:
+    async def place_of_time(self, vcid: int, time_ms: int) -> BatchStart:
         """Return a place at or before the first message with a time of ``time_ms`` or later.
 
         Its seq is 0 if the index knows none. Raises: Unavailable.
@@ -95,7 +95,7 @@ class OffsetIndex:
         refs = await self._found()
         return bool(refs) and refs[0].begin < self._fold.counted_from
 
-    async def offset_from(self, vcid: int, seq: int, tail: Place) -> Place:
+    async def offset_from(self, vcid: int, seq: int, tail: BatchStart) -> BatchStart:
         """Return a place at or after ``seq``. Messages of the channel may lie between the two.
 
         Args:

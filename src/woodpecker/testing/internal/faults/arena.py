@@ -23,7 +23,7 @@ from woodpecker.testing.internal.faults.job import Job
 from woodpecker.testing.internal.faults.leftovers import leftovers
 from woodpecker.testing.internal.faults.mutants import MUTANTS
 from woodpecker.testing.internal.faults.payloads import item_of
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker, Workers
 
 LOG = "kill"
@@ -79,7 +79,7 @@ class Arena:
     """What a run works with. ``rng`` draws everything that the orchestrator decides."""
 
     directory: Path
-    place: Place
+    place: RunStore
     workers: Workers
     rng: random.Random
     report: Report
@@ -253,7 +253,7 @@ def _mishaps(history: History) -> dict[str, list[str]]:
 
 @asynccontextmanager
 async def arena(
-    title: str, place: Place, directory: Path, *, seed: int, command: str
+    title: str, place: RunStore, directory: Path, *, seed: int, command: str
 ) -> AsyncIterator[Arena]:
     """Everything a run needs, ended whatever happens."""
     started = time.monotonic()

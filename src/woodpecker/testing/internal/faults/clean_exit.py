@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from woodpecker.testing.internal.faults.arena import Arena, Report, arena
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 
 TIMEOUT_S = 60
 
@@ -42,7 +42,7 @@ SCRIPTS = {"closes everything": _POLITE, "closes nothing": _HASTY}
 
 async def clean_exit(directory: Path, *, kind: str, times: int, seed: int, command: str) -> Report:
     """``times`` processes; what each appended must be in the log, in any order."""
-    place = Place(kind, directory, seed=seed)
+    place = RunStore(kind, directory, seed=seed)
     async with arena(f"clean exit, {kind}", place, directory, seed=seed, command=command) as run:
         await run.create()
         for number in range(times):

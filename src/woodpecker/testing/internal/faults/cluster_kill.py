@@ -20,7 +20,7 @@ from woodpecker.testing.internal.faults.outage import (
     stop_etcd,
     stop_store,
 )
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.planted import program
 
 APPEND_TIMEOUT_MS = 5_000  # shorter than some outages, so that appends end in doubt
@@ -52,7 +52,7 @@ async def cluster_kill_loop(
         only: names of the strikes on nodes that may happen (``nodes.STRIKES``); default: all.
         of_members: the nodes are whole members of a cluster.
     """
-    place = Place(
+    place = RunStore(
         "quorum",
         directory,
         proxied=True,

@@ -7,7 +7,7 @@ import signal
 from pathlib import Path
 
 from woodpecker.testing.internal.faults.arena import Arena, Report, arena
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.planted import program
 
 LEAST_TAKEOVERS = 6
@@ -28,7 +28,7 @@ async def fight(
 
     On a slow machine, the fight continues until there have been ``takeovers``.
     """
-    place = Place(kind, directory, seed=seed, program=program(mutant))
+    place = RunStore(kind, directory, seed=seed, program=program(mutant))
     async with arena(f"fight, {kind}", place, directory, seed=seed, command=command) as run:
         run.plant(mutant)
         await run.create()

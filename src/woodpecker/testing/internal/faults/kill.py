@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from woodpecker.testing.internal.faults.arena import Arena, Report, arena, say
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker
 
 LIFE_S = (0.005, 0.4)  # of a writer under load
@@ -38,7 +38,7 @@ async def kill_loop(
     directory: Path, *, kind: str, kills: int, seed: int, command: str, mutant: str = ""
 ) -> Report:
     """Kill ``kills`` writers. The directory must be empty."""
-    place = Place(kind, directory, seed=seed)
+    place = RunStore(kind, directory, seed=seed)
     async with arena(f"kill loop, {kind}", place, directory, seed=seed, command=command) as run:
         run.plant(mutant)
         await run.create()

@@ -19,7 +19,7 @@ from woodpecker.client.log import Log
 from woodpecker.testing.internal.faults.arena import Arena, Report, arena
 from woodpecker.testing.internal.faults.load import Load, payload
 from woodpecker.testing.internal.faults.nodes import Nodes
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 
 RESUME_S = 60.0
 WAIT_S = 3.0  # appends wait for so long before nodes come back
@@ -30,7 +30,7 @@ async def node_loss(
     directory: Path, *, seconds: float, rate: float, seed: int, command: str
 ) -> Report:
     """Phases of ``seconds`` each, ``rate`` appends of 1 KiB a second."""
-    place = Place("quorum", directory, seed=seed)
+    place = RunStore("quorum", directory, seed=seed)
     async with arena("loss of nodes", place, directory, seed=seed, command=command) as run:
         async with run.client() as client:
             log = await client.create_log(run.log, mode="quorum")

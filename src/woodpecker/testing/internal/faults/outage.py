@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from woodpecker.testing.internal.faults.arena import Arena, Report, arena
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker
 from woodpecker.testing.servers.fault_proxy import Fault, FaultRule
 
@@ -24,7 +24,7 @@ Outage = Callable[[Arena], Awaitable[None]]
 async def outages(directory: Path, *, metadata: str, times: int, seed: int, command: str) -> Report:
     """``times`` outages of SeaweedFS, or (``metadata`` "etcd") of the etcd beside it."""
     has_etcd = metadata == "etcd"
-    place = Place("object", directory, proxied=not has_etcd, etcd=has_etcd, seed=seed)
+    place = RunStore("object", directory, proxied=not has_etcd, etcd=has_etcd, seed=seed)
     title = f"outages of {'etcd' if has_etcd else 'the object store'}"
     async with arena(title, place, directory, seed=seed, command=command) as run:
         await run.create(append_timeout_ms=APPEND_TIMEOUT_MS)

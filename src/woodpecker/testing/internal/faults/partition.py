@@ -19,7 +19,7 @@ from woodpecker.testing.internal.faults.arena import Arena, Report, arena, say
 from woodpecker.testing.internal.faults.cluster_kill import APPEND_TIMEOUT_MS
 from woodpecker.testing.internal.faults.lives import Lives
 from woodpecker.testing.internal.faults.nodes import Nodes
-from woodpecker.testing.internal.faults.places import STORES, Place
+from woodpecker.testing.internal.faults.places import STORES, RunStore
 from woodpecker.testing.servers.logstore import LogStoreNode
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.network import Network
@@ -37,7 +37,7 @@ def hosts() -> list[str]:
     return [CLIENTS, STORES, *(f"node-{number + 1}" for number in range(NODES))]
 
 
-class Farm(Place):
+class Farm(RunStore):
     """A place whose nodes and stores are on hosts of ``network``, each node behind a relay."""
 
     def __init__(

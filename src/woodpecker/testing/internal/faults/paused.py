@@ -11,7 +11,7 @@ from pathlib import Path
 
 from woodpecker.testing.checkers import check_after
 from woodpecker.testing.internal.faults.arena import Arena, Report, arena
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.workers import Worker
 from woodpecker.testing.servers.process import wait_until_stopped
 
@@ -25,7 +25,7 @@ async def paused(
     directory: Path, *, kind: str, times: int, seed: int, command: str, mutant: str = ""
 ) -> Report:
     """``times`` sleepers, each in a log of its own; what happens meanwhile takes turns."""
-    place = Place(kind, directory, seed=seed)
+    place = RunStore(kind, directory, seed=seed)
     async with arena(f"paused writer, {kind}", place, directory, seed=seed, command=command) as run:
         run.plant(mutant)
         for number in range(times):

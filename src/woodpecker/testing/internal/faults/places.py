@@ -27,7 +27,7 @@ Door = tuple[str, str | None]
 """Arguments ``url`` and ``metadata`` of ``connect``."""
 
 
-class Place:
+class RunStore:
     """A store for one run; ``async with``. Its credentials are in the environment meanwhile.
 
     Args:

@@ -23,7 +23,7 @@ from woodpecker.streaming.requests import DescribeCluster, Drain, Move
 from woodpecker.streaming.transport.grpc_client import GrpcDialer
 from woodpecker.testing.internal.faults.arena import Report, say
 from woodpecker.testing.internal.faults.kafka_load import KafkaLoad
-from woodpecker.testing.internal.faults.places import Place
+from woodpecker.testing.internal.faults.places import RunStore
 from woodpecker.testing.internal.faults.stream_load import ChannelLoad
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.process import Host
@@ -40,7 +40,7 @@ TIED = Host(is_tied=True)
 class Service:
     """What is struck."""
 
-    def __init__(self, place: Place, directory: Path, rng: random.Random) -> None:
+    def __init__(self, place: RunStore, directory: Path, rng: random.Random) -> None:
         store = "wp://" + ",".join(node.address for node in place.nodes)
         self.place = place
         self.rng = rng
@@ -257,7 +257,7 @@ async def streaming(
     """``strikes`` of them, all kinds in turn, on ``channels`` channels of which ``loaded`` are used."""
     report = Report(title="streaming service", seed=seed, command=command)
     rng, began_s = random.Random(seed), time.monotonic()
-    async with Place("quorum", directory, seed=seed) as place:
+    async with RunStore("quorum", directory, seed=seed) as place:
         service = Service(place, directory, rng)
         await struck(service, report, strikes=strikes, channels=channels, loaded=loaded)
     report.seconds = time.monotonic() - began_s

@@ -10,13 +10,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from woodpecker.testing.internal.faults.arena import Report
-from woodpecker.testing.internal.faults.places import TIED, Place
+from woodpecker.testing.internal.faults.places import TIED, RunStore
 from woodpecker.testing.internal.faults.streaming import STRIKES, Service, struck
 from woodpecker.testing.servers.member import MemberNode
 from woodpecker.testing.servers.relay import Relay, listen_on
 
 
-class MembersPlace(Place):
+class MembersPlace(RunStore):
     """Each member reaches etcd, and others its channels, through a relay."""
 
     def __init__(self, directory: Path, *, seed: int) -> None:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core import progress as core
-from woodpecker.iceberg.core.progress import Place, Progress, RowId, Verdict
+from woodpecker.iceberg.core.progress import PartitionPosition, Progress, RowId, Verdict
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Broken, Model
 
@@ -119,7 +119,7 @@ def _progress(token: int, place: int = 0, sequence: int = 0, first: int | None =
         payloads="binary",
         commit=str(token),
         sequence=sequence,
-        places=(Place(1, place, 0, -1, -1, 1),),
+        places=(PartitionPosition(1, place, 0, -1, -1, 1),),
         first_row=None if first is None else RowId(0, first, 0, first),
     )
 
