@@ -167,8 +167,8 @@ def test_old_sealed_objects_mean_what_they_meant(file: str, padding: int) -> Non
 def test_the_stored_marks_of_a_mirror_still_ask_for_a_comparison_of_keys() -> None:
     columns = decode_columns((HERE / "stream-mirror-health-columns.v1").read_bytes())
     stored = [one.body.complete_ms for one in columns]
-    assert [health.is_mark(one) for one in stored] == [False, True, True, True, False]
-    assert [health.time_of(one) for one in stored] == [0, 0, 0, 0, 10**12]
+    assert [health.decode(one).is_marked for one in stored] == [False, True, True, True, False]
+    assert [health.decode(one).complete_ms for one in stored] == [0, 0, 0, 0, 10**12]
     assert stored[:3] == [health.BEGUN, health.mark_for(0), health.mark_for(5_000_000_004)]
 
 

@@ -441,7 +441,7 @@ class Copier:
                     await self._check(position)
 
     async def _check(self, position: Position) -> None:
-        there, mark = position.there, position.stored_ms
+        there, mark = position.there, position.stored_code
         try:
             if not position.allows_gaps:
                 self._warn(
@@ -544,5 +544,5 @@ def _has_caught_up(position: Position) -> bool:
         and position.sent_start >= position.start
         and not position.is_unchecked
         # An empty partition must be durably marked as seen [C196].
-        and (position.copied > 0 or position.durable_ms > 0)
+        and (position.copied > 0 or position.durable_code > 0)
     )

@@ -167,7 +167,7 @@ class Link:
                 epoch=state.leader_epoch,
                 epoch_end=epoch_ends[at],
                 was_seen=state.complete_ms > 0,
-                is_unchecked=health.is_mark(state.complete_ms),
+                is_unchecked=state.health.is_marked,
                 is_added=ADDED in pairs[one].attributes,
             )
             found.append(Compared(one, pairs[one], state, offsets))

@@ -19,7 +19,7 @@ from woodpecker.mirror.core.rules import identity_problem, must_mark_as_seen
 from woodpecker.mirror.link import TRANSIENT, Compared, Link, contained
 from woodpecker.mirror.source import FETCH_WAIT_MS, SourcePartition, error_of
 from woodpecker.streaming.client.connection.failures import as_error
-from woodpecker.streaming.core.mirror.health import BEGUN, is_mark, mark_for
+from woodpecker.streaming.core.mirror.health import BEGUN, decode, mark_for
 from woodpecker.streaming.core.refusals import ErrorCode
 from woodpecker.streaming.requests import Channel
 from woodpecker.streaming.requests.mirror import CopiedRange, MirroredPartition
@@ -40,8 +40,8 @@ class Position:
     """How far one partition has been copied.
 
     Attributes:
-        stored_ms: The ``complete_ms`` that was last sent, or was found here.
-        durable_ms: The ``complete_ms`` that the partition is known to have.
+        stored_code: The code of its health that was last sent, or was found here.
+        durable_code: The code of its health that the partition is known to have.
         marked_end: The offset below which lie all the holes that the stored mark refers to.
         checked: The last mark for which the keys were found to agree with the source's.
         hole_ms: When a hole was last passed without a mark, or 0.
@@ -62,8 +62,8 @@ class Position:
     watch: Watch
     allows_gaps: bool = False
     freshness: Freshness | None = None
-    stored_ms: int = 0
-    durable_ms: int = 0
+    stored_code: int = 0
+    durable_code: int = 0
     marked_end: int = 0
     checked: int = 0
     hole_ms: int = 0
@@ -94,12 +94,16 @@ class Position:
     @property
     def is_unchecked(self) -> bool:
         """Whether the partition has a mark, or is about to get one."""
-        return self.owes_mark or is_mark(self.stored_ms) or is_mark(self.durable_ms)
+        return (
+            self.owes_mark
+            or decode(self.stored_code).is_marked
+            or decode(self.durable_code).is_marked
+        )
 
     @property
     def can_be_checked(self) -> bool:
         """Whether the keys must be checked, and all the holes in question have been copied."""
-        is_due = is_mark(self.stored_ms) and self.checked != self.stored_ms
+        is_due = decode(self.stored_code).is_marked and self.checked != self.stored_code
         return is_due and self.copied >= self.marked_end
 
 
@@ -143,11 +147,11 @@ class Pipeline:
         """Copy a partition from where the comparison has found its end."""
         state, offsets, leader = found.state, found.offsets, found.there.leader
         position.there, position.leader_epoch = found.there, state.leader_epoch
-        if state.complete_ms != position.stored_ms:
+        if state.complete_ms != position.stored_code:
             position.marked_end = offsets.stable
-        position.stored_ms = position.durable_ms = min(state.complete_ms, self._now_ms())
+        position.stored_code = position.durable_code = min(state.complete_ms, self._now_ms())
         position.freshness = resumed_freshness(
-            position.freshness, position.sent, state.end, position.stored_ms
+            position.freshness, position.sent, state.end, position.stored_code
         )
         position.sent, position.copied, position.sent_start = state.end, state.end, state.start
         position.start, position.stable, position.end = offsets.start, offsets.stable, offsets.end
@@ -281,14 +285,14 @@ class Pipeline:
             value = mark_for(position.marked_end)
         else:
             value = value_to_store(
-                position.stored_ms,
+                position.stored_code,
                 position.freshness.complete_ms,
                 position.checked,
                 is_idle=is_idle,
-            ) or (BEGUN if must_mark_as_seen(picked.end, position.stored_ms) else 0)
+            ) or (BEGUN if must_mark_as_seen(picked.end, position.stored_code) else 0)
         if is_idle and not value:
             return None
-        position.stored_ms = value or position.stored_ms
+        position.stored_code = value or position.stored_code
         copied = CopiedRange(
             vcid=position.here.vcid,
             expected_end=position.sent,
@@ -348,8 +352,8 @@ class Pipeline:
     ) -> None:
         if state.refusal is None:
             if copied.end >= position.copied:
-                position.copied, position.durable_ms = copied.end, state.complete_ms
-            position.owes_mark &= not is_mark(copied.complete_ms)
+                position.copied, position.durable_code = copied.end, state.complete_ms
+            position.owes_mark &= not decode(copied.complete_ms).is_marked
             self.copied_bytes += _size_of(copied)
         elif state.refusal.kind in OVERTAKEN:
             self._leave(position, None)

@@ -141,7 +141,7 @@ async def _known_here(
         partitions=topic.partitions,
         lag=None,
         copied_ms=max(one.copied_ms for one in states),
-        complete_ms=health.last_complete_ms(one.complete_ms for one in states),
+        complete_ms=health.last_complete_ms(one.health for one in states),
         problem="",
     )
 

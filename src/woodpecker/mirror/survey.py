@@ -271,7 +271,7 @@ async def _compare(
             is_measured=one.state.oldest_ms > 0 or one.state.start == one.state.end,
             kept_from=one.state.start if partition.topic in reverted else 0,
             copied_ms=one.state.copied_ms,
-            complete_ms=one.state.complete_ms,
+            health=one.state.health,
         )
 
     for topic in topics:

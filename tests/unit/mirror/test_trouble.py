@@ -308,7 +308,7 @@ async def test_idle_partitions_renew_their_time_in_one_write_a_minute():
             await asyncio.sleep(120)
         (topic,) = await pair.mirrors.topics()
         states = await pair.mirrors.describe(await pair.mirrors.partitions(topic))
-        complete_ms = last_complete_ms(one.complete_ms for one in states)
+        complete_ms = last_complete_ms(one.health for one in states)
         assert pair.target.runtime.now_us() // 1000 - complete_ms < 62_000
         assert calls == [20, 20]
 

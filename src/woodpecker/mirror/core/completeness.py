@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from woodpecker.streaming.core.mirror.health import BEGUN, is_mark, time_of
+from woodpecker.streaming.core.mirror.health import BEGUN, decode
 
 # How often the stored time is renewed. A busy partition adds it to a write that it makes anyway.
 BUSY_RENEWAL_MS = 10_000
@@ -50,18 +50,19 @@ def resumed_freshness(known: Freshness | None, sent: int, copied: int, stored: i
 
     What it knows holds only if exactly what it has fetched was written [C195].
     """
-    if known is None or copied != sent or known.complete_ms < time_of(stored):
-        return Freshness(time_of(stored))
+    complete_ms = decode(stored).complete_ms
+    if known is None or copied != sent or known.complete_ms < complete_ms:
+        return Freshness(complete_ms)
     return known
 
 
 def value_to_store(stored: int, complete_ms: int, checked: int, *, is_idle: bool) -> int:
-    """Return what should replace a partition's stored ``complete_ms`` now, or 0 to leave it.
+    """Return what should replace a partition's stored code now, or 0 to leave it.
 
     Args:
         checked: The last mark for which the keys were found to agree with the source's [C281].
     """
-    if is_mark(stored):
+    if decode(stored).is_marked:
         return (complete_ms or BEGUN) if checked == stored else 0
     # The periods follow the clock, so that idle partitions share one write.
     period_ms = IDLE_RENEWAL_MS if is_idle else BUSY_RENEWAL_MS

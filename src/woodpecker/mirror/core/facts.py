@@ -11,6 +11,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.findings import Finding
 from woodpecker.mirror.core.rules import Comparison, copy_problem
 from woodpecker.mirror.core.settings import CopiedSettings
+from woodpecker.streaming.core.mirror.health import Health
 
 Key = tuple[str, int]
 """A topic and the number of a partition."""
@@ -45,7 +46,7 @@ class PartitionFacts:
     kept_from: int = 0
     removed_bytes: int = 0
     copied_ms: int = 0
-    complete_ms: int = 0
+    health: Health = Health()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

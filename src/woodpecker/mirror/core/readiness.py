@@ -181,7 +181,7 @@ def _of_topic(
 
 
 def _copier_hint(topic: TopicFacts, now_ms: int) -> str:
-    complete_ms = last_complete_ms(one.complete_ms for one in topic.partitions)
+    complete_ms = last_complete_ms(one.health for one in topic.partitions)
     if now_ms - complete_ms <= STALE_MS:
         return ""
     age_s = (now_ms - complete_ms) // 1000

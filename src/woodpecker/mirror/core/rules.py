@@ -50,7 +50,7 @@ class Comparison:
         stable: The last stable offset, which is below ``end`` while a transaction is open.
         epoch: The leader epoch of the last copied batch, or -1.
         epoch_end: The newest epoch up to that one which the source has, and where it ends there.
-        was_seen: Whether a copier has stored a ``complete_ms``.
+        was_seen: Whether a copier has stored the code of its health.
         is_added: Whether the partition was added after the mirror was created.
         is_unchecked: Whether its keys have yet to be compared with the source's [C281].
     """
@@ -123,9 +123,9 @@ def stale_keys_problem(offset: int) -> str:
     )
 
 
-def must_mark_as_seen(fetched: int, stored_ms: int) -> bool:
+def must_mark_as_seen(fetched: int, stored_code: int) -> bool:
     """Return whether to store a value because nothing else would show that a copy has begun [C196]."""
-    return fetched == 0 and not stored_ms
+    return fetched == 0 and not stored_code
 
 
 def promotion_problem(found: Comparison) -> str:

@@ -15,10 +15,8 @@ from woodpecker.server.console.attention import NOTICE, PROBLEM, span_text
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
 from woodpecker.streaming.core.mirror.health import (
     LATE_MS,
-    is_mark,
     last_complete_ms,
     stop_reason_of,
-    time_of,
 )
 from woodpecker.streaming.core.mirror.source import source_of
 from woodpecker.streaming.requests import Channel
@@ -70,8 +68,8 @@ async def mirrors_among(
 
 def mirror_of(partitions: Sequence[MirroredPartition], stop_reason: str, now_ms: int) -> Mirror:
     """Judge a topic by all its partitions, or by none if some could not be described."""
-    complete_ms = last_complete_ms(one.complete_ms for one in partitions)
-    heard_ms = max((max(one.copied_ms, time_of(one.complete_ms)) for one in partitions), default=0)
+    complete_ms = last_complete_ms(one.health for one in partitions)
+    heard_ms = max((max(one.copied_ms, one.health.complete_ms) for one in partitions), default=0)
     if stop_reason or not partitions:
         state = STOPPED if stop_reason else UNKNOWN
     elif complete_ms:
@@ -79,7 +77,7 @@ def mirror_of(partitions: Sequence[MirroredPartition], stop_reason: str, now_ms:
     elif heard_ms and now_ms - heard_ms > LATE_MS:
         state = LATE
     else:
-        state = CHECKING if any(is_mark(one.complete_ms) for one in partitions) else COPYING
+        state = CHECKING if any(one.health.is_marked for one in partitions) else COPYING
     return Mirror(state=state, complete_at_ms=complete_ms or None, stop_reason=stop_reason)
 
 

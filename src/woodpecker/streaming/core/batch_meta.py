@@ -217,7 +217,7 @@ class MirroredCommit(Commit, frozen=True, kw_only=True):
 
 
 class MirrorComplete(Struct, frozen=True, kw_only=True):
-    """Stores the time from which the source's tombstones count as not yet copied [C195]."""
+    """Stores the code of a copy's health, as in ``core/mirror/health.py`` [C195]."""
 
     complete_ms: int
 

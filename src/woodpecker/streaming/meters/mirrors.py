@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.mirror.health import stop_reason_of, time_of
+from woodpecker.streaming.core.mirror.health import decode, stop_reason_of
 from woodpecker.streaming.meters.board import Board, Labels, Turns
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.partition_ends import topic_of
@@ -47,7 +47,7 @@ class MirrorMeter:
                 continue
             topic = topic_of(channel.name)
             # A partition that is not known to have been complete counts from its creation.
-            since_ms = time_of(last.complete_ms) or channel.tick // 1000
+            since_ms = decode(last.health_code).complete_ms or channel.tick // 1000
             ages[topic,] = max(ages.get((topic,), 0), (now_ms - since_ms) // 1000)
             if channel.name == topic and catalog.has(vcid, topic):
                 stops[topic,] = int(bool(stop_reason_of(catalog.copy.channels[topic].attributes)))

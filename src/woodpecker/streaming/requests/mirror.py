@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.mirror.health import Health, decode
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.requests import Channel, Done, Request
 
@@ -18,7 +19,7 @@ class MirroredPartition:
         promoted_at: its end when it was promoted, or -1 if it was not.
         leader_epoch: the source's leader epoch at the last copied offset, or -1.
         copied_ms: when its end last moved through a copier, in ms since 1970, or 0.
-        complete_ms: the last ``CopiedRange.complete_ms`` that was stored, or 0.
+        complete_ms: the last ``CopiedRange.complete_ms`` that was stored, or 0. Read ``health``.
         size_bytes: at least what a limit on its size would count. Only ``DescribeMirrored`` sets it.
         oldest_ms: no message arrived here before this time. Only ``DescribeMirrored`` sets it.
         refusal: why the request failed for this partition. It is CONDITION if the partition ends
@@ -36,6 +37,11 @@ class MirroredPartition:
     size_bytes: int = 0
     oldest_ms: int = 0
     refusal: Refusal | None = None
+
+    @property
+    def health(self) -> Health:
+        """What the code in ``complete_ms`` says."""
+        return decode(self.complete_ms)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,8 +68,8 @@ class CopiedRange:
             All other offsets of the range become gaps.
         start: the source's first offset. Our start follows it, but not beyond ``end``.
         leader_epoch: the source's leader epoch at the last offset of the range.
-        complete_ms: with this range, the copy has all that the source had committed by this time
-            [C195], or another value of ``core/mirror/health.py``. With 0, the stored value stays.
+        complete_ms: the code of the copy's health with this range, as in ``core/mirror/health.py``
+            [C195]. With 0, the stored code stays.
     """
 
     vcid: int

@@ -1,18 +1,20 @@
 """What copiers store about the health of a mirror, for commands, the console and the metrics.
 
-A partition's ``complete_ms`` is the last time at which its copy had all that the source had
-committed. Values below ``FIRST_TIME_MS`` are not times:
+A partition's health is stored and sent as one number, its *code*. The field for it is called
+``complete_ms``, because release 6b252928 had only times. Read it with ``decode``.
 
 - 0 or ``BEGUN``: the first copy has not caught up yet.
-- Any other is a *mark*: the copy has passed a hole that may have held a tombstone, and its keys
-  must be compared with the source's [C281].
+- Any other code below ``FIRST_TIME_MS`` is a *mark*: the copy has passed a hole that may have held
+  a tombstone, and its keys must be compared with the source's [C281].
+- A higher code is the last time at which the copy had all that the source had committed.
 
-A release that takes these values for times finds them very old, which is the safe side.
+A release that takes all codes for times finds the others very old, which is the safe side.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import NamedTuple
 
 # This attribute of a topic holds the reason for which it is no longer copied [C283].
 STOPPED = "woodpecker.mirror.stopped"
@@ -20,6 +22,18 @@ BEGUN = 1
 FIRST_TIME_MS = 10**12
 # A copier renews the time once a minute, so this leaves room for a restart.
 LATE_MS = 300_000
+
+
+class Health(NamedTuple):
+    """What is known about the copy of one partition.
+
+    Attributes:
+        complete_ms: When it last had all that the source had committed, or 0 if that is unknown.
+        is_marked: Whether its keys must be compared with the source's.
+    """
+
+    complete_ms: int = 0
+    is_marked: bool = False
 
 
 def stop_reason_of(attributes: Iterable[tuple[str, str]]) -> str:
@@ -32,16 +46,13 @@ def mark_for(end: int) -> int:
     return BEGUN + 1 + end % (FIRST_TIME_MS - BEGUN - 1)
 
 
-def is_mark(complete_ms: int) -> bool:
-    """Return whether a stored value says that the partition's keys must be checked."""
-    return BEGUN < complete_ms < FIRST_TIME_MS
+def decode(code: int) -> Health:
+    """Return what a stored code says."""
+    if code >= FIRST_TIME_MS:
+        return Health(complete_ms=code)
+    return Health(is_marked=code > BEGUN)
 
 
-def time_of(complete_ms: int) -> int:
-    """Return the time in a stored value, or 0 if it has none."""
-    return complete_ms if complete_ms >= FIRST_TIME_MS else 0
-
-
-def last_complete_ms(stored: Iterable[int]) -> int:
-    """Return when a topic was last complete from its partitions' values, or 0 if that is unknown."""
-    return time_of(min(stored, default=0))
+def last_complete_ms(partitions: Iterable[Health]) -> int:
+    """Return when a topic was last complete, or 0 if that is unknown."""
+    return min((one.complete_ms for one in partitions), default=0)

@@ -23,7 +23,7 @@ class LastCopy(Struct, frozen=True, array_like=True, gc=False):
 
     tick: int = 0
     leader_epoch: int = -1
-    complete_ms: int = 0  # from the last ``MirrorComplete``
+    health_code: int = 0  # from the last ``MirrorComplete``
 
 
 class MirrorTable(VcidTable[LastCopy]):
@@ -35,7 +35,7 @@ class MirrorTable(VcidTable[LastCopy]):
         if isinstance(record, MirrorComplete):
             self[vcid] = LastCopy(last.tick, last.leader_epoch, record.complete_ms)
         else:
-            self[vcid] = LastCopy(tick, record.leader_epoch, last.complete_ms)
+            self[vcid] = LastCopy(tick, record.leader_epoch, last.health_code)
 
 
 class PromotionTable(VcidTable[int]):

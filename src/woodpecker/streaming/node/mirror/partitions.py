@@ -15,7 +15,7 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes
 from woodpecker.streaming.core.batch_meta import MirrorComplete, MirroredRecords, Promote, Revert
 from woodpecker.streaming.core.features import REVERTS
-from woodpecker.streaming.core.mirror.health import is_mark
+from woodpecker.streaming.core.mirror.health import decode
 from woodpecker.streaming.core.mirror.reverting import judge_revert
 from woodpecker.streaming.core.mirror.rules import Copied, copy_refusal, judge_promotion, with_gaps
 from woodpecker.streaming.core.offsets import Offsets
@@ -101,7 +101,7 @@ class PartitionRequests:
             is_mirrored=vcid in fold.mirrors,
             promoted_at=fold.promotions.get(vcid, -1),
             copied_ms=last.tick // 1000,
-            complete_ms=last.complete_ms,
+            complete_ms=last.health_code,
             leader_epoch=last.leader_epoch,
         )
 
@@ -139,15 +139,15 @@ class PartitionRequests:
         # so its time follows the first record, in case the rest of the range is refused.
         needed = min(1, len(records)) if copied.expected_end <= copied.start else len(records)
         # A mark must be there before the hole to which it refers [C281].
-        if not needed or is_mark(copied.complete_ms):
-            self._store_time(copied)
+        if not needed or decode(copied.complete_ms).is_marked:
+            self._store_health(copied)
         for number, (offset, body, payload) in enumerate(records, 1):
             await self._wait_until_admitted(vcid, offset, len(payload))
             leader.write_record(body, vcid=vcid, payload=payload)
             leader.context.quotas.wrote(leader.name, fold, vcid, len(payload))
             self._has_written = True
             if number == needed:
-                self._store_time(copied)
+                self._store_health(copied)
             if number % BATCHES_A_TURN == 0:
                 await leader.runtime.sleep_ms(0)
         start = min(copied.start, copied.end)
@@ -155,7 +155,7 @@ class PartitionRequests:
             await leader.settled()
             await delete_below(leader, vcid, start)
 
-    def _store_time(self, copied: CopiedRange) -> None:
+    def _store_health(self, copied: CopiedRange) -> None:
         if copied.complete_ms > 0:
             record = MirrorComplete(complete_ms=copied.complete_ms)
             self._leader.write_record(record, vcid=copied.vcid)

@@ -36,7 +36,7 @@ class State(NamedTuple):
     source_end: int = 0
     start: int = 0
     end: int = 0
-    stored_ms: int = 0
+    stored_code: int = 0
     owed: int | None = None
 
     @property
@@ -47,7 +47,7 @@ class State(NamedTuple):
             stable=self.source_end,
             end=self.source_end,
             copied=self.end,
-            was_seen=self.stored_ms > 0,
+            was_seen=self.stored_code > 0,
             is_added=self.is_added,
         )
 
@@ -98,7 +98,7 @@ class StartModel(Model[State]):
         return state._replace(
             start=max(state.start, state.source_start),
             end=end,
-            stored_ms=1 if self._rules.must_mark(end, state.stored_ms) else state.stored_ms,
+            stored_code=1 if self._rules.must_mark(end, state.stored_code) else state.stored_code,
             owed=end if state.owed in (None, first) else state.owed,
         )
 

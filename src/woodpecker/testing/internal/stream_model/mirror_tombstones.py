@@ -23,7 +23,7 @@ from woodpecker.mirror.core.completeness import (
     resumed_freshness,
     value_to_store,
 )
-from woodpecker.streaming.core.mirror.health import FIRST_TIME_MS, is_mark, mark_for
+from woodpecker.streaming.core.mirror.health import FIRST_TIME_MS, decode, mark_for
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
 
@@ -91,7 +91,7 @@ class TombstoneModel(Model[State]):
         ]
 
     def fault(self, state: State) -> str | None:
-        if state.has_key and state.end > TOMBSTONE and not is_mark(state.stored):
+        if state.has_key and state.end > TOMBSTONE and not decode(state.stored).is_marked:
             return "the copy keeps a key that the source has deleted, and has no mark"
         return None
 
@@ -106,7 +106,7 @@ class TombstoneModel(Model[State]):
         if state.writing:
             yield "a record is stored", _with_record(state)
         # A mark is checked only when the copy has reached the end that it stands for.
-        is_due = is_mark(state.stored) and state.stored <= self._rules.mark_for(state.end)
+        is_due = decode(state.stored).is_marked and state.stored <= self._rules.mark_for(state.end)
         if is_due and not state.is_stale:
             yield "the keys are checked", state._replace(checked=state.stored)
         yield "a request fails", self._resumed(state, state.freshness)
