@@ -6,12 +6,13 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
 from woodpecker.core.ids import check_name
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.codec import records as keys
@@ -279,9 +280,7 @@ class BroadcastManager:
             task.number = await self._take_id()
             record = replace(record, id=task.number)
             if await self._take_key(record):
-                decide = partial(_unless_there, record)
-                stored = await self._records.change(keys.broadcast(record.id), decide)
-                task.record = stored.record
+                task.record = await self._write_first(record)
         except (WoodpeckerError, Refused) as error:
             task.error = error
         if task.record is None or broadcasts.is_tombstone(task.record):
@@ -290,6 +289,22 @@ class BroadcastManager:
             self._drop(task)
             return
         await self._finish(task)
+
+    async def _write_first(self, record: BroadcastRecord) -> BroadcastRecord:
+        """Write the PENDING record, and return it, or the tombstone that has taken its place.
+
+        If the write may have taken effect, this waits until that is known. Releasing the locks
+        earlier would let a later broadcast reach some channels before this one, and others after.
+        """
+        try:
+            decide = partial(_unless_there, record)
+            return (await self._records.change(keys.broadcast(record.id), decide)).record
+        except OutcomeUnknown:
+            backoff = Backoff(self._runtime, limit_ms=5_000.0)
+        while True:
+            with suppress(Unavailable, OutcomeUnknown):
+                return await self._of_id(record.id)
+            await backoff.pause()
 
     async def _take_id(self) -> int:
         async with self._turn:

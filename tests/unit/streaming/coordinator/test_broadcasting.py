@@ -127,6 +127,36 @@ async def test_lost_answers_of_the_store(fault: Fault) -> None:
 
 
 @on_virtual_time
+async def test_a_broadcast_that_may_have_begun_keeps_its_resources() -> None:
+    world = await running()
+
+    def send(key: str) -> asyncio.Task[BroadcastInfo]:
+        request = Broadcast(key=key, targets=["a", "b"], payload=b"", resources=["r"])
+        return world.runtime.spawn(world.ask(request), key)
+
+    def hold_back_the_second(request: Request[Any]) -> None:
+        if getattr(request, "broadcast_id", 0) == 2:
+            refusing("b", ErrorCode.LATER)(request)
+
+    world.nodes["n1"].before = hold_back_the_second
+    # The first one's record is written, but the coordinator cannot find that out for a long time.
+    world.faults.script("put", Fault.LOST, key=keys.broadcast(1).path)
+    first = send("first")
+    while not world.faults.injected[Fault.LOST]:
+        await asyncio.sleep(0)
+    world.faults.script("read", Fault.UNAVAILABLE, key=keys.broadcast(1).path, times=1_000)
+    second = send("second")
+    await world.sleep(50)
+    world.faults.calm()
+    await world.sleep(20)
+    world.nodes["n1"].before = lambda _: None
+    await asyncio.gather(first, second, return_exceptions=True)
+    for channel in "ab":
+        assert [number for name, number in appended(world) if name == channel] == [1, 2]
+    await world.stop()
+
+
+@on_virtual_time
 async def test_a_deleted_target_is_skipped() -> None:
     world = await running()
     world.nodes["n1"].before = refusing("b", ErrorCode.GONE)
