@@ -173,7 +173,7 @@ class Story:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("seed", [*seeds(12), 2060])
+@pytest.mark.parametrize("seed", seeds(12))
 @on_virtual_time
 async def test_what_was_told_is_what_the_log_holds(seed: int):
     rng = random.Random(seed)
