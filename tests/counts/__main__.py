@@ -23,7 +23,7 @@ WITH_USERS = 1.3
 LIMITS = {
     "together": ("Produce, with 256 in flight", loads.produce_together, 1_300),
     "alone": ("Produce, alone", loads.produce_alone, 5_100),
-    "fetch": ("Produce and Fetch, alone", loads.produce_and_fetch, 8_900),
+    "fetch": ("Produce and Fetch, alone", loads.produce_and_fetch, 8_400),
     "job": ("job of a queue, alone", loads.job_alone, 16_800),
 }
 

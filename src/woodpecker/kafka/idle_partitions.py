@@ -107,7 +107,8 @@ class IdlePartitions:
         """Start watching a partition. Call this before reading it, so that no change is missed."""
         watched = self.watched.get((topic, index))
         if watched is not None and watched.partition is partition:
-            self._invalidate(watched)
+            if watched.is_current:
+                self._invalidate(watched)
             watched.is_current = True
             return watched
         if watched is not None:

@@ -391,6 +391,12 @@ class Partition(Protocol):
     def peek(self) -> Fetched:
         """Return the partition's offsets without batches. The start is -1 if it needs a read."""
 
+    def fetch_newest(self, offset: int, *, committed: bool) -> Fetched | None:
+        """Return what ``fetch`` would, or None if that takes more than a look at the last batch.
+
+        A consumer that keeps up mostly needs just that batch, for which ``fetch`` costs twice as much.
+        """
+
     async def fetch(
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,
         *, committed: bool = False,

@@ -76,6 +76,9 @@ class MemoryPartition:
     def throttle_ms(self):
         return 0
 
+    def fetch_newest(self, offset, committed):
+        return None
+
     async def fetch(self, offset, max_bytes, wait_ms, pace=None, committed=False):
         if not self.start <= offset <= self.end:
             raise KafkaRefusal(Error.OFFSET_OUT_OF_RANGE, f"offset {offset}")

@@ -105,14 +105,14 @@ async def change_rules(service, change):
 
 @pytest.fixture
 def reads(monkeypatch):
-    """The vcids of the partitions that were read."""
-    found, real = [], LedPartition.fetch
+    """The vcids of the partitions that were read. Every read begins with the newest batch."""
+    found, real = [], LedPartition.fetch_newest
 
     def counted(self, *arguments, **options):
         found.append(self.vcid)
         return real(self, *arguments, **options)
 
-    monkeypatch.setattr(LedPartition, "fetch", counted)
+    monkeypatch.setattr(LedPartition, "fetch_newest", counted)
     return found
 
 

@@ -38,7 +38,7 @@ def hidden(monkeypatch):
     for module in (fetcher, offset_reader):
         monkeypatch.setattr(module, "has_messages", has_messages)
     # Like those of a channel with transactions, all batches need a closer look.
-    monkeypatch.setattr(fetcher.BatchFetcher, "_plain_from", lambda *_: sys.maxsize)
+    monkeypatch.setattr(fetcher.BatchFetcher, "_plain_from", lambda *_, **__: sys.maxsize)
 
 
 def shape(partition):

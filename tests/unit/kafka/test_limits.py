@@ -220,7 +220,8 @@ async def test_damage_reaches_the_consumer_and_the_log(monkeypatch, caplog):
     async with a_service() as service:
         client = service.connect()
         await client.create("t")
-        await client.produce("t", batch(b"a"))
+        for value in (b"a", b"b"):
+            await client.produce("t", batch(value))
         monkeypatch.setattr(BatchFetcher, "at_tail", damaged)
         for _ in range(2):
             assert (await fetch(client, 0)).error_code == Error.CORRUPT_MESSAGE

@@ -156,6 +156,7 @@ class _FetchPoll:
         self._cache = context.session.idle_partitions
         self._pack = _packer(context.session.version)
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
+        self._is_committed = request.isolation_level == READ_COMMITTED
         self._deadline_ms = 0.0
         self._size = 0  # bytes found in all partitions
         self._is_due = False  # set by an error, a backlog, or the end of the wait
@@ -273,8 +274,7 @@ class _FetchPoll:
         watched = self._cache.watch(topic.name, index, partition)
         if partition.read_rates() and asked.fetch_offset < partition.end:
             known = partition.peek()
-            is_committed = self._request.isolation_level == READ_COMMITTED
-            if asked.fetch_offset < (known.stable if is_committed else known.end):
+            if asked.fetch_offset < (known.stable if self._is_committed else known.end):
                 response = self._pack(index, known.end, known.stable, known.start, 0)
                 topic.reads[position] = _Read([response], 0, watched)
                 self._limited[topic, position] = _Limited(topic, position, asked, partition)
@@ -331,13 +331,15 @@ class _FetchPoll:
         self, topic: _Topic, position: int, asked: FetchPartition, watched: Watched, most_bytes: int
     ) -> None:
         """Read one partition as far as the response has room. Raises: KafkaRefusal."""
-        context, index, room = self._context, asked.partition, self._max_bytes - self._size
-        is_committed = self._request.isolation_level == READ_COMMITTED
-        left_ms = max(self._deadline_ms - context.runtime.monotonic_ms(), FETCH_WAIT_MS)
-        found = await watched.partition.fetch(
-            asked.fetch_offset, min(most_bytes, room), int(left_ms), context.session.pace,
-            committed=is_committed,
-        )  # fmt: skip
+        index, room = asked.partition, self._max_bytes - self._size
+        is_committed = self._is_committed
+        found = watched.partition.fetch_newest(asked.fetch_offset, committed=is_committed)
+        if found is None:
+            left_ms = max(self._deadline_ms - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS)
+            found = await watched.partition.fetch(
+                asked.fetch_offset, min(most_bytes, room), int(left_ms), self._context.session.pace,
+                committed=is_committed,
+            )  # fmt: skip
         stable = found.stable
         end = stable if is_committed else found.end
         empty = self._pack(index, found.end, stable, found.start, 0)

@@ -79,6 +79,15 @@ class BatchFetcher:
         self._view = view
         self._epoch_base = epoch_base
 
+    def newest(self, offset: int, *, committed: bool) -> StoredBatch | None:
+        """Return the partition's last batch, if it begins at ``offset`` and goes out as it came."""
+        newest = self._leader.tail.newest(self._view.vcid, offset)
+        if newest is None or newest[0] < self._plain_from(committed=committed):
+            return None
+        return StoredBatch(
+            offset, self._epoch_base + self._leader.term, newest[1] - offset, newest[2]
+        )
+
     async def at_tail(self, found: Found) -> bool:
         """Add batches from the tail buffer, without scanning for them.
 
@@ -110,7 +119,7 @@ class BatchFetcher:
     def _add_plain(self, found: Found) -> int | None:
         """Add the batches that go out as they came, and return the slot of the first other one."""
         leader, vcid = self._leader, self._view.vcid
-        plain_from = self._plain_from(found)
+        plain_from = self._plain_from(committed=found.is_committed)
         epoch, batches = self._epoch_base + leader.term, leader.tail.from_offset(vcid, found.next)
         for number, seq, first, end, content in islice(batches, BATCHES_MAX_COUNT):
             if first >= found.end:
@@ -121,11 +130,11 @@ class BatchFetcher:
                 break
         return None
 
-    def _plain_from(self, found: Found) -> int:
+    def _plain_from(self, *, committed: bool) -> int:
         """Return the seq from which no Kafka batch is trimmed, compacted, or hidden as aborted."""
         leader, vcid = self._leader, self._view.vcid
         passed = leader.sequencer.fold.passed(vcid)
-        return max(passed, leader.isolation.plain_from(vcid)) if found.is_committed else passed
+        return max(passed, leader.isolation.plain_from(vcid)) if committed else passed
 
     async def catch_up(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:
         """Add batches from the archive or the log, until there are some or the time is up.

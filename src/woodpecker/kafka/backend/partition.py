@@ -176,6 +176,19 @@ class LedPartition:
         """Wake all waiting fetches, because the term has ended or the channel was deleted."""
         self._view.close()
 
+    def fetch_newest(self, offset: int, *, committed: bool) -> Fetched | None:
+        """Return what ``fetch`` would if that is just the last batch, and all else is as usual."""
+        leader, vcid = self._leader, self.vcid
+        batch = self._fetcher.newest(offset, committed=committed)
+        if batch is None or leader.refusal is not None or vcid not in self._fold.vchannels:
+            return None
+        if leader.isolation.oldest_open(vcid) is not None or self._may_have_expired(offset):
+            return None
+        if (start := leader.starts.settled(vcid)) is None or offset < start.offset:
+            return None
+        leader.counts.delivered(vcid, batch.count, len(batch.data))
+        return Fetched(batches=[batch], start=start.offset, end=offset + batch.count)
+
     async def fetch(
         self, offset: int, max_bytes: int, wait_ms: int, pace: CatchUpPace | None = None,
         *, committed: bool = False,

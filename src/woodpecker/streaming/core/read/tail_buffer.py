@@ -189,6 +189,17 @@ class TailBuffer(Generic[Content]):
                 end = self._next_offsets[at]
                 yield base + at, self._ends[at] - 1, first, end, self._contents[at]
 
+    def newest(self, vcid: int, offset: int) -> tuple[int, int, bytes] | None:
+        """Return the seq, next offset and payload of a channel's last slot.
+
+        The result is None unless that slot is packed and begins at ``offset``.
+        """
+        if numbers := self._numbers.get(vcid):
+            at = numbers[-1] - self._base
+            if self._offsets[at] == offset and type(payload := self._contents[at]) is bytes:
+                return self._ends[at] - 1, self._next_offsets[at], payload
+        return None
+
     def tick_at(self, vcid: int, offset: int) -> int:
         """Return the first tick of the batch that has this offset, or -1 if it is not here."""
         numbers = self._numbers.get(vcid, ())

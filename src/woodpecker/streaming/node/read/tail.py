@@ -103,6 +103,7 @@ class Tail:
 
     Attributes:
         next_offsets: by vcid, the offset after the last message that was acknowledged in this term.
+        newest: see ``TailBuffer.newest``.
     """
 
     def __init__(
@@ -113,6 +114,7 @@ class Tail:
         self._visible = visible
         self._buffer: TailBuffer[Content] = TailBuffer(next_seq, _unpack)
         self.next_offsets: dict[int, int] = {}
+        self.newest = self._buffer.newest
         self.ephemeral_dropped = 0
 
     @property
