@@ -7,13 +7,14 @@ import os
 import shutil
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
 from woodpecker.bench import loads
 from woodpecker.bench.append import Say, limits_of, size_text
 from woodpecker.bench.distant.distance import Distance
+from woodpecker.bench.distant.flood import wait_until_sealed
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.distant.server import PUT_MS
 from woodpecker.bench.figures import Slice, latency_figures, rate_figures, total
@@ -26,12 +27,15 @@ from woodpecker.bench.raw_object import PUT_BYTES
 from woodpecker.bench.report import Report, Row, heading
 from woodpecker.bench.servers import started
 from woodpecker.bench.target import Target, make_target, open_target
+from woodpecker.client.log import Log
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.programs import ProgramMissing
 
 BULK_BYTES, SINGLE_BYTES = 16 << 10, 1 << 10
-# Plain PUTs get as many bytes in flight as the logs do.
-PUTS_AT_ONCE = BATCH_ENTRIES * BATCHES_AT_ONCE * BULK_BYTES // PUT_BYTES
+# A batch is atomic, so it is one request to a bucket. There the log gets batches of the size of the
+# plain PUTs, and both have as many bytes in flight as the systems on a disk.
+PUT_ENTRIES = PUT_BYTES // BULK_BYTES
+PUTS_AT_ONCE = BATCH_ENTRIES * BATCHES_AT_ONCE // PUT_ENTRIES
 DISK, MINIO, DISTANT = "Local disk", "MinIO", f"Distant bucket, PUT {PUT_MS:g} ms"
 PEERS = {"Kafka": kafka.started, "Pulsar": pulsar.started}
 NAMES = {"Kafka, page cache": "Kafka, not synced", "Pulsar": "Pulsar, synced"}
@@ -114,8 +118,9 @@ async def _after_sync(measure: Measure, seconds: float) -> Slice:
     return await measure(seconds)
 
 
-def _system(name: str, log: PeerLog, *, is_java: bool = False) -> _System:
-    bulk = partial(loads.many, count=BATCH_ENTRIES, at_once=BATCHES_AT_ONCE)
+def _system(name: str, log: PeerLog, *, is_java: bool = False, is_bucket: bool = False) -> _System:
+    count, at_once = (PUT_ENTRIES, PUTS_AT_ONCE) if is_bucket else (BATCH_ENTRIES, BATCHES_AT_ONCE)
+    bulk = partial(loads.many, count=count, at_once=at_once)
     return _System(
         name=name,
         throughput=partial(bulk, log, Payloads(BULK_BYTES)),
@@ -130,10 +135,19 @@ def _missing(what: str, error: Exception) -> Row:
 
 @asynccontextmanager
 async def _ours(target: Target) -> AsyncIterator[_System]:
-    async with target.connect(background=False) as client:
+    async with target.connect() as client:
         log = await target.create_log(client, "overview")
         async with await log.open_writer() as writer:
-            yield _system(f"Woodpecker, mode `{'file' if target.is_file else 'object'}`", writer)
+            name = f"Woodpecker, mode `{'file' if target.is_file else 'object'}`"
+            system = _system(name, writer, is_bucket=not target.is_file)
+            yield replace(system, throughput=partial(_until_sealed, log, system.throughput))
+
+
+async def _until_sealed(log: Log, measure: Measure, seconds: float) -> Slice:
+    """Keep the sealing that is left after a turn from slowing the next system down."""
+    done = await measure(seconds)
+    await wait_until_sealed(log, open_count=1)
+    return done
 
 
 @asynccontextmanager

@@ -107,7 +107,7 @@ async def write_and_seal(bucket: ModelBucket, *, seconds: float) -> SealedLoad:
             begin, before = loop.time(), writer.visible
             await asyncio.sleep(seconds)
         closed = loop.time()
-        await _wait_until_sealed(log)
+        await wait_until_sealed(log)
         return SealedLoad(
             payload_bytes=writer.visible * ENTRY_BYTES,
             traffic=bucket.traffic(),
@@ -116,9 +116,10 @@ async def write_and_seal(bucket: ModelBucket, *, seconds: float) -> SealedLoad:
         )
 
 
-async def _wait_until_sealed(log: Log) -> None:
+async def wait_until_sealed(log: Log, *, open_count: int = 0) -> None:
+    """Wait until background work has sealed all segments but the open ones."""
     async with asyncio.timeout(SEALING_TIMEOUT_S):
-        while (await log.describe()).unsealed_count:  # noqa: ASYNC110  the store is polled
+        while (await log.describe()).unsealed_count > open_count:  # noqa: ASYNC110  polled
             await asyncio.sleep(0.2)
 
 
