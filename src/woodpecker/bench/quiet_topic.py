@@ -99,7 +99,7 @@ async def probe_under_load(
     with ProcessPoolExecutor(3, context, end_with_parent) as pool:
         produce, versions, sent = await asyncio.gather(
             loop.run_in_executor(pool, probe_topic, address, quiet, seconds),
-            loop.run_in_executor(pool, _probe_versions, address, seconds),
+            loop.run_in_executor(pool, probe_versions, address, seconds),
             loop.run_in_executor(pool, _keep_busy, address, plain, compacted, seconds, megabytes_s),
         )
     return Latencies(
@@ -173,7 +173,7 @@ def probe_topic(address: str, topic: str, seconds: float) -> list[float]:
     return producer.finish()
 
 
-def _probe_versions(address: str, seconds: float) -> list[float]:
+def probe_versions(address: str, seconds: float) -> list[float]:
     """Time a request that needs no disk, and so waits only for the server's event loop."""
     host, _, port = address.rpartition(":")
     latencies = []

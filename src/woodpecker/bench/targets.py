@@ -29,6 +29,7 @@ PARTS = (
     "bulk",
     "channel",
     "keyed",
+    "small_requests",
     "neighbour",
     "neighbour_quorum",
     "read_quota",

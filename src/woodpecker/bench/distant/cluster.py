@@ -1,4 +1,4 @@
-"""Three real members whose messages and metadata are in a distant bucket."""
+"""Three real members, on a distant bucket or in mode ``quorum``."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ from urllib.request import ProxyHandler, build_opener
 
 from woodpecker.bench.distant.server import distant_store
 from woodpecker.bench.distant.steady import PATIENCE_S, wait_until
-from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, serving
+from woodpecker.bench.processes import HOST, TAIL_BYTES, free_port, running, serving
 from woodpecker.errors import Unavailable
+from woodpecker.host.children import WOODPECKER
 
 MEMBERS = 3
 
@@ -61,8 +62,27 @@ async def distant_cluster(base: str) -> AsyncIterator[tuple[str, Sequence[Distan
     async with AsyncExitStack() as stack:
         far = await stack.enter_async_context(distant_store())
         directory = Path(stack.enter_context(TemporaryDirectory(dir=base)))
-        members = [DistantMember(far.url, directory / str(number)) for number in range(MEMBERS)]
-        for member in members:
-            stack.push_async_callback(member.stop)
-        await asyncio.gather(*(member.start() for member in members))
-        yield far.url, members
+        yield far.url, await _start_members(stack, far.url, directory)
+
+
+@asynccontextmanager
+async def quorum_cluster(directory: Path) -> AsyncIterator[Sequence[DistantMember]]:
+    """Start the members in mode ``quorum``, with their store and journals in ``directory``."""
+    store = str(directory / "store")
+    async with AsyncExitStack() as stack:
+        members = await _start_members(stack, store, directory)
+        argv = [*WOODPECKER, "--store", store, "cluster", "mode", "quorum", "--yes"]
+        async with running(argv) as command:
+            if await command.wait():
+                raise Unavailable("the cluster did not change its mode, for the reason above")
+        yield members
+
+
+async def _start_members(
+    stack: AsyncExitStack, store: str, directory: Path
+) -> Sequence[DistantMember]:
+    members = [DistantMember(store, directory / str(number)) for number in range(MEMBERS)]
+    for member in members:
+        stack.push_async_callback(member.stop)
+    await asyncio.gather(*(member.start() for member in members))
+    return members

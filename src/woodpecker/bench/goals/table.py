@@ -49,6 +49,6 @@ class Found:
 
 
 def _text(value: float, unit: str) -> str:
-    digits = 0 if value >= 20 else 2 if unit in ("", "x") else 1
+    digits = 0 if value >= 20 else 2 if unit in ("", "x", " cores") else 1
     number = f"{value:,.{digits}f}"
     return f"${number}{unit[1:]}" if unit.startswith("$") else f"{number}{unit}"

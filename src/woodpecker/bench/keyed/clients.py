@@ -1,10 +1,11 @@
 """Runs the keyed load against any server of Kafka's protocol.
 
 The clients run in a process of their own, which stays warm between slices. It is started with the
-address, the topic, the size of a message and the seconds to wait for the last message, and it
-prints ``ready`` once its group has assigned the partitions. For each input line ``RATE COUNT`` it
-sends that many messages and prints one JSON object with their latencies in seconds: ``received``
-in the order of sending, and ``acknowledged``.
+address, the topic, the size of a message, the seconds to wait for the last message, and the numbers
+of producers and readers. It prints ``ready`` once each reader's group has assigned the partitions.
+For each input line ``RATE COUNT``, the producers together send that many messages. It then prints
+one JSON object with their latencies in seconds: ``received`` in the order of sending, once for each
+reader, and ``acknowledged``.
 """
 
 from __future__ import annotations
@@ -71,11 +72,16 @@ def keyed_figures(slices: Sequence[KeyedSlice]) -> dict[str, float]:
 
 
 class KeyedLoad:
-    """A running producer and consumer on a topic of their own."""
+    """Running producers and readers on a topic of their own."""
 
     def __init__(
-        self, process: asyncio.subprocess.Process, size_bytes: int, pids: Sequence[int]
+        self,
+        process: asyncio.subprocess.Process,
+        size_bytes: int,
+        pids: Sequence[int],
+        readers: int,
     ) -> None:
+        self._readers = readers
         self._process = process
         self._size_bytes = size_bytes
         self._pids = pids
@@ -87,9 +93,9 @@ class KeyedLoad:
         cpu, begun = self._servers_cpu_seconds(), now()
         self._process.stdin.write(f"{rate} {count}\n".encode())
         found = json.loads(await _line(self._process, seconds + START_S + DRAIN_S))
-        if len(found["received"]) < count:
+        if (arrived := len(found["received"]) // self._readers) < count:
             raise Unavailable(
-                f"only {len(found['received'])} of {count} messages arrived within {DRAIN_S:.0f} s: "
+                f"only {arrived} of {count} messages arrived within {DRAIN_S:.0f} s: "
                 "try a lower --rate"
             )
         return KeyedSlice(
@@ -99,7 +105,7 @@ class KeyedLoad:
             servers_cpu_seconds=self._servers_cpu_seconds() - cpu,
             latencies=found["received"],
             acknowledgements=found["acknowledged"],
-            rate=rate,
+            rate=rate * self._readers,
         )
 
     def _servers_cpu_seconds(self) -> float:
@@ -108,7 +114,14 @@ class KeyedLoad:
 
 @asynccontextmanager
 async def keyed_load(
-    address: str, *, client: str, partitions: int, size_bytes: int = 1024, pids: Sequence[int] = ()
+    address: str,
+    *,
+    client: str,
+    partitions: int,
+    size_bytes: int = 1024,
+    pids: Sequence[int] = (),
+    producers: int = 1,
+    readers: int = 1,
 ) -> AsyncIterator[KeyedLoad]:
     """Create a topic at ``address`` and start clients on it. ``pids`` are the server's processes.
 
@@ -116,10 +129,10 @@ async def keyed_load(
     """
     program = await _program(client)
     topic = await asyncio.to_thread(make_topic, address, {}, partitions)
-    argv = [*program, address, topic, str(size_bytes), str(DRAIN_S)]
+    argv = [*program, address, topic, *map(str, (size_bytes, DRAIN_S, producers, readers))]
     async with running(argv, stdin=asyncio.subprocess.PIPE) as process:
         await _line(process, START_S)
-        yield KeyedLoad(process, size_bytes, pids)
+        yield KeyedLoad(process, size_bytes, pids, readers)
 
 
 async def _program(client: str) -> list[str]:

@@ -14,31 +14,44 @@ from woodpecker.bench.peers.base import client_library
 
 STAMP = struct.Struct("<qd")  # the number of the slice, and when the message was sent
 POLL_S, CHECK_S = 0.1, 0.01
+LEAST_SLEEP_S = 0.001  # waking up for each message would take the server's cores
 
 
 class _Load:
-    """A producer and a group's only member, both with the client's default settings."""
+    """Producers, and readers that each have a group of their own, with default settings."""
 
-    def __init__(self, address: str, topic: str, size_bytes: int, drain_s: float) -> None:
+    def __init__(
+        self, address: str, topic: str, size_bytes: int, drain_s: float, *, producers: int,
+        readers: int,
+    ) -> None:  # fmt: skip
         library = client_library("confluent_kafka", "confluent-kafka")
         common = {"bootstrap.servers": address, "log_level": 0}
-        self._producer = library.Producer(common)
-        self._consumer = library.Consumer(
-            common | {"group.id": topic, "auto.offset.reset": "earliest"}
-        )
+        self._producers = [library.Producer(common) for _ in range(producers)]
+        self._consumers = [
+            library.Consumer(common | {"group.id": f"{topic}-{n}", "auto.offset.reset": "earliest"})
+            for n in range(readers)
+        ]
         self._topic = topic
         self._padding = os.urandom(max(0, size_bytes - STAMP.size))
         self._drain_s = drain_s
         self._slice = self._key = 0
         self._received: list[tuple[float, float]] = []
         self._acknowledged: list[float] = []
-        self.is_assigned = threading.Event()
 
-    def consume(self) -> None:
+    def start(self) -> None:
+        """Start the readers, and wait until each has its partitions."""
+        for consumer in self._consumers:
+            is_assigned = threading.Event()
+            threading.Thread(
+                target=self._consume, args=(consumer, is_assigned), daemon=True
+            ).start()
+            is_assigned.wait()
+
+    def _consume(self, consumer: Any, is_assigned: threading.Event) -> None:  # noqa: ANN401  no types
         """Note when each message of the present slice arrives, until the process ends."""
-        self._consumer.subscribe([self._topic], on_assign=lambda *_: self.is_assigned.set())
+        consumer.subscribe([self._topic], on_assign=lambda *_: is_assigned.set())
         while True:
-            message = self._consumer.poll(POLL_S)
+            message = consumer.poll(POLL_S)
             if message is not None and not message.error():
                 number, sent = STAMP.unpack_from(message.value())
                 if number == self._slice:
@@ -51,14 +64,16 @@ class _Load:
         begun = time.monotonic()
         for number in range(count):
             if (early := begun + number / rate - time.monotonic()) > 0:
-                time.sleep(early)
+                time.sleep(max(early, LEAST_SLEEP_S))
             self._key += 1
             value = STAMP.pack(self._slice, time.monotonic()) + self._padding
-            self._producer.produce(self._topic, value, b"%d" % self._key, on_delivery=self._note)
-            self._producer.poll(0)
+            producer = self._producers[number % len(self._producers)]
+            producer.produce(self._topic, value, b"%d" % self._key, on_delivery=self._note)
+            producer.poll(0)
         until = time.monotonic() + self._drain_s
-        self._producer.flush(self._drain_s)
-        while len(self._received) < count and time.monotonic() < until:
+        for producer in self._producers:
+            producer.flush(max(0, until - time.monotonic()))
+        while len(self._received) < count * len(self._consumers) and time.monotonic() < until:
             time.sleep(CHECK_S)
         received = [latency for _, latency in sorted(self._received)]
         return {"received": received, "acknowledged": self._acknowledged}
@@ -68,11 +83,13 @@ class _Load:
             self._acknowledged.append(message.latency())
 
 
-def main(address: str, topic: str, size_bytes: str, drain_s: str) -> None:
+def main(
+    address: str, topic: str, size_bytes: str, drain_s: str, producers: str, readers: str
+) -> None:
     """Serve the commands on standard input."""
-    load = _Load(address, topic, int(size_bytes), float(drain_s))
-    threading.Thread(target=load.consume, daemon=True).start()
-    load.is_assigned.wait()
+    clients = {"producers": int(producers), "readers": int(readers)}
+    load = _Load(address, topic, int(size_bytes), float(drain_s), **clients)
+    load.start()
     print("ready", flush=True)
     for line in sys.stdin:
         rate, count = line.split()

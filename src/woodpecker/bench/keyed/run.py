@@ -81,7 +81,9 @@ class Compared:
 
 
 @dataclass(frozen=True, slots=True)
-class _Server:
+class Server:
+    """A running server of Kafka's protocol, and its processes if they are known."""
+
     address: str
     pids: Sequence[int]
 
@@ -94,7 +96,7 @@ async def run(target: Target, wanted: KeyedPlan, say: Say) -> list[Row]:
 async def compare(target: Target, wanted: KeyedPlan, say: Say) -> list[Compared]:
     """Measure each load. Raises: InvalidRequest: not a directory. NotHere: something is not installed."""
     found = []
-    async with _servers(scratch_directory(target), wanted, say) as servers:
+    async with started_servers(scratch_directory(target), wanted, say) as servers:
         # Large topics come last, because they cost a little even when they are idle.
         for partitions, size, client in product(sorted(wanted.loads), wanted.sizes, wanted.clients):
             say(f"{client} on {partitions} partitions")
@@ -103,20 +105,21 @@ async def compare(target: Target, wanted: KeyedPlan, say: Say) -> list[Compared]
 
 
 @asynccontextmanager
-async def _servers(
+async def started_servers(
     directory: Path, wanted: KeyedPlan, say: Say
-) -> AsyncIterator[Mapping[str, _Server]]:
+) -> AsyncIterator[Mapping[str, Server]]:
+    """Start Woodpecker and a warmed-up Kafka, as far as the plan wants them."""
     async with AsyncExitStack() as stack:
         if wanted.bootstrap is None:
             address, pid = await stack.enter_async_context(woodpecker_server(directory))
-            servers = {OURS: _Server(address, [pid])}
+            servers = {OURS: Server(address, [pid])}
         else:
-            servers = {OURS: _Server(wanted.bootstrap, [])}
+            servers = {OURS: Server(wanted.bootstrap, [])}
         if wanted.has_peer:
             say("starting Kafka and warming it up")
             peer = kafka_server(directory, cache_directory(), settings=KAFKA_SETTINGS)
             address, pid = await stack.enter_async_context(peer)
-            servers[CACHED] = _Server(address, [pid])
+            servers[CACHED] = Server(address, [pid])
             for client in wanted.clients:
                 async with keyed_load(
                     address, client=client, partitions=WARM_UP_PARTITIONS
@@ -126,7 +129,7 @@ async def _servers(
 
 
 async def _on_one_topic(
-    servers: Mapping[str, _Server], client: str, partitions: int, size: int, wanted: KeyedPlan
+    servers: Mapping[str, Server], client: str, partitions: int, size: int, wanted: KeyedPlan
 ) -> list[Compared]:
     start = partial(keyed_load, client=client, partitions=partitions, size_bytes=size)
     found = []
