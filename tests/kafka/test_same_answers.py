@@ -200,8 +200,13 @@ class TestWithQuickArchive:
         finally:
             server.cleanup()
 
-    @pytest.mark.parametrize("library", LIBRARIES)
+    @pytest.mark.parametrize("library", [one for one in LIBRARIES if one != "kafkajs"])
     async def test_a_compacted_topic(self, interpret, library):
-        # KafkaJS needs plugins for the other codecs.
-        codecs = ("none", "gzip") if library == "kafkajs" else CODECS
-        assert await interpret(library, programs.compacted, codecs)
+        assert await interpret(library, programs.compacted, CODECS)
+
+    async def test_kafkajs_reads_a_compacted_topic(self, ours, tmp_path):
+        """On Kafka, it does not always reach the end. The program checks each answer itself."""
+        argv, env = await interpreter_for("kafkajs", tmp_path)
+        async with interpreter(argv, env, ours, "compacted") as client:
+            # It needs plugins for the other codecs.
+            await programs.compacted(client, ("none", "gzip"))
