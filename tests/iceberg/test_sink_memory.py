@@ -6,6 +6,7 @@ import random
 import sys
 
 import pytest
+from tests.tiers import size
 from tests.iceberg.lakes import sql_lake
 from tests.processes import clean_env, running_async
 
@@ -33,7 +34,7 @@ def messy_json(chance):
     [
         (random_bytes, 600, []),
         (random_bytes, 600, ["--partition-by", "bucket(16, key)"]),
-        (messy_json, 100, ["--payload", "json"]),
+        (messy_json, size(30, full=100), ["--payload", "json"]),
     ],
     ids=["one file", "many files", "messy JSON"],
 )

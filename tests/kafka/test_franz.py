@@ -31,6 +31,7 @@ OVERDUE_S = size(20, full=150)
 ATTEMPTS = 4
 CUT_OFF = re.compile(
     "(unable to join group session|commit transaction offsets): (unable to dial|EOF)"
+    "|but did not reply with that broker in the broker list"
 )
 MOVING = re.compile(
     "unexpected transactional produce err: LEADER_NOT_AVAILABLE"
@@ -94,7 +95,8 @@ def inconclusive_error(strike, said):
 
     franz-go reports these errors and continues, but its tests stop at any error:
 
-    - After a kill, it does not always retry a join or a commit that meets the dead broker.
+    - After a kill, it does not always retry a join or a commit that meets the dead broker,
+      or that is sent to a broker which another one does not list at that moment.
     - If it aborts a transaction while a partition has no leader, it blames the missing leader.
     - A join follows a coordinator that has moved only within one session timeout of the first
       attempt, although a rebalance may take longer.
@@ -103,10 +105,16 @@ def inconclusive_error(strike, said):
     return first if MOVING.search(first) or (strike is kill and CUT_OFF.search(first)) else None
 
 
+# Kills are left to the full size, because they make many runs inconclusive.
+CASES = size(
+    [(drain, "TestGroupETL"), (move, "TestTxnEtl")],
+    full=list(itertools.product([kill, move, drain], ["TestGroupETL", "TestTxnEtl"])),
+)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(1500)
-@pytest.mark.parametrize("test", ["TestGroupETL", "TestTxnEtl"])
-@pytest.mark.parametrize("strike", [kill, move, drain])
+@pytest.mark.parametrize(("strike", "test"), CASES)
 async def test_groups_of_franz_go(test, strike, tmp_path, record_property):
     def notify(text):
         record_property("notice", f"{test} under {strike.__name__} {text}")
