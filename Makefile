@@ -11,7 +11,7 @@ CORES := $(shell getconf _NPROCESSORS_ONLN)
 JOBS ?= $(shell expr $(CORES) + 1)
 # Tests with processes hold real leases, which expire if a worker has no core of its own.
 WAITING_JOBS ?= $(CORES)
-# Compiling every module would take most of an installation's time, and few of them are imported.
+# Few of the installed modules are ever imported, so they are compiled only then.
 PINS ?= -c constraints-dev.txt --no-compile
 KILLS ?= 500
 ARGS ?=
@@ -19,6 +19,7 @@ ARGS ?=
 unexport PYTHONDONTWRITEBYTECODE
 
 MADE := $(VENV)/.made
+NEW_PIP := $(VENV)/.pip
 BASE := $(VENV)/.base
 TESTS := $(VENV)/.tests
 DEV := $(VENV)/.dev
@@ -246,22 +247,27 @@ $(MADE):
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); echo "$$NO_VENV" >&2; exit 1; }
 	@touch $@
 
-$(BASE): $(MADE) $(LOCKED)
+# The pip that comes with Python 3.11 needs more than a minute to resolve the development tools.
+$(NEW_PIP): $(MADE)
+	@$(PIP) install --quiet --no-compile --no-warn-script-location 'pip>=26' $(OR_SAY_PIP)
+	@touch $@
+
+$(BASE): $(LOCKED) | $(NEW_PIP)
 	@echo 'installing Woodpecker into $(VENV)'
 	@$(PIP) install --quiet $(PINS) -e . $(OR_SAY_PIP)
 	@touch $@
 
-$(TESTS): $(MADE) $(LOCKED)
+$(TESTS): $(LOCKED) | $(NEW_PIP)
 	@echo 'installing Woodpecker and what the fast tests need into $(VENV)'
 	@$(PIP) install --quiet $(PINS) -e '.[dev-tests]' $(OR_SAY_PIP)
 	@touch $(BASE) $@
 
-$(DEV): $(MADE) $(LOCKED)
+$(DEV): $(LOCKED) | $(NEW_PIP)
 	@echo 'installing Woodpecker and all development tools into $(VENV) (0.6 GB on disk, once)'
 	@$(PIP) install --quiet $(PINS) -e '.[dev]' $(OR_SAY_PIP)
 	@touch $(BASE) $(TESTS) $(DOCS) $@
 
-$(DOCS): $(MADE) $(LOCKED)
+$(DOCS): $(LOCKED) | $(NEW_PIP)
 	@$(PIP) install --quiet $(PINS) -e '.[dev-docs]' $(OR_SAY_PIP)
 	@touch $(BASE) $@
 
