@@ -167,7 +167,7 @@ async def maintain(spark, done):
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("open_lake", [sql_lake, rest_lake])
+@pytest.mark.parametrize("open_lake", size([rest_lake], full=[sql_lake, rest_lake]))
 async def test_flights_with_kills_a_second_sink_and_compaction(
     open_lake, seaweed, tmp_path, rng, record_property
 ):
@@ -181,14 +181,21 @@ async def test_flights_with_kills_a_second_sink_and_compaction(
     ):
         trial, done = Trial(flights, topic, lake), Counter()
         arguments = topic.sink_arguments(TABLE, *FLAGS, "500ms")
-        async with (
-            two_sinks(arguments, lake, tmp_path, rng) as sinks,
-            repeating(trial.send_some, 0.2),
-        ):
-            await sinks.until(trial.count_appends, "the table exists")
-            async with repeating(lambda: maintain(spark, done), 10):
-                await trial.kill(sinks, kills, rng)
-                await sinks.until(lambda: all(map(done.get, MAINTENANCE)), "Spark wins a commit")
+        async with two_sinks(arguments, lake, tmp_path, rng) as sinks:
+            async with repeating(trial.send_some, 0.2):
+                await sinks.until(trial.count_appends, "the table exists")
+                async with repeating(lambda: maintain(spark, done), 10):
+                    await trial.kill(sinks, kills, rng)
+            # Spark can lose every race against busy sinks, so they now take turns.
+            for _ in range(5):
+                if all(map(done.get, MAINTENANCE)):
+                    break
+                await sinks.until(trial.has_caught_up, "the sinks are idle")
+                await maintain(spark, done)
+                await trial.send_some()
+            await trial.send_some()
+            await sinks.until(trial.has_caught_up, "the sinks continue after Spark")
+        assert all(map(done.get, MAINTENANCE)), done
         assert len(trial.appends) >= kills * COMMITS_BETWEEN_KILLS
         record_property("notice", f"{len(trial.appends)} commits; beside them {dict(done)}")
 
