@@ -9,6 +9,7 @@ import tracemalloc
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch
 
+from woodpecker.streaming.core.read import tail_buffer
 from woodpecker.streaming.node.read.tail import STEP_BYTES
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -43,7 +44,11 @@ async def test_expired_messages_leave_the_cache(topics):
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_small_batches_count_with_their_real_memory_and_give_the_collector_no_work():
+async def test_small_batches_count_with_their_real_memory_and_give_the_collector_no_work(
+    monkeypatch,
+):
+    # The places of evicted batches in the columns count too, and are otherwise freed only later.
+    monkeypatch.setattr(tail_buffer, "SWEEP", 1)
     async with a_service() as service:
         client, tail = service.connect(), leader_of(service).tail
         await client.create("t")

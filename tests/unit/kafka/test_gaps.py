@@ -96,12 +96,13 @@ async def gapped(address, log, monkeypatch):
     """The address of a topic whose only messages are at 0 and 4. A Fetch skips at most 3 offsets."""
 
     async def fetch_one(self, offset, *_, **__):
-        found = Found(next=offset, max_bytes=1 << 20)
+        found = Found(next=offset, end=END, max_bytes=1 << 20)
         if offset in (0, 4):
             found.add(StoredBatch(base_offset=offset, leader_epoch=1, count=1, data=batch(b"v")))
         else:
             found.skip_to(min(offset + 3, END))
-        found.finish()
+        if found.is_in_gap:
+            found.end_gap()
         return Fetched(batches=found.batches, start=0, end=END)
 
     monkeypatch.setattr(MemoryPartition, "fetch", fetch_one)

@@ -22,7 +22,7 @@ from woodpecker.streaming.node.write.turn import Turn
 Content = LogBatch | Ephemeral
 # The memory of the objects that describe a batch. It exceeds the size of a commit or a small message.
 SLOT_BYTES = 448
-PACKED_SLOT_BYTES = 192  # the same for a Kafka batch, of which only bytes and numbers are kept
+PACKED_SLOT_BYTES = 168  # the same for a Kafka batch, of which only bytes and numbers are kept
 # Eviction frees a little extra, so that not every batch has to evict. Much more would pause the
 # server. The step grows with the number of holders, because each eviction sorts them.
 STEP_BYTES, STEP_HOLDER_BYTES = 256 << 10, 4 << 10
