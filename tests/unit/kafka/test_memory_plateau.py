@@ -26,12 +26,14 @@ from woodpecker.testing.virtual import on_virtual_time
 
 MINUTE_US = 60_000_000
 SCALED_DOWN = {
+    "kafka.api.produce.PERMITTED_MAX_COUNT": 4,
     "kafka.backend.groups.EXPIRE_MS": 60_000,
     "kafka.backend.groups.MISSING_KEPT_MS": 60_000,
     "kafka.backend.lookup.SPARE_KNOWN": 4,
     "kafka.backend.topics.SPARE_DESCRIPTIONS": 4,
     "kafka.connection_order.KEPT_MAX": 4,
     "kafka.coordinator.SWEEP_COUNT": 4,
+    "kafka.produce_calls.ENVELOPES_MAX_COUNT": 4,
     "kafka.topic_names.SPARE_NAMES": 4,
     "segments.object.tail.KEPT_BYTES": 2_000,
     "streaming.auth.authorizer._KNOWN_DECISIONS": 4,

@@ -190,7 +190,9 @@ class ProduceHandler:
         try:
             self.begin_turn()
             login.check(context, Action.WRITE, topic)
-            if is_name(topic) and len(self._permitted) < PERMITTED_MAX_COUNT:
+            if len(self._permitted) >= PERMITTED_MAX_COUNT:
+                self._permitted.clear()
+            if is_name(topic):
                 self._permitted.add(topic)
             return await context.partitions.open(topic, index)
         except KafkaRefusal:
