@@ -202,6 +202,9 @@ class _Run:
             await self._progress("the start")
             until_s = time.monotonic() + self._plan.seconds
             await asyncio.gather(self._kill_members(until_s), self._kill_workers(until_s))
+            # In a short run, every JVM may have been killed before it had finished starting.
+            if self._plan.kafka_jars is not None:
+                await self._wait(self._has_java_worked, "no worker in Java has got a job")
             self._is_sending = False
             await sending
             await self._wait_until_empty(client)
@@ -283,6 +286,9 @@ class _Run:
 
         await self._wait(is_moving, f"no new job was done after {after}")
 
+    async def _has_java_worked(self) -> bool:
+        return self._history.runs_by_language["java"] > 0
+
     async def _wait_until_empty(self, client: StreamingClient) -> None:
         channel = await client.open_channel(JOBS)
 
@@ -308,8 +314,6 @@ class _Run:
         for member in self._members:
             if "Traceback" in member.log_file.read_text():
                 report.fail("errors", f"there is a traceback in {member.log_file}")
-        if self._plan.kafka_jars is not None and not history.runs_by_language["java"]:
-            report.fail("progress", "no worker in Java has got a job")
         counts = report.counts
         counts["jobs acknowledged"] = self._acknowledged
         counts["jobs done"] = len(history.successes)
