@@ -6,9 +6,9 @@ import random
 import sys
 
 import pytest
-from tests.tiers import size
 from tests.iceberg.lakes import sql_lake
 from tests.processes import clean_env, running_async
+from tests.tiers import size
 
 import woodpecker as wp
 from woodpecker.bench import kafka
