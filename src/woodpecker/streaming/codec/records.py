@@ -6,7 +6,6 @@ all records (woodpecker/codec/envelope.py), under kinds of their own.
 
 from __future__ import annotations
 
-from functools import cache
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -145,10 +144,9 @@ class _Body(Generic[R]):
     record: R
 
 
-@cache
-def _decoder(kind: type[object]) -> Decoder[Any]:
-    # mypy takes no variable as the argument of a generic class; msgspec needs the real one.
-    return Decoder(_Body[kind])  # type: ignore[valid-type]
+# These are made on import, because msgspec can crash when two threads first describe the same class.
+# mypy takes no variable as the argument of a generic class; msgspec needs the real one.
+_DECODERS: dict[type[object], Decoder[Any]] = {one: Decoder(_Body[one]) for one in _KINDS}  # type: ignore[valid-type]
 
 
 def encode(record: object, *, nonce: str) -> bytes:
@@ -175,9 +173,8 @@ def size_of(record: object) -> int:
 def decode(data: bytes, type_: type[R], *, where: str) -> R:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     newest = _NEWEST_FORMATS.get(type_, 1)
-    kind: type = type_
     body: _Body[R] = envelope.decode(
-        _KINDS[kind], data, _decoder(kind), MAX_RECORD_BYTES, where, newest=newest
+        _KINDS[type_], data, _DECODERS[type_], MAX_RECORD_BYTES, where, newest=newest
     )
     return body.record
 
