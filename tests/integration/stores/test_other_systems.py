@@ -102,7 +102,16 @@ async def test_on_windows_under_wine(tmp_path, seaweed):
     }
     try:
         await service.start()
-        options = ["--timeout-method", "thread", "--tier", "integration", "--tier", "slow"]
+        options = [
+            "--timeout",
+            "900",
+            "--timeout-method",
+            "thread",
+            "--tier",
+            "integration",
+            "--tier",
+            "slow",
+        ]
         check([ROOT / ".ci/windows-python", *PYTEST, *options, "tests/portable"], env=env)
     finally:
         service.cleanup()
