@@ -173,12 +173,12 @@ def probe_topic(address: str, topic: str, seconds: float) -> list[float]:
     return producer.finish()
 
 
-def probe_versions(address: str, seconds: float) -> list[float]:
+def probe_versions(address: str, seconds: float, rate: int = VERSIONS_RATE) -> list[float]:
     """Time a request that needs no disk, and so waits only for the server's event loop."""
     host, _, port = address.rpartition(":")
     latencies = []
     with socket.create_connection((host, int(port)), TIMEOUT_S) as link, link.makefile("rb") as got:
-        for since in _ticks(VERSIONS_RATE, seconds, time.sleep):
+        for since in _ticks(rate, seconds, time.sleep):
             link.sendall(API_VERSIONS)
             got.read(*SIZE.unpack(got.read(SIZE.size)))
             latencies.append(now() - since)

@@ -22,6 +22,8 @@ from woodpecker.bench.pairs import Plan
 from woodpecker.bench.quiet_topic import probe_versions
 
 PARTITIONS, SIZE_BYTES = 32, 200
+# The bystander waits for each response, so at a higher rate it would queue behind itself.
+BYSTANDER_RATE = 20
 # These are multiples of the plan's seconds.
 WARM_UP, SLICE, PEER_WARM_UP = 2, 5, 20
 
@@ -86,7 +88,7 @@ async def _compare(
                 probes = seconds if load.bystander_target_ms else 0
                 taken, waits = await asyncio.gather(
                     clients.take(seconds, rate=load.rate),
-                    asyncio.to_thread(probe_versions, server.address, probes),
+                    asyncio.to_thread(probe_versions, server.address, probes, BYSTANDER_RATE),
                 )
             slices[system].append(taken)
             bystander[system] += waits
