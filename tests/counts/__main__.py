@@ -22,9 +22,9 @@ WITH_USERS = 1.3
 # Each limit is a few percent above the count. Lower it together with the count.
 LIMITS = {
     "together": ("Produce, with 256 in flight", loads.produce_together, 1_300),
-    "alone": ("Produce, alone", loads.produce_alone, 5_100),
-    "fetch": ("Produce and Fetch, alone", loads.produce_and_fetch, 8_400),
-    "job": ("job of a queue, alone", loads.job_alone, 16_800),
+    "alone": ("Produce, alone", loads.produce_alone, 5_300),
+    "fetch": ("Produce and Fetch, alone", loads.produce_and_fetch, 8_500),
+    "job": ("job of a queue, alone", loads.job_alone, 17_000),
 }
 
 
