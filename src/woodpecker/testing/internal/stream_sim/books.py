@@ -89,6 +89,7 @@ class Subscribed:
 
     ``begin``: where it was when the first of them had it: what was too old by then is nobody's.
     ``stored``: the highest position that a leader has confirmed to one of them.
+    ``holder``: the machine that has subscribed last.
     """
 
     type: str | None = None
@@ -96,6 +97,7 @@ class Subscribed:
     stored: Position = field(default_factory=lambda: Position(0))
     handed: set[bytes] = field(default_factory=set)
     acked: set[bytes] = field(default_factory=set)
+    holder: str = ""
 
 
 @dataclass(slots=True)

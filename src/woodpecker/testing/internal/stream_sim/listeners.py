@@ -73,6 +73,7 @@ class SubscriberUser:
         self._machine = machine
         self._book: Book = town.books[name]
         slot = machine.name.partition(".")[0]
+        self._is_attached = False
         self._cursor = "mailer" if town.plan.rivals else f"mailer-{slot}"
         self._type = "a" if town.plan.filters and slot == "s1" and not town.plan.rivals else None
 
@@ -87,17 +88,28 @@ class SubscriberUser:
                         return  # it slept, and another one has taken the cursor over
                     await asyncio.sleep(self._machine.rng.random() * 5)
                 except OutOfRange as error:
-                    self._town.fail("S9", f"{self._machine.name}, {self._cursor}: {error}")
-                    return
+                    # Messages are kept for the cursor, not for a holder that has lost it.
+                    if not self._is_replaced():
+                        self._town.fail("S9", f"{self._machine.name}, {self._cursor}: {error}")
+                        return
+                    if self._machine.name not in self._town.newest.values():
+                        return
                 await asyncio.sleep(AGAIN_S)
+
+    def _is_replaced(self) -> bool:
+        """Whether another machine has taken the cursor over since this one subscribed."""
+        record = self._book.cursors.get(self._cursor)
+        return self._is_attached and record is not None and record.holder != self._machine.name
 
     async def _attend(self, channel: Channel) -> None:
         book, rng = self._book, self._machine.rng
         where = Where(type=self._type)
         stored = book.cursors.get(self._cursor, Subscribed()).stored
+        self._is_attached = False
         async with channel.subscribe(self._cursor, where=where) as sub:
             record = book.cursors.setdefault(self._cursor, Subscribed(self._type, sub.position))
             record.stored = max(record.stored, sub.position)
+            record.holder, self._is_attached = self._machine.name, True
             waiting: list[Message] = []
             mine: list[Message] = []
             async for message in sub:

@@ -23,6 +23,10 @@ class StreamWitness(Witness):
     def _pending(self) -> dict[int, BroadcastRecord]:
         return {}
 
+    @cached_property
+    def _cursor_positions(self) -> dict[str, int]:
+        return {}
+
     def after_put(self, key: str, value: bytes) -> None:
         super().after_put(key, value)
         if key.startswith(CHECKPOINTS.prefix):
@@ -34,7 +38,10 @@ class StreamWitness(Witness):
 
     def _check_cursor(self, key: str, cursor: Cursor) -> None:
         done = cursors.decode_cursor(cursor.data, position=cursor.position, where=key).done
-        if 0 <= done.low < cursor.position:
+        before = self._cursor_positions.get(key)
+        self._cursor_positions[key] = cursor.position
+        # In a log with an archive, a cursor begins at the log's start, and never moves back.
+        if 0 <= done.low < cursor.position and cursor.position != before:
             self._fail("C22", f"{key} holds the log from {cursor.position}, but resumes at {done}")
 
     def _check_locks(self, record: BroadcastRecord) -> None:
