@@ -95,7 +95,7 @@ class Judge:
                 self._fail(rules.told(book, history))
                 self._fail(rules.order(book, history))
                 await self._check_resumes(channel, history)
-                await self._check_offsets(book, history)
+                await self._check_offsets(channel, book, history)
                 for cursor in book.cursors:
                     await self._check_cursor(channel, book, cursor)
         announced = [one for each in self._town.announced.values() for one in each]
@@ -142,7 +142,7 @@ class Judge:
                     text = f"from {one.position}, {where}: {len(rest)} messages, not {len(wanted)}"
                     self._town.fail("S6", text)
 
-    async def _check_offsets(self, book: Book, history: History) -> None:
+    async def _check_offsets(self, channel: Channel, book: Book, history: History) -> None:
         """S17: programs that speak Kafka see the same."""
         until_s = self._town.loop.time() + SETTLE_S
         async with self._town.client(self._machine) as client:
@@ -154,7 +154,13 @@ class Judge:
                     self._town.say("judge", f"{book.name} cannot be read by offset: {error!r}")
                     await asyncio.sleep(AGAIN_S)
                 else:
-                    self._fail(rules.counted(book, history, begin, payloads))
+                    faults = list(rules.counted(book, history, begin, payloads))
+                    # A write of unknown outcome may have arrived since the history was read.
+                    later = await self._history(channel, book) if faults else None
+                    if later is not None and later.all[-1:] != history.all[-1:]:
+                        history = later
+                        continue
+                    self._fail(faults)
                     self._town.coverage["messages read by offset"] += len(payloads)
                     return
         self._town.fail("S14", f"{book.name} cannot be read by offset")
