@@ -69,7 +69,8 @@ class Judge(KafkaReader, NativeReader):
             for leader in self._leaders().values():
                 mode = (await store.environment.catalog.read(leader.log.name)).options.mode
                 for channel in leader.sequencer.fold.vchannels.values():
-                    if modes[channel.name.partition(":")[0]] != mode:
+                    # The plan does not list the channels for dead letters.
+                    if modes.get(channel.name.partition(":")[0], mode) != mode:
                         self.expect(f"{channel.name} is in {leader.name}, which has mode {mode}")
 
     def _unfinished(self, pchannels: set[str]) -> Iterator[str]:
