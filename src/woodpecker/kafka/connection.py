@@ -185,6 +185,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         """The size of the requests that are still held after the client has disconnected."""
         return self._held if self._is_lost else 0
 
+    @property
+    def handler(self) -> asyncio.Task[None] | None:
+        """The task of the request that has to wait, if there is one."""
+        return self._handler
+
     def pause_writing(self) -> None:
         """Start no further requests while the client is not reading its responses."""
         self._is_writable = False

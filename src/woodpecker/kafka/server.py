@@ -180,6 +180,7 @@ class KafkaServer:
         for server in self._servers:
             server.close()
         await cancel_and_wait(self._closing_idle)
+        handlers = [connection.handler for connection in self._connections]
         for connection in list(self._connections):
             connection.close()
         until_ms = self._runtime.monotonic_ms() + CLOSE_WAIT_MS
@@ -188,6 +189,7 @@ class KafkaServer:
         for connection in list(self._connections):
             # This client is not reading, so a graceful close would not finish.
             connection.abort()
+        await cancel_and_wait(*handlers)
         if self._closing_idle is not None:
             # Heartbeats leave this work running when it takes too long for them.
             await self._context.topic_matcher.close()

@@ -11,8 +11,9 @@ from tests.unit.kafka.acl_kit import logs_in
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.test_back_pressure import a_producer, next_result, stall_the_bucket
 
-from woodpecker.kafka import connection
+from woodpecker.kafka import connection, dispatch
 from woodpecker.kafka.wire import records_api
+from woodpecker.kafka.wire.records_api import ListOffsetsRequest
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest, SaslHandshakeRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.streaming.core.access import users
@@ -152,3 +153,19 @@ async def test_a_closed_connection_leaves_no_reference_cycle(visit):
             gc.garbage.clear()
             gc.enable()
         assert not [one for one in modules if one.startswith("woodpecker.kafka")]
+
+
+@on_virtual_time
+async def test_a_server_that_closes_leaves_no_request_running(monkeypatch):
+    tasks = []
+
+    async def hang(*_):
+        tasks.append(asyncio.current_task())
+        await asyncio.Event().wait()
+
+    monkeypatch.setitem(dispatch._ANSWERS, ListOffsetsRequest, hang)
+    async with a_service() as service:
+        service.connect().send(ListOffsetsRequest(topics=[]))
+        await asyncio.sleep(1)
+        await service.server.close()
+        assert [task.done() for task in tasks] == [True]
