@@ -123,7 +123,7 @@ class Witness:
         jobs, term = self._jobs[queue.name], _term(queue)
         is_newest = term == self._newest_terms[queue.vcid]
         town.coverage["handout of a replaced leader"] += not is_newest
-        town.coverage["queue at its limit"] += queue.describe().is_at_limit
+        town.coverage["queue at its limit"] += queue.room == 0
         for handout in handouts:
             for offset in range(handout.first, handout.end):
                 town.say(_name(queue, offset), f"delivery {handout.deliveries}")
