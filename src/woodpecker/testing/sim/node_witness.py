@@ -28,10 +28,13 @@ class _Copy:
     """What one node was sent for one segment, and what it has promised.
 
     Attributes:
+        stored: the last block that it has reported as stored, to the writer or to a recovery.
+        acknowledged: the last block that it has acknowledged to the writer.
         fencing: for each fence that has no response yet, the process that received it.
     """
 
     received: set[int] = field(default_factory=set)
+    stored: int = NO_BLOCK
     acknowledged: int = NO_BLOCK
     fencing: list[str] = field(default_factory=list)
     has_voted: bool = False
@@ -66,15 +69,18 @@ class NodeWitness:
             copy.fencing.remove(process)
         if isinstance(reply, Appended) and (copy.has_voted or process in copy.fencing):
             self._fail("L21", f"{where}: block {reply.number} was acknowledged after a fence")
-        if isinstance(reply, Appended | Stored):
+        # A repair confirms nothing, because a later takeover may leave out what it has copied.
+        if isinstance(reply, Appended):
             copy.acknowledged = max(copy.acknowledged, reply.number)
+        if isinstance(reply, Appended | Stored):
+            copy.stored = max(copy.stored, reply.number)
             if not copy.received.issuperset(range(reply.number)):
                 self._fail("L18", f"{where}: block {reply.number} was acknowledged behind a gap")
         elif isinstance(reply, Voted):
             copy.has_voted = True
             last = NO_BLOCK if reply.tip is None else reply.tip.number
-            if reply.complete and last < copy.acknowledged:
-                self._fail("L23", f"{where}: {reply} omits block {copy.acknowledged}")
+            if reply.complete and last < copy.stored:
+                self._fail("L23", f"{where}: {reply} omits block {copy.stored}")
         elif isinstance(reply, Blocks) and isinstance(request, Read) and request.limit is None:
             segment = self._segments.get(key)
             if segment and segment.end is None and reply.last > self._confirmed(key[0], segment):
@@ -100,7 +106,7 @@ class NodeWitness:
         return copies.setdefault(process.partition(".")[0], _Copy())
 
     def _confirmed(self, log_id: str, segment: Segment) -> int:
-        """Return the last block that a quorum of the nodes has acknowledged."""
+        """Return the last block that a quorum of the nodes has acknowledged to the writer."""
         assert segment.ensemble is not None
         acks = segment.ensemble.acks
         lasts = [copy.acknowledged for copy in self._copies[log_id, segment.id].values()]
