@@ -78,6 +78,11 @@ class Fleet:
     strike: Callable[[SimNode, str, str], None] = lambda _, __, ___: None
     _is_over: bool = False
 
+    @property
+    def is_up(self) -> bool:
+        """Whether all nodes serve."""
+        return all(node.serving is not None for node in self.nodes)
+
     def start(self, count: int, letter: str = "n") -> None:
         """Make so many nodes, whose names begin with ``letter``, and start them."""
         for number in range(1, count + 1):
@@ -119,7 +124,7 @@ class Fleet:
     async def wait_up(self) -> None:
         """Until all serve."""
         for _ in range(600):
-            if all(node.serving is not None for node in self.nodes):
+            if self.is_up:
                 return
             await asyncio.sleep(0.5)
         down = [node.name for node in self.nodes if node.serving is None]

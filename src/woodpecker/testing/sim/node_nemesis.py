@@ -101,7 +101,7 @@ class NodeNemesis:
         return self._rng.choice(alive) if alive else None
 
     def _on_node(self, fault: Fault, node: SimNode) -> None:
-        if fault is not Fault.NODE_SET_BACK:  # which takes three strikes
+        if fault is not Fault.NODE_SET_BACK:  # which takes several strikes
             self._world.inject(fault, node.name)
         match fault:
             case Fault.NODE_KILLED | Fault.NODE_POWER:
@@ -172,6 +172,9 @@ class NodeNemesis:
                 return  # a copy of a start that is not registered yet would be of that start
             copied = {number: bytearray(data) for number, data in disk.journal.items()}
             node.snapshot = node.served, copied, dict(disk.small)
+            # Restarting it now saves a strike, which a short run may not have.
+            if self._rng.random() < 0.7:
+                self._down(node, power=False)
             return
         served, journal, small = node.snapshot
         self._down(node, power=True)

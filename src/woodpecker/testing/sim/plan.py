@@ -60,6 +60,7 @@ class Plan:
         ambushed: the only requests at which processes are struck; if empty, all steps of the protocol.
         progress: what must happen between two strikes, as in ``Nemesis.run``.
         writers_die_too: writers are killed whenever a disk loses data, so they cannot repair it.
+            Their successors wait for that node.
         pace_ms, care_ms: pauses between calls of a writer's task and between the acts of a carer.
         nodes, node_strikes, node_down_s, disk_bytes, node_queue_bytes, net_ms, sync_ms: of kind quorum.
         long_stop_s: how long a process is stopped that others take for dead.
@@ -340,13 +341,25 @@ def _gaps(plan: Plan, rng: random.Random) -> None:
 def _forgetful(plan: Plan, rng: random.Random) -> None:
     """One node loses what it had, while writers die in the middle of a segment and another is away."""
     _plain(plan)
-    plan.nodes, plan.writers, plan.active_s = 3, 1, 12.0
+    plan.nodes, plan.writers, plan.active_s = 3, 1, 8.0
     plan.options |= {"replicas": 3, "segment_max_blocks": 1000, "segment_max_age_s": 3600}
-    plan.node_strikes = (Fault.NODE_FLIPPED, rng.choice(DESTROYING), Fault.NODE_LOST)
+    plan.node_strikes = (rng.choice(DESTROYING), Fault.NODE_LOST)
     plan.node_down_s, plan.writers_die_too, plan.net_ms = (0.0,), True, (0.05, 1.0)
     plan.strikes, plan.strike_s, plan.followers, plan.carers = (), 0.3, 0, 0
     plan.progress, plan.sync_ms = "message Advance", (0.05, 0.5)
     plan.tasks, plan.calls, plan.pace_ms = 1, 60, 300.0
+
+
+def _set_back(plan: Plan, rng: random.Random) -> None:
+    """One node gets an old copy of its disk back, again and again, and the writer dies with it."""
+    _forgetful(plan, rng)
+    plan.node_strikes, plan.pace_ms = (Fault.NODE_SET_BACK,), 100.0
+
+
+def _flipped(plan: Plan, rng: random.Random) -> None:
+    """One node's journal is damaged again and again, and the writer dies with it."""
+    _forgetful(plan, rng)
+    plan.node_strikes = (Fault.NODE_FLIPPED,)
 
 
 def _sleepers(plan: Plan, rng: random.Random) -> None:
@@ -389,5 +402,16 @@ THEMES: dict[str, tuple[Theme | None, ...]] = {
         None,
         None,
     ),
-    "quorum": (_stale, _rebirth, _sleepers, _forgetful, _beaten, None, _forgetful, _beaten, None),
+    "quorum": (
+        _stale,
+        _rebirth,
+        _sleepers,
+        _forgetful,
+        _beaten,
+        None,
+        _flipped,
+        _beaten,
+        _set_back,
+        None,
+    ),
 }

@@ -109,7 +109,8 @@ def old_disk_votes() -> Patches:
     def blind(state: Any, boot_seen: int, scars: Sequence[Any], end: Any) -> str:
         return lost(replace(state, closed=None), 0, scars, end)
 
-    return [(node_disk, "_lost", blind)]
+    # The boot number and the journal's progress each reveal an old disk, so both must go.
+    return [(node_disk, "_lost", blind), (node_disk, "_behind", lambda *_: "")]
 
 
 @mutant("readers see nothing above the LAC", "quorum")

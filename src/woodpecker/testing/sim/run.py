@@ -97,6 +97,7 @@ class Show:
         self._rng = random.Random(f"{world.seed} show")
         self._stage = Stage(world=world, plan=plan)
         self._replacing = True
+        self._to_replace = 0
         self._roles: dict[str, tuple[type[Role], str, int]] = {}  # machine -> role, log, slot
         world.page_objects = plan.page_objects
         self._nemesis = Nemesis(
@@ -168,8 +169,10 @@ class Show:
 
     def _strike_nodes(self, fault: Fault) -> None:
         if self._node_nemesis is not None:
+            before = self._world.injected[fault]
             self._node_nemesis.strike(fault)
-            if self._plan.writers_die_too and fault in DESTROYING:
+            has_lost_data = fault in DESTROYING and self._world.injected[fault] > before
+            if self._plan.writers_die_too and has_lost_data:
                 self._nemesis.kill_all("w")
 
     async def _create_logs(self) -> None:
@@ -206,9 +209,15 @@ class Show:
 
     def _replace(self, machine: Machine) -> None:
         """Somebody died: the next life of its slot begins a little later."""
+        self._to_replace += 1
         self._world.loop.at_ms(self._rng.expovariate(1) * 1000, self._next_life, machine)
 
     def _next_life(self, machine: Machine) -> None:
+        # A node whose disk has lost data starts slowly, and would not be asked for its vote.
+        if self._plan.writers_die_too and self._fleet is not None and not self._fleet.is_up:
+            self._loop.at_ms(50, self._next_life, machine)
+            return
+        self._to_replace -= 1
         if self._replacing and len(self._world.machines) < MAX_MACHINES:
             role, log, number = self._roles[machine.name]
             self._start(role, machine.name.partition(".")[0], log, number)
@@ -229,7 +238,8 @@ class Show:
         world = self._world
         is_time = self._loop.time() < until_s and world.requests < MAX_REQUESTS
         is_short = world.coverage["manifest: rolled"] < MAX_ROLLS
-        return is_time and is_short and not all(machine.has_ended for machine in self._working())
+        is_in_use = self._to_replace > 0 or not all(one.has_ended for one in self._working())
+        return is_time and is_short and is_in_use
 
     def _heal(self) -> None:
         self._world.say("world", "heals")
