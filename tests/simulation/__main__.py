@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+import time
 
 from tests.seeds import first_seed, first_seed_of
 from tests.simulation.mutant_kit import OUT_OF_REACH, find_mutant, kind_of, likeliest_first
@@ -17,7 +18,7 @@ from tests.simulation.mutant_kit import OUT_OF_REACH, find_mutant, kind_of, like
 from woodpecker.testing.sim import campaign
 from woodpecker.testing.sim.mutants import all_mutants
 
-SEEDS = {"any": 240, "stream": 72, "kafka": 60, "queue": 24}
+SEEDS = {"any": 240, "stream": 80, "kafka": 60, "queue": 24}
 # A kind that has not met every fault and action by then gets more seeds, up to this many. The
 # rarest fault takes some hundred seeds, so a lower limit would often be reached by chance.
 MOST_SEEDS = 8 * campaign.LONG_ENOUGH
@@ -41,12 +42,15 @@ def hunt(first: int, names: list[str]) -> bool:
             print(f"{name:42} MISSED, not tried: {OUT_OF_REACH[name]}")
             continue
         seeds = likeliest_first(name, range(first, first + SEEDS[kind_of(name)]))
-        if found := find_mutant(name, seeds):
+        began_s = time.process_time()
+        found = find_mutant(name, seeds)
+        head = f"{name:42} {time.process_time() - began_s:5.1f} CPU s,"
+        if found:
             caught += 1
             rule, tries = found.violations[0].partition(":")[0], seeds.index(found.seed) + 1
-            print(f"{name:42} seed {found.seed}, try {tries}: {rule}", flush=True)
+            print(f"{head} seed {found.seed}, try {tries}: {rule}", flush=True)
         else:
-            print(f"{name:42} MISSED by {len(seeds)} seeds", flush=True)
+            print(f"{head} MISSED by {len(seeds)} seeds", flush=True)
     print(f"The seeds from {first} on catch {caught} of {len(names)} mutants.")
     return caught >= REQUIRED_SHARE * len(names)
 

@@ -18,7 +18,6 @@ from woodpecker.testing.sim.world import World
 BY_MODEL_ONLY = {
     "mark_answers_by_itself": "a mark alone proves NotWritten",
     "owned_by_epoch_alone": "the epoch alone makes the owner",
-    "old_disk_votes": "a copy that lost a record votes as usual",
     "forgotten_blocks_count": "what a lost disk had acknowledged counts",
 }
 # No search is made for these, and they count as missed.
@@ -32,14 +31,16 @@ OUT_OF_REACH = {
 # The mutants that each theme was made for. This only saves time, because its seeds are tried first.
 THEMES = {
     "gaps": "ack_out_of_order end_behind_a_gap tail_behind_a_gap resolve_judges_an_open_segment",
-    "cursors": "trim_without_intention",
+    "cursors": "trim_without_intention trim_passes_cursors",
     "sweeps": "sweep_deletes_what_is_not_named",
     "unclear": "unreadable_means_fenced lost_answer_means_refused own_put_taken_for_a_rivals "
     "repeat_written_again",
     "straight": "lone_append_beside_others",
     "overtaken": "unknown_called_not_written",
     "sleepers": "forgets_dropped_segments",
-    "forgetful": "empty_disk_votes cut_journal_votes",
+    "forgetful": "empty_disk_votes",
+    "flipped": "cut_journal_votes",
+    "set_back": "old_disk_votes",
     "beaten": "fenced_node_takes_blocks fenced_node_answers_queued_blocks end_by_a_minority "
     "end_is_the_least closed_before_it_is_safe block_accepted_with_a_gap reader_past_the_lac",
     "deposed": "stream_owners_prove_nothing stream_opens_without_a_claim "
@@ -54,19 +55,20 @@ THEMES = {
     "abandoned": "kafka_takes_abandoned_requests kafka_archive_passes_open_transactions",
     "tombstones": "kafka_tombstones_go_at_once kafka_compaction_keeps_the_oldest",
     "heirs": "kafka_parent_deletes_shared_objects kafka_parent_trims_for_itself_alone",
+    "deletions": "stream_writes_into_what_is_deleted stream_rights_are_for_ever "
+    "stream_rights_are_not_asked_for",
     "impatient": "stream_client_takes_cut_for_unwritten",
     "broadcasts": "stream_broadcast_locks_are_not_rebuilt stream_broadcasts_repeats "
     "stream_broadcast_floor_is_too_high",
 }
 # Likewise, the fields of a plan without which a mutant has no effect.
 NEEDS = {
-    "stream_child_has_no_subscriptions": ("splits", "subscribers"),
+    "control_blocks_dropped": ("producers",),
+    "register_not_folded": ("producers",),
+    "stream_child_has_no_subscriptions": ("splits",),
     "stream_cursors_hold_done": ("migrate_s",),
     "stream_migrates_no_subscription": ("migrate_s", "subscribers"),
-    "stream_rights_are_for_ever": ("guests",),
-    "stream_rights_are_not_asked_for": ("guests",),
     "stream_subscriptions_hold_nothing": ("retention_age_s",),
-    "stream_writes_into_what_is_deleted": ("deleters",),
 }
 DRAWS = {
     "any": plan.draw,

@@ -90,6 +90,7 @@ class Subscribed:
     ``begin``: where it was when the first of them had it: what was too old by then is nobody's.
     ``stored``: the highest position that a leader has confirmed to one of them.
     ``holder``: the machine that has subscribed last.
+    ``terms``: by log, the term that had claimed it when the subscription was first confirmed.
     """
 
     type: str | None = None
@@ -98,6 +99,7 @@ class Subscribed:
     handed: set[bytes] = field(default_factory=set)
     acked: set[bytes] = field(default_factory=set)
     holder: str = ""
+    terms: dict[str, int] = field(default_factory=dict)
 
 
 @dataclass(slots=True)

@@ -18,6 +18,7 @@ from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.upkeep import retention
 from woodpecker.streaming.requests import Drain
 from woodpecker.testing.internal.stream_sim.deposing import ask_the_deposed, depose
+from woodpecker.testing.internal.stream_sim.listeners import watch_subscriptions
 from woodpecker.testing.internal.stream_sim.plan import Plan
 from woodpecker.testing.internal.stream_sim.splitting import Splitter, count_splits, layout_of
 from woodpecker.testing.internal.stream_sim.town import AGAIN_S, SlotDialer, Town, serve
@@ -182,6 +183,7 @@ class Course(ABC):
             tasks.append(asyncio.ensure_future(depose(town, self._nemesis)))
         if town.books:
             tasks.append(asyncio.ensure_future(ask_the_deposed(town)))
+            tasks.append(asyncio.ensure_future(watch_subscriptions(town)))
         until_s = town.loop.time() + self._plan.active_s
         while (  # noqa: ASYNC110  several things end it; virtual time is free
             town.loop.time() < until_s and town.requests < MAX_REQUESTS

@@ -107,7 +107,8 @@ class SubscriberUser:
         stored = book.cursors.get(self._cursor, Subscribed()).stored
         self._is_attached = False
         async with channel.subscribe(self._cursor, where=where) as sub:
-            record = book.cursors.setdefault(self._cursor, Subscribed(self._type, sub.position))
+            new = Subscribed(self._type, sub.position, terms=self._town.witness.terms())
+            record = book.cursors.setdefault(self._cursor, new)
             record.stored = max(record.stored, sub.position)
             record.holder, self._is_attached = self._machine.name, True
             waiting: list[Message] = []
@@ -136,3 +137,21 @@ class SubscriberUser:
     ) -> None:
         record.acked |= {one.payload for one in mine if one.position <= last.position}
         await sub.ack_through(last)
+
+
+async def watch_subscriptions(town: Town) -> None:
+    """S11: check until cancelled that later leaders know every subscription that was confirmed.
+
+    Subscribers would not notice a lost one, because they create it again.
+    """
+    while True:
+        await asyncio.sleep(0.5)
+        for machine, leader in town.leaders():
+            fold = leader.sequencer.fold
+            for vcid, channel in fold.vchannels.items() if fold.subscriptions.is_valid else ():
+                book = town.books.get(channel.name)
+                for name, record in book.cursors.items() if book else ():
+                    is_later = leader.term > record.terms.get(leader.log.name, 0)
+                    if is_later and (vcid, name) not in fold.subscriptions:
+                        town.fail("S11", f"{machine} leads {channel.name}, but has lost {name}")
+                        return

@@ -158,7 +158,7 @@ def draw(seed: int) -> Plan:
         return plan
     draw_splits(seed, plan)
     if plan.splits:
-        plan.channels = 3
+        plan.channels, plan.subscribers = 3, max(1, plan.subscribers)
         plan.migrate_s = plan.migrate_s and min(plan.migrate_s, 4.0)
     return plan
 
@@ -228,8 +228,18 @@ def _broadcasts(plan: Plan, rng: random.Random) -> None:
     plan.on_objects.latency_ms = 100.0
 
 
+def _deletions(plan: Plan, rng: random.Random) -> None:
+    """Channels are deleted while they are written to, and a guest's permissions change."""
+    _small(plan)
+    plan.producers, plan.consumers, plan.deleters, plan.guests = 0, 0, 2, 1
+    plan.members, plan.combined, plan.active_s = 2, True, 8.0
+    # Without the tiny archive the log is not trimmed, so the judge sees what follows a deletion.
+    plan.settings = replace(_settings(rng), pchannels=1, session_ttl_ms=3_000)
+    plan.on_objects.latency_ms, plan.strike_s = 50.0, 1.0
+
+
 # Seeds take turns. A theme brings together what would rarely meet by chance; None stands for none.
-THEMES = (_deposed, _resets, None, _checkpoints, _broadcasts, _impatient, None)
+THEMES = (_deposed, _resets, None, _checkpoints, _broadcasts, _impatient, None, _deletions)
 
 
 def draw_splits(seed: int, plan: Plan) -> None:

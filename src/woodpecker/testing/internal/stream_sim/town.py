@@ -40,6 +40,8 @@ class Town(World):
         sides: of the nodes' brokers, by machine.
     """
 
+    witness: StreamWitness
+
     def __init__(self, loop: SimLoop, seed: int, plan: Plan, trace: Trace | None) -> None:
         super().__init__(loop, seed, trace)
         self.plan = plan

@@ -27,6 +27,10 @@ class StreamWitness(Witness):
     def _cursor_positions(self) -> dict[str, int]:
         return {}
 
+    def terms(self) -> dict[str, int]:
+        """Return, by the name of each claimed log, the term that has opened it last."""
+        return {one.name: one.claim.number for one in self._last.values() if one.claim}
+
     def after_put(self, key: str, value: bytes) -> None:
         super().after_put(key, value)
         if key.startswith(CHECKPOINTS.prefix):
