@@ -102,16 +102,9 @@ async def test_on_windows_under_wine(tmp_path, seaweed):
     }
     try:
         await service.start()
-        options = [
-            "--timeout",
-            "900",
-            "--timeout-method",
-            "thread",
-            "--tier",
-            "integration",
-            "--tier",
-            "slow",
-        ]
+        options = ["--timeout=900", "--timeout-method=thread", "--tier=integration", "--tier=slow"]
+        # That test needs SIGTERM, and its skip would count as a failure in CI.
+        options += ["-k", "not hangs_while_it_imports"]
         check([ROOT / ".ci/windows-python", *PYTEST, *options, "tests/portable"], env=env)
     finally:
         service.cleanup()
