@@ -51,6 +51,8 @@ THIRD_PARTY = {
     "woodpecker.streaming.codec": {"msgspec", "xxhash"},
     "woodpecker.streaming.core": {"msgspec"},
     "woodpecker.streaming.frames": {"msgspec"},
+    "woodpecker.streaming.work_frames": {"msgspec"},
+    "woodpecker.streaming.client.queues.worker": {"msgspec"},
     "woodpecker.streaming.node": {"msgspec"},
     "woodpecker.kafka": {"msgspec"},
     "woodpecker.kafka.topic_matching": {"re2"},
@@ -58,7 +60,7 @@ THIRD_PARTY = {
     "woodpecker.mirror.msk": {"aws_msk_iam_sasl_signer", "botocore"},
     "woodpecker.schemas": {"msgspec"},
     "woodpecker.rpc": {"msgspec"},
-    "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection"},
+    "woodpecker.streaming.transport.grpc": {"google", "grpc", "grpc_reflection", "msgspec"},
     "woodpecker.cli": {"typer", "click", "rich", "msgspec", "uvloop"},
     "woodpecker.server": {"msgspec", "prometheus_client"},
     "woodpecker.testing": {

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from copy import copy
 from typing import Any
 
-from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES, cost_of
+from woodpecker.client.lone_append import LoneAppender
+from woodpecker.client.queue import ENTRY_OVERHEAD_BYTES
 from woodpecker.client.writer import LogWriter
 from woodpecker.codec.columns import Headers
 
@@ -18,12 +19,16 @@ class BatchQueue:
     The first call for a block reserves disk space for the rest of that block. Later batches join it
     for as long as the block is neither full nor sent. The log's bytes are the same as if each batch
     had been given to ``LogWriter.submit_many``.
+
+    Attributes:
+        send_at_once: see ``LoneAppender.append_batches``. Call ``reserve`` first.
     """
 
     def __init__(self, writer: LogWriter) -> None:
         self._committer = writer._committer  # noqa: SLF001  this class is a part of the writer
         self._queue = self._committer.queue
-        self._newest: asyncio.Future[Any] | None = None
+        self.send_at_once = LoneAppender(self._committer).append_batches
+        self._newest: asyncio.Future[Any] = self._committer.loop.create_future()
         self._joins = False  # whether the reserved batches fit into the newest item
         # Whether the space of the newest block was reserved without using the disk's headroom.
         self._leaves_headroom = False
@@ -38,14 +43,16 @@ class BatchQueue:
         committer, queue = self._committer, self._queue
         if committer.shut is not None:
             raise copy(committer.shut)
-        cost = size_bytes + ENTRY_OVERHEAD_BYTES * count
-        self._joins = queue.can_join(self._newest, cost)
-        if not self._joins:
-            # Do not overtake appends that are waiting for queue space.
-            if committer.room.is_contended or not queue.has_room(cost):
+        self._joins = False
+        # An empty queue takes anything, unless appends are about to enter it.
+        if queue.taken_bytes or queue.has_waiters:
+            cost = size_bytes + ENTRY_OVERHEAD_BYTES * count
+            if queue.can_join(self._newest, cost):
+                self._joins = True
+                if self._leaves_headroom or not leave_headroom:
+                    return
+            elif not committer.room.is_open(cost):
                 raise queue.overloaded(cost)
-        elif self._leaves_headroom or not leave_headroom:
-            return
         committer.reserve(size_bytes, leave_headroom=leave_headroom)
         self._leaves_headroom = leave_headroom
 
@@ -68,14 +75,11 @@ class BatchQueue:
 
         Raises: InvalidRequest: a block cannot hold them, or the log rejects their timestamps.
         """
-        size = sum(map(len, payloads))
-        cost = cost_of(size, len(payloads), headers)
-        future = None if self._joins else self._committer.loop.create_future()
-        self._queue.put_batches(
-            future, payloads, size, cost, headers, timestamps_us, counts, columns
-        )
-        if future is not None:
-            self._newest = future
-            self._committer.kick()
-        assert self._newest is not None
-        return self._newest
+        if self._joins:
+            self._queue.put_batches(None, payloads, headers, timestamps_us, counts, columns)
+            return self._newest
+        future = self._committer.loop.create_future()
+        self._queue.put_batches(future, payloads, headers, timestamps_us, counts, columns)
+        self._newest = future
+        self._committer.kick()
+        return future

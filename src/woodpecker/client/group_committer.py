@@ -53,6 +53,7 @@ class GroupCommitter:
         self.name = name
         self.env = env
         self.loop = asyncio.get_running_loop()
+        self._now_ms = env.runtime.monotonic_ms
         self.chain = SegmentChain(env, name, taken)
         self.queue = AppendQueue(
             next_seq=manifest.next_seq,
@@ -156,8 +157,8 @@ class GroupCommitter:
                 linger_over=self.pacer.is_due(queue.drafts[0].first_ms),
             ):
                 return
-            now_ms = self.env.runtime.monotonic_ms()
-            self._send(queue.pop(), now_ms)
+            now_ms = self._now_ms()
+            self._send(queue.pop(), segment, now_ms)
             self.look_ahead(now_ms)
 
     def look_ahead(self, now_ms: float) -> None:
@@ -165,12 +166,23 @@ class GroupCommitter:
         if not self.chain.is_young(now_ms):
             self._roller.look_ahead()
 
-    def _send(self, draft: Pending, now_ms: float) -> None:
+    def _send(self, draft: Pending, segment: SegmentWriter, now_ms: float) -> None:
         """Pack a draft into the next block and hand it to the segment."""
-        block = self._pack(draft)
-        if block is None:
+        # A block without entries must not advance the timestamps of later entries.
+        time_us = self._last_timestamp_us
+        try:
+            if draft.timestamps:
+                draft.timestamps = raised(draft.timestamps, time_us)
+            elif draft.payloads:
+                time_us = self.block_time_us()
+            block = self.chain.pack(draft, base_timestamp_us=time_us, lac=self.visible - 1)
+        except WoodpeckerError as error:  # a limit of the format that admission did not check
+            self._fail_unpacked(draft, error, error)
             return
-        if not self.chain.can_be_stranded:
+        except BaseException as bug:
+            self._fail_unpacked(draft, bug, self.broken(bug))
+            raise
+        if not segment.can_be_stranded:
             draft.payloads.clear()  # They will never be packed again, so do not hold them twice.
         sent = self.track(draft, block, now_ms)
         try:
@@ -194,7 +206,7 @@ class GroupCommitter:
 
     def submit(self, block: PackedBlock, now_ms: float) -> asyncio.Future[None]:
         """Hand the next block to the segment. If this raises, call ``fail_on_bug``."""
-        # No block is older than the one before it: see ``block_time_us`` and ``_pack``.
+        # No block is older than the one before it: see ``block_time_us`` and ``_send``.
         self._last_timestamp_us = block.last_timestamp_us
         self.pacer.sent(now_ms)
         return self.chain.submit(block)
@@ -217,25 +229,11 @@ class GroupCommitter:
         """Return the timestamp for entries that take the time of their block."""
         return max(self.env.runtime.now_us(), self._last_timestamp_us)
 
-    def _pack(self, draft: Pending) -> PackedBlock | None:
-        """Pack a draft into a block. Return None if that failed and ended the writer."""
-        # A block without entries must not advance the timestamps of later entries.
-        time_us = self._last_timestamp_us
-        try:
-            if draft.timestamps:
-                draft.timestamps = raised(draft.timestamps, time_us)
-            elif draft.payloads:
-                time_us = self.block_time_us()
-            return self.chain.pack(draft, base_timestamp_us=time_us, lac=self.visible - 1)
-        except BaseException as error:
-            # This is a limit of the format that admission did not check, or a bug.
-            self.queue.release(draft)
-            draft.fail(NotWritten(f"log {self.name!r}: {error}"))
-            if isinstance(error, WoodpeckerError):
-                self.end(error)
-                return None
-            self.end(self.broken(error))
-            raise
+    def _fail_unpacked(self, draft: Pending, why: BaseException, cause: WoodpeckerError) -> None:
+        """Fail the entries of a draft that could not be packed, and end the writer."""
+        self.queue.release(draft)
+        draft.fail(NotWritten(f"log {self.name!r}: {why}"))
+        self.end(cause)
 
     def broken(self, error: BaseException) -> WoodpeckerError:
         """Build the error for callers when a bug ends the writer. The bug is raised separately."""
@@ -266,24 +264,24 @@ class GroupCommitter:
             raise error  # a bug must not be swallowed
 
     def _acknowledge(self, sent: InFlight) -> None:
-        draft, header = sent.draft, sent.block.header
-        took_ms = self.env.runtime.monotonic_ms() - sent.sent_ms
-        self.queue.release(draft)
+        draft, header, queue = sent.draft, sent.block.header, self.queue
+        took_ms = self._now_ms() - sent.sent_ms
+        queue.release(draft)
         if self.growth.is_on:
             self.growth.acknowledged(draft.queued_bytes)
         self.made_durable(header, draft.payload_bytes, took_ms)
-        self.streak.acknowledged(
-            is_alone=header.count == 1 and not (self._in_flight or self.queue.drafts),
-            took_ms=took_ms,
-        )
+        # Only plain entries can skip the queue, so a block of batches can only end a streak.
+        if not draft.batches or self.streak.is_established:
+            is_alone = header.count == 1 and not (self._in_flight or queue.drafts)
+            self.streak.acknowledged(is_alone=is_alone, took_ms=took_ms)
         draft.resolve()
         if sent.facts is not None:
-            self.sessions.acknowledged(sent.draft.batches, sent.facts)
-        if self.queue.has_waiters:
+            self.sessions.acknowledged(draft.batches, sent.facts)
+        if queue.has_waiters:
             self.room.admit_waiters()
         if self._drained is not None and not self._in_flight:
             self._wake_drained()
-        if self.queue.drafts:
+        if queue.drafts:
             self.kick()
 
     def made_durable(self, header: BlockHeader, payload_bytes: int, took_ms: float) -> None:
@@ -436,12 +434,10 @@ class GroupCommitter:
 
         Raises: NotWritten: there is no space. Nothing was changed.
         """
-        slack = self.queue.cut_bytes + BLOCK_OVERHEAD_BYTES * (1 + len(self.queue.drafts))
-        segment = self.chain.current
+        queue, segment = self.queue, self.chain.current
         if segment is not None:
-            segment.reserve(
-                self.queue.taken_bytes + size_bytes + slack, leave_headroom=leave_headroom
-            )
+            size_bytes += queue.cut_bytes + BLOCK_OVERHEAD_BYTES * (1 + len(queue.drafts))
+            segment.reserve(queue.taken_bytes + size_bytes, leave_headroom=leave_headroom)
 
     @property
     def epoch(self) -> int:

@@ -1,19 +1,25 @@
-"""The fast path for a lone append. ``core/lone_append.py`` decides when it is taken."""
+"""The fast path for a lone append. ``core/lone_append.py`` decides when a plain entry takes it."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
+from itertools import count, repeat
 from typing import Any
 
 from woodpecker.client.group_committer import GroupCommitter
 from woodpecker.client.in_flight import InFlight
+from woodpecker.client.queue import Pending
 from woodpecker.codec.block import PackedBlock
+from woodpecker.core.batcher import BatchMark
 from woodpecker.core.lone_append import MAX_BYTES
 from woodpecker.errors import InvalidRequest
 
+_ONES = repeat(1)
+
 
 class LoneAppender:
-    """Sends a plain entry as a block of its own, without a draft and without waiting for the loop.
+    """Sends a small append as a block of its own, without waiting for the loop.
 
     It skips only the queue. Admission, the block's bytes and its submission are those of every
     other entry. Unless the block is durable when its submission returns, it becomes an ordinary
@@ -52,28 +58,68 @@ class LoneAppender:
             block = committer.chain.pack_one(payload, seq, committer.block_time_us())
         except InvalidRequest:
             return None  # the queue's path meets the same error and reports it
-        queue.skip_seq()
+        queue.skip_seqs(1)
         try:
             written = committer.submit(block, now_ms)
         except BaseException as error:
-            committer.fail_on_bug(self._track(payload, block, now_ms)[0], error)
+            committer.fail_on_bug(self._track(self._draft_of(payload, now_ms), block), error)
             raise
         if not written.done() or written.cancelled() or written.exception() is not None:
-            sent, future = self._track(payload, block, now_ms)
-            committer.follow(sent, written)
-            committer.look_ahead(now_ms)
-            return future
+            return self._follow(self._draft_of(payload, now_ms), block, written)
         committer.made_durable(block.header, size, self._now_ms() - now_ms)
         committer.look_ahead(now_ms)
         if self._streak.hold(task, now_ms):
             committer.loop.call_soon(self._streak.release)
         return seq
 
-    def _track(
-        self, payload: bytes, block: PackedBlock, now_ms: float
-    ) -> tuple[InFlight, asyncio.Future[Any]]:
-        """Make the block an ordinary one in flight, and return it with the caller's future."""
+    def append_batches(
+        self, payloads: Sequence[bytes], timestamps_us: range, columns: Sequence[bytes]
+    ) -> asyncio.Future[Any] | None:
+        """Send batches of one entry each, which are all that the caller has in this iteration.
+
+        The caller must have reserved their space. None means the same as for ``append``.
+        """
+        committer, size = self._committer, sum(map(len, payloads))
+        queue, now_ms = committer.queue, self._now_ms()
+        if size > MAX_BYTES or queue.drafts or not committer.is_idle():
+            return None
+        if not queue.takes_unchanged(timestamps_us):
+            return None
+        seq, marks = committer.visible, [*map(BatchMark, count(), _ONES, columns)]
+        draft = Pending(
+            seq, [*payloads], size, None, [*timestamps_us], marks, first_ms=now_ms,
+            before_us=queue.last_timestamp_us,
+        )  # fmt: skip
+        try:
+            block = committer.chain.pack(draft, base_timestamp_us=0, lac=seq - 1)
+        except InvalidRequest:
+            return None  # the queue's path meets the same error and reports it
+        queue.skip_seqs(len(marks))
+        queue.last_timestamp_us = block.last_timestamp_us
+        try:
+            written = committer.submit(block, now_ms)
+        except BaseException as error:
+            committer.fail_on_bug(self._track(draft, block), error)
+            raise
+        if not written.done() or written.cancelled() or written.exception() is not None:
+            return self._follow(draft, block, written)
+        committer.made_durable(block.header, size, self._now_ms() - now_ms)
+        committer.look_ahead(now_ms)
+        return written
+
+    def _draft_of(self, payload: bytes, now_ms: float) -> Pending:
+        seq, before_us = self._committer.visible, self._committer.queue.last_timestamp_us
+        return Pending(seq, [payload], len(payload), first_ms=now_ms, before_us=before_us)
+
+    def _track(self, draft: Pending, block: PackedBlock) -> InFlight:
+        """Make the block an ordinary one in flight, with a future for the caller."""
         committer = self._committer
-        future = committer.loop.create_future()
-        draft = committer.queue.draft_of_skipped(payload, future, now_ms)
-        return committer.track(draft, block, now_ms), future
+        committer.queue.adopt(draft, committer.loop.create_future())
+        return committer.track(draft, block, draft.first_ms)
+
+    def _follow(
+        self, draft: Pending, block: PackedBlock, written: asyncio.Future[None]
+    ) -> asyncio.Future[Any]:
+        self._committer.follow(self._track(draft, block), written)
+        self._committer.look_ahead(draft.first_ms)
+        return draft.futures[0]

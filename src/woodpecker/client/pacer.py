@@ -43,8 +43,7 @@ class Pacer:
     @property
     def may_wait(self) -> bool:
         """Whether any block can be delayed at all."""
-        chain = self._chain
-        return bool(self.spacing_ms or chain.options.linger_ms or chain.dollars is not None)
+        return self._chain.may_linger or self.spacing_ms > 0
 
     @property
     def writes_objects(self) -> bool:

@@ -143,22 +143,15 @@ class AppendQueue:
         self.drafts.append(self._filling)
         self._open_fast_path()
 
-    def skip_seq(self) -> None:
-        """Use up the next seq for an entry that ``admits_plain`` accepted and that is not queued."""
-        self._next_seq += 1
+    def skip_seqs(self, count: int) -> None:
+        """Use up the next seqs for entries that are sent without being queued."""
+        self._next_seq += count
 
-    def draft_of_skipped(
-        self, payload: bytes, future: asyncio.Future[Result], now_ms: float
-    ) -> Pending:
-        """Return a draft for the entry of the last ``skip_seq``, as if ``pop`` had removed it."""
-        seq = self._next_seq - 1
-        draft = Pending(seq, first_ms=now_ms, before_us=self.last_timestamp_us)
-        draft.payloads.append(payload)
-        draft.payload_bytes = len(payload)
-        draft.queued_bytes = len(payload) + ENTRY_OVERHEAD_BYTES
-        draft.attach(future, seq)
+    def adopt(self, draft: Pending, future: asyncio.Future[Result]) -> None:
+        """Count a draft whose seqs were skipped, as if ``pop`` had removed it."""
+        draft.queued_bytes = draft.payload_bytes + ENTRY_OVERHEAD_BYTES * draft.count
+        draft.attach(future, draft.base_seq)
         self._bytes += draft.queued_bytes
-        return draft
 
     def settle(self) -> None:
         """Update the seqs and byte counts for the entries that arrived on the fast path."""
@@ -257,7 +250,7 @@ class AppendQueue:
         self._bytes += size
         self._open_fast_path()
 
-    def can_join(self, future: asyncio.Future[Result] | None, size_bytes: int) -> bool:
+    def can_join(self, future: asyncio.Future[Result], size_bytes: int) -> bool:
         """Whether ``future`` belongs to the newest item, and its draft has room for ``size_bytes``."""
         draft = self._filling
         return (
@@ -270,19 +263,21 @@ class AppendQueue:
         )
 
     def put_batches(
-        self, future: asyncio.Future[Result] | None, payloads: Sequence[bytes], payload_bytes: int,
-        size_bytes: int, headers: Sequence[HeaderList] | None, timestamps: range,
-        counts: Sequence[int], columns: Sequence[bytes],
+        self, future: asyncio.Future[Result] | None, payloads: Sequence[bytes],
+        headers: Sequence[HeaderList] | None, timestamps: range, counts: Sequence[int],
+        columns: Sequence[bytes],
     ) -> None:  # fmt: skip
-        """Queue batches in one block. The caller has checked that there is room for ``size_bytes``.
+        """Queue batches in one block. The caller has checked that there is room for them.
 
         Args:
             future: starts a new item. With None they join the newest, as ``can_join`` must allow.
             counts, columns: the number of entries and the column of each batch.
 
-        Raises: InvalidRequest: the policy rejects a timestamp. Nothing was queued.
+        Raises: InvalidRequest: a block cannot hold them, or the policy rejects a timestamp. Nothing
+            was queued.
         """
-        count, before_us = len(payloads), self.last_timestamp_us
+        count, payload_bytes = len(payloads), sum(map(len, payloads))
+        size_bytes, before_us = cost_of(payload_bytes, count, headers), self.last_timestamp_us
         stamps = self._stamps(count, timestamps)
         draft = self._filling
         if draft is not None and future is not None:
@@ -291,10 +286,9 @@ class AppendQueue:
                 draft = None
             else:
                 draft.attach(future, 0)
-        firsts = accumulate(counts, initial=0 if draft is None else len(draft.payloads))
-        marks = list(map(BatchMark, firsts, counts, columns))
         if draft is None:
             assert future is not None
+            marks = [*map(BatchMark, accumulate(counts, initial=0), counts, columns)]
             draft = Pending(
                 self._next_seq, [*payloads], payload_bytes, None if headers is None else [*headers], stamps, marks,
                 first_ms=self._now_ms(), before_us=before_us, futures=[future], results=[0],
@@ -302,8 +296,9 @@ class AppendQueue:
             )  # fmt: skip
             self.drafts.append(draft)
         else:
+            firsts = accumulate(counts, initial=len(draft.payloads))
             self._add_columns(draft, count, headers, stamps)
-            draft.batches += marks
+            draft.batches += map(BatchMark, firsts, counts, columns)
             draft.payloads += payloads
             draft.payload_bytes += payload_bytes
             draft.queued_bytes += size_bytes
@@ -324,16 +319,21 @@ class AppendQueue:
         draft.attach(future, self._next_seq)
         self._filling = None
 
+    def takes_unchanged(self, timestamps: range) -> bool:
+        """Whether the policy stores these timestamps as they are, judging by their two ends."""
+        return (
+            self.policy == "exact"
+            and self.last_timestamp_us <= timestamps.start < timestamps.stop <= 1 << 63
+        )
+
     def _stamps(self, count: int, supplied: Sequence[int | None] | None) -> list[int] | None:
         """Return the timestamps to store, or None if all entries take the time of their block."""
-        previous = self.last_timestamp_us
-        # An ascending range is valid if both of its ends are, so skip the check of each value.
-        if type(supplied) is range and self.policy == "exact":
-            if supplied.step == 1 and previous <= supplied.start and supplied.stop <= 1 << 63:
-                self.last_timestamp_us = supplied[-1]
-                return [*supplied]
-        elif supplied is None and self.policy in _WITHOUT_STAMPS:
+        if type(supplied) is range and self.takes_unchanged(supplied):
+            self.last_timestamp_us = supplied[-1]
+            return [*supplied]
+        if supplied is None and self.policy in _WITHOUT_STAMPS:
             return None
+        previous = self.last_timestamp_us
         clock = self._now_us()
         stamps = []
         for value in supplied if supplied is not None else [None] * count:
@@ -395,7 +395,8 @@ class AppendQueue:
         """Remove and return the first draft, which becomes the next block."""
         draft = self.drafts.popleft()
         if draft is self._filling:
-            self.close_fast_path()
+            if self._granted != _CLOSED:
+                self.close_fast_path()
             self._filling = None
         return draft
 

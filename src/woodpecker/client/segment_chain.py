@@ -23,7 +23,7 @@ from woodpecker.core.ids import Kind, State
 from woodpecker.core.indexing import may_index
 from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
-from woodpecker.core.rolling import is_due, is_overgrown, is_young, next_scale, should_prepare
+from woodpecker.core.rolling import is_due, is_overgrown, next_scale, should_prepare, young_below
 from woodpecker.core.space import SHORT_LIVED
 from woodpecker.errors import Corrupt, Fenced, NotFound
 from woodpecker.lazy_dataclasses import dataclass
@@ -73,6 +73,7 @@ class SegmentChain:
     Attributes:
         options: the log's options as last read. They apply from the next segment on.
         dollars: the log's cost budget under these options, or None if it has none.
+        may_linger: whether these options can delay a block.
         current: the writer of the open segment, or None. A segment is only opened once an entry is
             waiting.
     """
@@ -93,6 +94,8 @@ class SegmentChain:
         self._manifest = manifest
         self.options: Options = manifest.options
         self.dollars = budget(manifest.options)
+        self._young_bytes, self._young_blocks, self._young_ms = young_below(manifest.options)
+        self.may_linger = bool(manifest.options.linger_ms) or self.dollars is not None
 
     @property
     def timestamp_us(self) -> int:
@@ -194,9 +197,8 @@ class SegmentChain:
         at.prev_digest = header.digest
         at.next_seq = header.end_seq
         at.last_timestamp_us = block.last_timestamp_us
-        at.has_facts = at.has_facts or header.has_facts
-        if at.has_facts:
-            at.index = None
+        if header.has_facts:
+            at.has_facts, at.index = True, None
         elif at.index is not None:
             at.index.add(block)
         if at.segment.kind is Kind.OBJECT:
@@ -225,7 +227,9 @@ class SegmentChain:
         return (
             at is not None
             and not (at.is_left or at.writer.wants_roll)
-            and is_young(self.options, at.bytes, at.blocks, now_ms - at.opened_ms)
+            and at.bytes < self._young_bytes
+            and at.blocks < self._young_blocks
+            and now_ms - at.opened_ms < self._young_ms
         )
 
     def is_roll_due(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sized
 
 from woodpecker.client.environment import Environment
@@ -12,12 +13,16 @@ from woodpecker.observability.levels import Level
 from woodpecker.observability.names import Counter, Gauge, Histogram
 from woodpecker.observability.series import binder_of
 
+# A server's own observer is told of all blocks of such a period at once, which is far cheaper.
+GATHER_S = 0.25
+
 
 class WriterMetrics:
     """Holds a writer's series for one kind of segment. A writer without an observer has none.
 
     Attributes:
         is_sampled: whether the observer reads the gauges itself, so that ``show_levels`` is needless.
+            Such an observer is only looked at from time to time, so its counters can wait too.
     """
 
     def __init__(self, env: Environment, kind: Kind, queue: AppendQueue, in_flight: Sized) -> None:
@@ -37,17 +42,28 @@ class WriterMetrics:
         for level, share in self._shares:
             level.add(share)
         self.is_sampled = level.is_sampled
+        self._untold: list[tuple[int, int, int, float]] = []
 
     def count_block(self, header: BlockHeader, payload_bytes: int, latency_ms: float) -> None:
         """Count a block that has become durable."""
-        self._entries(header.count)
-        self._payload_bytes(payload_bytes)
-        self._blocks(1)
-        self._block_bytes(header.size_bytes)
-        self._block_size(header.size_bytes, 1)
-        self._latency(latency_ms, 1)
+        self._untold.append((header.count, payload_bytes, header.size_bytes, latency_ms))
         if not self.is_sampled:
+            self._tell()
             self.show_levels()
+        elif len(self._untold) == 1:
+            asyncio.get_running_loop().call_later(GATHER_S, self._tell)
+
+    def _tell(self) -> None:
+        if not self._untold:
+            return
+        entries, payload_bytes, block_bytes, latencies_ms = zip(*self._untold, strict=True)
+        self._untold.clear()
+        self._entries(sum(entries))
+        self._payload_bytes(sum(payload_bytes))
+        self._blocks(len(entries))
+        self._block_bytes(sum(block_bytes))
+        self._block_size(block_bytes)
+        self._latency(latencies_ms)
 
     def show_levels(self) -> None:
         """Report this writer's share of each gauge, if it has changed."""
@@ -56,5 +72,6 @@ class WriterMetrics:
 
     def close(self) -> None:
         """Take this writer out of the gauges."""
+        self._tell()
         for level, share in self._shares:
             level.remove(share)

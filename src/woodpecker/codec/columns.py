@@ -29,6 +29,8 @@ _U32 = struct.Struct("<I")
 # An array of "L" converts numbers faster than one of "Q", but has only 32 bits on Windows.
 _U64 = "L" if array("L").itemsize == struct.calcsize("Q") else "Q"
 _BATCH = struct.Struct("<IIQQII")
+# The column of a block that is one batch without a producer. The general encoder is much slower.
+_ONE_BATCH, _ONE_BATCH_BYTES = struct.Struct("<II4xI20xI"), _U32.size + _BATCH.size
 _CONTROL = struct.Struct("<IIQ")  # kind, id length, epoch
 _END_LOG, _GRANT, _DROP = 1, 2, 3
 
@@ -126,6 +128,10 @@ def decode_headers(column: Input, count: int) -> list[Headers]:
 
 def encode_batches(batches: Sequence[BatchMark], count: int) -> bytes:
     """Batch marks of a block of ``count`` entries as one column. Raises: InvalidRequest."""
+    if len(batches) == 1 and count and batches[0] == BatchMark(0, count, batches[0].column):
+        size = len(column := batches[0].column)
+        if size <= MAX_CALLER_COLUMN_BYTES:
+            return _ONE_BATCH.pack(_ONE_BATCH_BYTES + size, 1, count, size) + column
     firsts, counts, columns, producers, epochs, sequences = zip(*map(astuple, batches), strict=True)
     if not _fit(firsts, counts, count):
         raise InvalidRequest(f"the batches of a block do not fit into its {count} entries")

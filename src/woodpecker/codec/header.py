@@ -37,7 +37,8 @@ FACTS_BEFORE = 1 << 7
 KNOWN_FLAGS = (1 << 8) - 1
 _FACTS = HAS_PRODUCERS | HAS_CONTROLS
 
-_DIGEST_AT, _CHAINED_AT, _CRC_AT = 8, 24, 124
+_CRC_AT = 124
+_DIGEST, _UNDER_CRC, _UNDER_DIGEST = slice(8, 24), slice(24, _CRC_AT), slice(24, None)
 _HEADER = struct.Struct("<8s16s16sHHI16sQQQQIIQqII")
 _CRC = struct.Struct("<I")
 _MAGIC_CRC = crc32(MAGIC)
@@ -96,34 +97,34 @@ def seal_header(
 ) -> BlockHeader:
     """Complete a block by writing its header in front of the body that ``buffer`` already holds.
 
+    The caller must have checked the limits of the body's size.
+
     Raises:
         InvalidRequest: a number is out of range, or an id is not what it should be.
     """
-    size_bytes = len(buffer)
+    size_bytes, end_seq = len(buffer), base_seq + count
+    body_bytes = size_bytes - HEADER_BYTES
     try:
         raw_id = bytes.fromhex(log_id)
         if not len(raw_id) == len(prev_digest) == DIGEST_BYTES:
             raise ValueError(
                 f"its log's id and the digest before it must have {DIGEST_BYTES} bytes"
             )
+        if segment_id | epoch | number | end_seq | base_timestamp_us >= _LIMIT or lac < NO_ENTRY:
+            raise ValueError("a number is out of range")
         _HEADER.pack_into(
             buffer, 0, MAGIC, b"", prev_digest, VERSION, flags, column_bytes, raw_id, segment_id,
-            epoch, number, base_seq, count, size_bytes - HEADER_BYTES, base_timestamp_us, lac,
-            raw_body_bytes, 0,
+            epoch, number, base_seq, count, body_bytes, base_timestamp_us, lac, raw_body_bytes, 0,
         )  # fmt: skip
-    except (struct.error, ValueError) as error:
+    except (struct.error, ValueError, TypeError) as error:
         raise InvalidRequest(f"block {number} of segment {segment_id}: {error}") from error
-    _CRC.pack_into(buffer, _CRC_AT, crc32(buffer[_CHAINED_AT:_CRC_AT], _MAGIC_CRC))
-    digest = xxh3_128_digest(buffer[_CHAINED_AT:])
-    buffer[_DIGEST_AT:_CHAINED_AT] = digest
-    header = BlockHeader(
+    _CRC.pack_into(buffer, _CRC_AT, crc32(buffer[_UNDER_CRC], _MAGIC_CRC))
+    digest = buffer[_DIGEST] = xxh3_128_digest(buffer[_UNDER_DIGEST])
+    return BlockHeader(
         log_id, segment_id, epoch, number, base_seq, count, base_timestamp_us, lac, flags,
-        column_bytes, size_bytes - HEADER_BYTES, raw_body_bytes, digest, prev_digest,
-        size_bytes, base_seq + count, flags & _FACTS != 0,
+        column_bytes, body_bytes, raw_body_bytes, digest, prev_digest, size_bytes, end_seq,
+        flags & _FACTS != 0,
     )  # fmt: skip
-    if not _is_sound(header):
-        raise InvalidRequest(f"block {number} of segment {segment_id}: a number is out of range")
-    return header
 
 
 def parse_header(buf: Buffer, *, where: str = "block header") -> BlockHeader:
@@ -141,7 +142,7 @@ def parse_header(buf: Buffer, *, where: str = "block header") -> BlockHeader:
     ) = _HEADER.unpack_from(buf)  # fmt: skip
     if magic != MAGIC:
         raise Corrupt(f"{where}: no block begins here (wrong magic)", where=where)
-    if crc32(buf[_CHAINED_AT:_CRC_AT], _MAGIC_CRC) != crc:
+    if crc32(buf[_UNDER_CRC], _MAGIC_CRC) != crc:
         raise Corrupt(f"{where}: the block header fails its checksum", where=where)
     if version != VERSION or flags & ~KNOWN_FLAGS or flags & MASK == MASK:
         raise InvalidRequest(
@@ -161,7 +162,7 @@ def parse_header(buf: Buffer, *, where: str = "block header") -> BlockHeader:
 def verify_digest(buf: Buffer) -> bool:
     """Whether the block that fills ``buf`` exactly has the digest its header states."""
     view = memoryview(buf)
-    return bool(xxh3_128_digest(view[_CHAINED_AT:]) == view[_DIGEST_AT:_CHAINED_AT])
+    return bool(xxh3_128_digest(view[_UNDER_DIGEST]) == view[_DIGEST])
 
 
 def _is_sound(header: BlockHeader) -> bool:

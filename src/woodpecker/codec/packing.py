@@ -12,7 +12,12 @@ from operator import attrgetter
 
 from msgspec import Struct
 
-from woodpecker.codec import columns
+from woodpecker.codec.columns import (
+    encode_batches,
+    encode_controls,
+    encode_headers,
+    encode_timestamps,
+)
 from woodpecker.codec.compression import Buffer, code_of, compress
 from woodpecker.codec.header import (
     FACTS_BEFORE,
@@ -35,6 +40,7 @@ _COPY_ONCE_BYTES = 8 << 10  # from this mean size on, copying each payload beats
 _JOINED_BYTES = 64 << 10
 _NO_HEADER = bytes(HEADER_BYTES)
 _PRODUCER = attrgetter("producer")
+_join = bytearray().join
 
 Allocate = Callable[[int], memoryview | None]
 
@@ -77,20 +83,29 @@ def pack(
     Raises:
         InvalidRequest: above a limit of this format, or a field out of range.
     """
-    optional, flags = _columns(draft)
-    if facts_before:
-        flags |= FACTS_BEFORE
-    count, column_bytes = len(draft.payloads), len(optional)
-    lengths = _lengths(draft, 4 * count + column_bytes)
+    payloads, timestamps = draft.payloads, draft.timestamps
+    count = len(payloads)
+    optional, flags = _columns(draft, count, FACTS_BEFORE if facts_before else 0)
+    column_bytes = len(optional)
     raw_bytes = 4 * count + column_bytes + draft.payload_bytes
-    buffer = None
-    if compression != "none":
-        code = code_of(compression)
-        buffer = _fill_compressed(code, [lengths, optional, *draft.payloads], raw_bytes, allocate)
-        flags |= code if buffer is not None else 0
-    if buffer is None:
-        buffer = _fill(draft, lengths, optional, raw_bytes, allocate)
-    timestamps = draft.timestamps
+    # No limit can be exceeded by a smaller block.
+    if raw_bytes > MAX_ENTRIES:
+        _check_limits(draft, 4 * count + column_bytes)
+    lengths = array("I", map(len, payloads))
+    if sum(lengths) != draft.payload_bytes:
+        raise _changed("payloads", sum(lengths), draft.payload_bytes)
+    if compression != "none" and (
+        buffer := _fill_compressed(
+            code_of(compression), [lengths, optional, *payloads], raw_bytes, allocate
+        )
+    ):
+        flags |= code_of(compression)
+    elif allocate and (buffer := allocate(HEADER_BYTES + raw_bytes)) is not None:
+        buffer = _fill(buffer[: HEADER_BYTES + raw_bytes], draft, lengths.tobytes() + optional)
+    else:
+        buffer = memoryview(_join([_NO_HEADER, lengths, optional, *payloads]))
+        if len(buffer) - HEADER_BYTES != raw_bytes:
+            raise _changed("body", len(buffer) - HEADER_BYTES, raw_bytes)
     first_us = timestamps[0] if timestamps else base_timestamp_us
     header = seal_header(
         buffer, log_id, segment_id, epoch, number, draft.base_seq, count, first_us, lac, flags,
@@ -118,25 +133,25 @@ def pack_one(
     return PackedBlock(header=header, buffer=buffer.toreadonly(), last_timestamp_us=timestamp_us)
 
 
-def _columns(draft: Draft) -> tuple[bytes, int]:
-    """Optional columns in their fixed order, and the flags that say which are there."""
-    optional, flags, count = b"", 0, len(draft.payloads)
+def _columns(draft: Draft, count: int, flags: int) -> tuple[bytes, int]:
+    """Return the optional columns in their fixed order, and add the flags that announce them."""
+    optional = b""
     if draft.timestamps is not None:
-        optional, flags = columns.encode_timestamps(draft.timestamps, count), HAS_TIMESTAMPS
+        optional, flags = encode_timestamps(draft.timestamps, count), flags | HAS_TIMESTAMPS
     if draft.headers is not None:
-        optional += columns.encode_headers(draft.headers, count)
+        optional += encode_headers(draft.headers, count)
         flags |= HAS_HEADERS
-    if draft.batches:
-        optional += columns.encode_batches(draft.batches, count)
-        flags |= HAS_BATCHES | HAS_PRODUCERS if any(map(_PRODUCER, draft.batches)) else HAS_BATCHES
+    if batches := draft.batches:
+        optional += encode_batches(batches, count)
+        flags |= HAS_BATCHES | HAS_PRODUCERS if any(map(_PRODUCER, batches)) else HAS_BATCHES
     if draft.controls:
-        optional += columns.encode_controls(draft.controls)
+        optional += encode_controls(draft.controls)
         flags |= HAS_CONTROLS
     return optional, flags
 
 
-def _lengths(draft: Draft, column_bytes: int) -> array[int]:
-    """Return the payloads' lengths. Raises: InvalidRequest: a limit of the format is exceeded."""
+def _check_limits(draft: Draft, column_bytes: int) -> None:
+    """Raise InvalidRequest if a limit of the format is exceeded."""
     if (count := len(draft.payloads)) > MAX_ENTRIES:
         raise InvalidRequest(f"a block of {count} entries: at most {MAX_ENTRIES} are allowed")
     if draft.payload_bytes > MAX_BODY_BYTES:
@@ -148,32 +163,19 @@ def _lengths(draft: Draft, column_bytes: int) -> array[int]:
             f"headers and other columns of {column_bytes} bytes in one block: "
             f"at most {MAX_COLUMN_BYTES} are allowed"
         )
-    lengths = array("I", map(len, draft.payloads))
-    if sum(lengths) != draft.payload_bytes:
-        raise _changed("payloads", sum(lengths), draft.payload_bytes)
-    return lengths
 
 
-def _fill(
-    draft: Draft, lengths: array[int], optional: bytes, raw_bytes: int, allocate: Allocate | None
-) -> memoryview:
-    """Write the uncompressed body into the caller's buffer or a new one, after room for the header."""
-    buffer = allocate(HEADER_BYTES + raw_bytes) if allocate else None
-    if buffer is None:
-        buffer = memoryview(bytearray().join([_NO_HEADER, lengths, optional, *draft.payloads]))
-        if len(buffer) - HEADER_BYTES != raw_bytes:
-            raise _changed("body", len(buffer) - HEADER_BYTES, raw_bytes)
-        return buffer
-    buffer = buffer[: HEADER_BYTES + raw_bytes]
+def _fill(buffer: memoryview, draft: Draft, columns: bytes) -> memoryview:
+    """Write the uncompressed body into a buffer of the block's size, after room for the header."""
     pos = HEADER_BYTES
-    for part in chain([lengths.tobytes() + optional], _parts(draft)):
+    for part in chain([columns], _parts(draft)):
         flat = memoryview(part).cast("B")
         end = pos + len(flat)
         if end <= len(buffer):
             buffer[pos:end] = flat
         pos = end
-    if pos - HEADER_BYTES != raw_bytes:
-        raise _changed("body", pos - HEADER_BYTES, raw_bytes)
+    if pos != len(buffer):
+        raise _changed("body", pos - HEADER_BYTES, len(buffer) - HEADER_BYTES)
     return buffer
 
 

@@ -78,12 +78,12 @@ def should_prepare(options: Options, *, size_bytes: int, blocks: int) -> bool:
     )
 
 
-def is_young(options: Options, size_bytes: int, blocks: int, age_ms: float) -> bool:
-    """Neither ``is_due`` nor ``should_prepare``, in one call."""
+def young_below(options: Options) -> tuple[float, float, float]:
+    """Return the bytes, blocks and age in ms below which a roll is neither due nor prepared."""
     return (
-        size_bytes < options.segment_max_bytes * PREPARE_AT
-        and blocks < options.segment_max_blocks * PREPARE_AT
-        and age_ms < options.segment_max_age_s * 1000
+        options.segment_max_bytes * PREPARE_AT,
+        options.segment_max_blocks * PREPARE_AT,
+        options.segment_max_age_s * 1000,
     )
 
 

@@ -254,11 +254,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._flush_soon()
                 call = self._start_ready()
             if type(call) is Call:
-                self.session.client, self.session.version = (
-                    call.request.client,
-                    call.request.version,
-                )
-                answer = await self._answer(call.request)
+                request, session = call.request, self.session
+                session.client, session.version = request.client, request.version
+                answer = await self._answer(request)
                 self._current = self._handler = None
                 if type(answer) is Later:
                     answer.wait.add_done_callback(partial(self._fill_later, call, answer))
@@ -276,11 +274,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
 
     def _end_turn(self) -> None:
         """Line up if there is more to do, and read only while the backlog can be cleared soon."""
-        has_more = self._waiting or self._turn_bytes <= 0
-        if has_more and self._handler is None and self._is_writable and not self._is_in_line:
-            self._is_in_line = True
-            self._shared.turns.join(self._take_turn)
-        if self._is_in_line or not self._is_reading or self._waiting or self._held > HELD_MAX_BYTES:
+        if self._waiting or self._turn_bytes <= 0:
+            if self._handler is None and self._is_writable and not self._is_in_line:
+                self._is_in_line = True
+                self._shared.turns.join(self._take_turn)
+            self._regulate_reading()
+        elif self._is_in_line or not self._is_reading or self._held > HELD_MAX_BYTES:
             self._regulate_reading()
 
     def _regulate_reading(self) -> None:

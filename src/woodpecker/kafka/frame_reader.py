@@ -99,9 +99,11 @@ class FrameReader:
     def _decode(self, frame: memoryview) -> Call | ProduceCall:
         if self._session.is_bare and is_token(frame):
             return self._call_of(read_token(frame, self._session.client), len(frame))
-        call = self._call_of(read_request(frame), len(frame))
-        if type(call) is ProduceCall:
-            self._known.learn(frame, call)
+        request = read_request(frame)
+        if type(request.body) is not ProduceRequest:
+            return Call(request, len(frame) + self._call_bytes)
+        call = call_of(request, request.body, len(frame))
+        self._known.learn(frame, call)
         return call
 
     def _call_of(self, request: Request, size: int) -> Call | ProduceCall:

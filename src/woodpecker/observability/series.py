@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter, Gauge, Histogram
 
 Add = Callable[[int], object]
 Show = Callable[[float], object]
-Observe = Callable[[float, int], object]
-"""Takes a value, and how many times it was observed."""
+Observe = Callable[[Sequence[float]], object]
 
 
 class SeriesBinder:
@@ -35,8 +34,8 @@ class SeriesBinder:
     def histogram_of(self, name: Histogram, **labels: str) -> Observe:
         """Return a function that adds observations to one series of a histogram."""
 
-        def observe(value: float, times: int) -> None:
-            for _ in range(times):
+        def observe(values: Sequence[float]) -> None:
+            for value in values:
                 self._observer.observe(name, value, **labels)
 
         return observe

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import accumulate
+from itertools import repeat
+from operator import add
 from typing import Any
 
 from prometheus_client import Metric
@@ -24,7 +25,7 @@ Series = tuple[Any, ...]  # a name, then its labels as pairs
 
 
 class _Spread:
-    """The counts of one histogram series."""
+    """One histogram series. ``counts`` has the number of values up to each bound."""
 
     __slots__ = ("bounds", "counts", "total")
 
@@ -33,9 +34,10 @@ class _Spread:
         self.counts = [0] * len(self.bounds)
         self.total = 0.0
 
-    def add(self, value: float, times: int = 1) -> None:
-        self.counts[bisect_left(self.bounds, value)] += times
-        self.total += value * times
+    def add(self, values: Sequence[float]) -> None:
+        new = map(bisect_right, repeat(sorted(values)), self.bounds)
+        self.counts = [*map(add, self.counts, new)]
+        self.total += sum(values)
 
 
 class Tally(LoggingObserver, SeriesBinder, Collector):
@@ -71,16 +73,16 @@ class Tally(LoggingObserver, SeriesBinder, Collector):
 
     def observe(self, name: Histogram, value: float, **labels: str) -> None:
         """Add to a histogram."""
-        self.histogram_of(name, **labels)(value, 1)
+        self.histogram_of(name, **labels)([value])
 
     def counter_of(self, name: Counter, **labels: str) -> Add:
         """See ``SeriesBinder``."""
         numbers, series = self._numbers, (name, *labels.items())
 
-        def add(n: int) -> None:
+        def count(n: int) -> None:
             numbers[series] += n
 
-        return add
+        return count
 
     def gauge_of(self, name: Gauge, **labels: str) -> Show:
         """See ``SeriesBinder``."""
@@ -144,7 +146,7 @@ def _texts(labels: list[tuple[str, object]]) -> dict[str, str]:
 
 
 def _add_spread(family: Metric, labels: dict[str, str], spread: _Spread) -> None:
-    counts = list(accumulate(spread.counts))
+    counts = spread.counts
     for bound, count in zip(spread.bounds, counts, strict=True):
         text = floatToGoString(bound)  # type: ignore[no-untyped-call]  # it has no types
         family.add_sample(f"{family.name}_bucket", labels | {"le": text}, count)

@@ -2,6 +2,7 @@
 
 ``transport/memory.py`` hands these objects over as they are; ``transport/grpc_*.py`` turn them into the
 messages of ``woodpecker.streaming.v1`` and back. Unary requests are in ``requests.py``.
+The frames that every message needs are a ``Struct``, which is built much faster than a dataclass.
 """
 
 from __future__ import annotations
@@ -93,8 +94,7 @@ class Attached:
     grant_tick: int = -1  # of an anonymous id: goes with its batches
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Batch:
+class Batch(Struct, frozen=True, kw_only=True):
     """Client: one batch, all or nothing. Sequences of a session are 0, 1, 2, ... without gaps.
 
     ``txn_number``: of the session's transaction it belongs to; -1: none. ``begin`` with its first batch,
@@ -124,8 +124,7 @@ class KeepAlive:
     txn_number: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Ack:
+class Ack(Struct, frozen=True, kw_only=True):
     """Node: durable. Answers of a session come in the order of its batches.
 
     ``seq``, ``tick``: of the first entry; of a commit: effective seq and tick. Ephemeral: seq -1.

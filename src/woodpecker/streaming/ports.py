@@ -6,8 +6,8 @@ one process may serve all at one address.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Generic, Protocol, TypeVar
+from collections.abc import Callable, Sequence
+from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
 
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.requests import Request
@@ -43,6 +43,20 @@ class Stream(Protocol, Generic[Out_contra, In_co]):
 
     def cut(self) -> None:
         """End both sides at once. Idempotent."""
+
+
+@runtime_checkable
+class PromptStream(Protocol, Generic[Out_contra, In_co]):
+    """What a ``Stream`` can offer to spare its user the switch to a task for each small frame."""
+
+    def offer(self, frame: Out_contra) -> bool:
+        """Send a frame if that needs no wait, and return whether it was sent. It never raises."""
+
+    async def receive_or_pass(self, handle: Callable[[In_co], bool]) -> In_co | None:
+        """Do the same as ``receive``, but offer frames to ``handle`` while it waits.
+
+        That function returns whether it has dealt with a frame, and must not raise.
+        """
 
 
 class Endpoint(Protocol):

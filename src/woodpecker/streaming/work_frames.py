@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from msgspec import Struct
+
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import Refusal
@@ -92,8 +94,7 @@ class Joined:
     ack_wait_ms: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Demand:
+class Demand(Struct, frozen=True, kw_only=True):
     """Lets the node deliver until it has sent the worker ``total`` messages since ``Join``.
 
     It is a total so that a lower one can withdraw credit while messages are on their way.
@@ -103,8 +104,7 @@ class Demand:
     total: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Jobs:
+class Jobs(Struct, frozen=True, kw_only=True):
     """Messages that are locked for this worker, in columns. ``indexes`` is empty if all are 0.
 
     ``suspects`` has the offsets of those that the program should run alone [C87].
@@ -144,8 +144,7 @@ class RunningNoted:
     worker: int
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settle:
+class Settle(Struct, frozen=True, kw_only=True):
     """Says what became of messages. If ``number`` is not 0, ``Settled`` answers it.
 
     A ``total`` above 0 acts as a ``Demand`` that follows this frame. A NACK with ``is_closing``

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import product
+from operator import lt
 
 import pytest
 
@@ -13,9 +14,9 @@ from woodpecker.core.rolling import (
     Moves,
     is_due,
     is_overgrown,
-    is_young,
     moved,
     should_prepare,
+    young_below,
 )
 
 OPTIONS = Options(segment_max_bytes=1000, segment_max_blocks=10, segment_max_age_s=60)
@@ -47,7 +48,7 @@ def test_a_segment_is_young_exactly_while_nothing_is_due():
     for size, blocks, age in product((0, 799, 800, 1000), range(12), (0, 59_999, 60_000)):
         due = is_due(OPTIONS, size_bytes=size, blocks=blocks, age_ms=age)
         nearly = should_prepare(OPTIONS, size_bytes=size, blocks=blocks)
-        assert is_young(OPTIONS, size, blocks, age) is not (due or nearly)
+        assert all(map(lt, (size, blocks, age), young_below(OPTIONS))) is not (due or nearly)
 
 
 def test_some_moves_at_once_then_one_now_and_then():

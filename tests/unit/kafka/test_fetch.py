@@ -337,10 +337,10 @@ async def test_a_connection_that_ends_stops_watching():
     async with a_service() as service:
         client = await idle_consumer(service, 1)
         listeners = (await service.context.partitions.open("t", 0))._leader.listeners
-        assert listeners._watchers
+        assert listeners.watchers
         client.close()
         await asyncio.sleep(0.1)
-        assert not listeners._watchers
+        assert not listeners.watchers
 
 
 async def test_a_client_may_change_the_version_of_fetch(address, log):

@@ -9,7 +9,7 @@ from collections import Counter
 import pytest
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
-from woodpecker.client.batch_queue import BatchQueue
+from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.codec.kafka_compression import crc32c
 from woodpecker.kafka.backend import appender
 from woodpecker.kafka.wire.errors import Error
@@ -31,7 +31,7 @@ def count_calls(monkeypatch):
 
         monkeypatch.setattr(cls, name, counting)
 
-    spy(BatchQueue, "submit")
+    spy(SegmentChain, "submit")
     spy(Tail, "extend")
     spy(Sequencer, "read_clock")
     return calls
@@ -56,9 +56,7 @@ async def results(client, count):
 )
 @pytest.mark.parametrize("has_quota", [False, True])
 @on_virtual_time
-async def test_a_turn_of_many_connections_is_one_item_of_the_writer(
-    monkeypatch, settings, has_quota
-):
+async def test_a_turn_of_many_connections_is_one_block_of_the_log(monkeypatch, settings, has_quota):
     async with a_service() as service:
         clients = [service.connect() for _ in range(4)]
         await clients[0].create("t", settings)

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
+from woodpecker.app.client import connect
+from woodpecker.client.writer_metrics import GATHER_S
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram
-from woodpecker.observability.prometheus import PrometheusObserver
+from woodpecker.observability.prometheus import PREFIX, PrometheusObserver
 from woodpecker.server.tally import Tally
+from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
 def lines_of(registry):
@@ -26,3 +31,23 @@ def test_both_show_the_same_page(values):
             for name in (*Counter, *Gauge, *Histogram):
                 tells[type(name)](name, value, **{one: f"{one}{value % 2}" for one in name.labels})
     assert lines_of(ours) == lines_of(theirs)
+
+
+@on_virtual_time
+async def test_blocks_are_counted_within_a_moment_and_when_their_writer_closes():
+    registry, tally = CollectorRegistry(), Tally("test", 0)
+    registry.register(tally)
+
+    def counted():
+        names = f"{Counter.APPENDS}_total", f"{Histogram.APPEND_LATENCY}_count"
+        return [registry.get_sample_value(PREFIX + name, {"kind": "object"}) for name in names]
+
+    runtime = VirtualRuntime()
+    async with connect("memory://", runtime=runtime, observer=tally, background=False) as client:
+        async with await (await client.create_log("a")).open_writer() as writer:
+            await writer.append_many([b"a", b"b"])
+            await writer.append(b"c")
+            await asyncio.sleep(GATHER_S)
+            assert counted() == [3, 2]
+            await writer.append(b"d")
+        assert counted() == [4, 3]

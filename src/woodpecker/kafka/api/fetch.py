@@ -23,7 +23,7 @@ from woodpecker.kafka.api.refusals import fetch_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.fetch_session import FetchSession
 from woodpecker.kafka.idle_partitions import AtEnd, Watched
-from woodpecker.kafka.ports import READ_COMMITTED, KafkaRefusal, Partition
+from woodpecker.kafka.ports import READ_COMMITTED, Fetched, KafkaRefusal, Partition
 from woodpecker.kafka.wire.encoded import Encoded, Part, Rows
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import (
@@ -135,8 +135,8 @@ def _packer(version: int) -> Callable[[int, int, int, int, int], bytes]:
 
 def count_consumer(context: RequestContext, topic: str) -> None:
     """Raise KafkaRefusal if this client would be one consumer too many for a quota on the topic."""
-    quotas, rules = context.quotas, context.authorizer.rules
-    if quotas is None or rules is None or not rules.quotas:
+    rules = context.authorizer.rules
+    if rules is None or not rules.quotas or (quotas := context.quotas) is None:
         return
     client = id(context.session)
     context.session.on_close = functools.partial(quotas.disconnected, client)
@@ -151,23 +151,24 @@ class _FetchPoll:
         delaying: The quotas that have made each topic wait.
     """
 
+    _deadline_ms = 0.0
+    _size = 0  # bytes found in all partitions
+    _is_due = False  # set by an error, a backlog, or the end of the wait
+
     def __init__(self, context: RequestContext, request: FetchRequest) -> None:
         self._context, self._request = context, request
         self._cache = context.session.idle_partitions
         self._pack = _packer(context.session.version)
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
         self._is_committed = request.isolation_level == READ_COMMITTED
-        self._deadline_ms = 0.0
-        self._size = 0  # bytes found in all partitions
-        self._is_due = False  # set by an error, a backlog, or the end of the wait
         self._limited: dict[tuple[_Topic, int], _Limited] = {}  # those that are not read yet
         self.delaying: dict[_Topic, Rates] = {}
 
     async def run(self, topics: Sequence[_Topic]) -> None:
         """Read what has changed, and do so again after each change during the wait."""
         context, cache, request = self._context, self._cache, self._request
-        now_ms, wait_ms = context.runtime.monotonic_ms(), min(request.max_wait_ms, WAIT_MAX_MS)
-        self._deadline_ms = now_ms + within_session(context, wait_ms)
+        now_ms = context.runtime.monotonic_ms()
+        self._deadline_ms = now_ms + within_session(context, min(request.max_wait_ms, WAIT_MAX_MS))
         context.session.pace.begin_fetch()
         cache.begin_fetch((context.session.version, request.isolation_level), now_ms)
         min_bytes = min(request.min_bytes, self._max_bytes)
@@ -236,17 +237,18 @@ class _FetchPoll:
                     topic.reads[position] = read
                     continue
                 self._discard(topic, position, read)
-            asked = topic.rows.read(encoded[position], 0)
+            row = encoded[position]
+            asked = topic.rows.read(row)
             watched = cache.watched.get((topic.name, asked.partition))
             # The client has moved past the batches that it got, and nothing has come since.
             if (
                 watched is not None
-                and watched.at_end is not None
-                and asked.fetch_offset in watched.at_end.offsets
+                and (at_end := watched.at_end) is not None
+                and asked.fetch_offset in at_end.offsets
                 and asked.current_leader_epoch in (-1, watched.partition.leader_epoch)
             ):
-                response = topic.idle[position] = watched.at_end.response
-                cache.remember(watched, encoded[position], response)
+                topic.idle[position] = at_end.response
+                cache.remember(watched, row, at_end.response)
                 continue
             try:
                 await self._read(topic, position, asked)
@@ -279,7 +281,9 @@ class _FetchPoll:
                 topic.reads[position] = _Read([response], 0, watched)
                 self._limited[topic, position] = _Limited(topic, position, asked, partition)
                 return
-        await self._fetch(topic, position, asked, watched, asked.partition_max_bytes)
+        found = partition.fetch_newest(asked.fetch_offset, committed=self._is_committed)
+        found = found or await self._fetch(asked, partition, asked.partition_max_bytes)
+        self._add(topic, position, asked, watched, found)
 
     async def _read_limited(self) -> None:
         """Read the partitions whose quotas have room, beginning with the one that waited longest."""
@@ -318,7 +322,9 @@ class _FetchPoll:
         # Other readers must not get the same room while this one waits for the store.
         reader.charge(rates, most)
         try:
-            await self._fetch(topic, position, one.asked, watched, most)
+            found = one.partition.fetch_newest(one.asked.fetch_offset, committed=self._is_committed)
+            found = found or await self._fetch(one.asked, one.partition, most)
+            self._add(topic, position, one.asked, watched, found)
         except KafkaRefusal as refusal:
             topic.reads[position] = self._refused(topic.name, one.asked, refusal)
         finally:
@@ -327,21 +333,21 @@ class _FetchPoll:
             topic.reads[position].rates = rates
         return self._size - before
 
-    async def _fetch(
-        self, topic: _Topic, position: int, asked: FetchPartition, watched: Watched, most_bytes: int
-    ) -> None:
+    async def _fetch(self, asked: FetchPartition, partition: Partition, most_bytes: int) -> Fetched:
         """Read one partition as far as the response has room. Raises: KafkaRefusal."""
-        index, room = asked.partition, self._max_bytes - self._size
-        is_committed = self._is_committed
-        found = watched.partition.fetch_newest(asked.fetch_offset, committed=is_committed)
-        if found is None:
-            left_ms = max(self._deadline_ms - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS)
-            found = await watched.partition.fetch(
-                asked.fetch_offset, min(most_bytes, room), int(left_ms), self._context.session.pace,
-                committed=is_committed,
-            )  # fmt: skip
+        left_ms = max(self._deadline_ms - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS)
+        return await partition.fetch(
+            asked.fetch_offset, min(most_bytes, self._max_bytes - self._size), int(left_ms),
+            self._context.session.pace, committed=self._is_committed,
+        )  # fmt: skip
+
+    def _add(
+        self, topic: _Topic, position: int, asked: FetchPartition, watched: Watched, found: Fetched
+    ) -> None:
+        """Encode the response for what was found in a partition."""
+        index = asked.partition
         stable = found.stable
-        end = stable if is_committed else found.end
+        end = stable if self._is_committed else found.end
         empty = self._pack(index, found.end, stable, found.start, 0)
         if watched.is_current:
             watched.at_end = AtEnd(range(end, found.end + 1), empty)
@@ -351,12 +357,11 @@ class _FetchPoll:
             self._cache.remember(watched, topic.rows.encoded[position], empty)
             return
         size, reached = sum(map(len, map(_DATA, found.batches))), 0
-        parts: list[Part] = [empty]
         # Only the first batch of a response may exceed the size limit.
-        if size > room and self._size:
+        if self._size and size > self._max_bytes - self._size:
             size = 0
-        elif size:
-            parts[0] = self._pack(index, found.end, stable, found.start, size)
+        parts: list[Part] = [self._pack(index, found.end, stable, found.start, size)]
+        if size:
             for batch in found.batches:
                 head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
                 parts += head, memoryview(batch.data)[_PATCHED:]

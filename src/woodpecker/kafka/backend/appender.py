@@ -69,6 +69,7 @@ class BatchAppender:
         self._leader = leader
         self._sequencer = leader.sequencer
         self._quotas = leader.context.quotas
+        self._now_us, self._count_ack = leader.runtime.now_us, leader.counts.ack
         self._loop = asyncio.get_running_loop()
         self._gathered: list[Sent] = []
         self._is_waiting = False  # for room, after which a task writes what is gathered
@@ -91,13 +92,13 @@ class BatchAppender:
             if size_bytes > TURN_MAX_BYTES:
                 del batches[bisect_right([*accumulate(map(_SIZE, batches))], TURN_MAX_BYTES) or 1 :]
                 size_bytes = sum(map(_SIZE, batches))
-            now = self._sequencer.read_clock()
-            cost = size_bytes + ENTRY_OVERHEAD_BYTES * len(batches) + self._spared_bytes
+            count, now = len(batches), self._sequencer.read_clock()
+            cost = size_bytes + ENTRY_OVERHEAD_BYTES * count + self._spared_bytes
             if leader.refusal is not None:
-                gathered[: len(batches)] = ()
+                del gathered[:count]
                 self._refuse(batches, leader.refusal)
             elif leader.has_room(cost, now):
-                del gathered[: self._write_turn(batches, size_bytes, now)]
+                del gathered[: self._write_turn(batches, count, size_bytes, now)]
             else:
                 self._write_after(partial(leader.wait_for_room, cost))
 
@@ -115,13 +116,15 @@ class BatchAppender:
 
     # --- steps that never await ---
 
-    def _write_turn(self, batches: list[Sent], size_bytes: int, now: ClockReading) -> int:
+    def _write_turn(
+        self, batches: list[Sent], count: int, size_bytes: int, now: ClockReading
+    ) -> int:
         """Write batches up to the first that is not to be written, and return how many are dealt with.
 
         The result is 0 only if the first one has to wait for space.
         """
-        sequencer, wall_us = self._sequencer, self._leader.runtime.now_us()
-        turn = sequencer.begin(len(batches), now)
+        sequencer, wall_us = self._sequencer, self._now_us()
+        turn = sequencer.begin(count, now)
         over_quota = self._quota_refusals(batches) if any(map(_ACCOUNTS, batches)) else None
         judged: Records | Again | Refuse | Exception
         try:
@@ -142,17 +145,19 @@ class BatchAppender:
                     records, turn.is_plain = judged, False
                 # A duplicate or a refusal is answered even if the log has no space.
                 if not turn.metas:
-                    sequencer.reserve(size_bytes, len(batches))
+                    sequencer.reserve(size_bytes, count)
                 sent.offset = sequencer.add(turn, records, sent.vcid, sent.batch.data)
                 if held:
                     held.pop((sent.vcid, records.producer), None)
         except Exception as error:  # noqa: BLE001  even a bug affects only the batch that meets it
             judged = error
-        if count := len(turn.metas):
-            self._submit(turn, batches[:count], has_quotas=over_quota is not None)
-        if isinstance(judged, Records):
+        if (written := len(turn.metas)) == count:
+            self._submit(turn, batches, size_bytes, has_quotas=over_quota is not None)
             return count
-        return count + self._answer_unwritten(batches[count], judged, now)
+        if first := batches[:written]:
+            self._submit(turn, first, sum(map(_SIZE, first)), has_quotas=over_quota is not None)
+        assert not isinstance(judged, Records)
+        return written + self._answer_unwritten(batches[written], judged, now)
 
     def _quota_refusals(self, batches: list[Sent]) -> dict[Accounts, Refusal | None]:
         found = dict.fromkeys(map(_ACCOUNTS, batches))
@@ -167,11 +172,13 @@ class BatchAppender:
             return Refuse(refusal=number, rests_on=fold.next_seq)
         return TxnRecords(**asdict(records), number=number, transactional_id=name)
 
-    def _submit(self, turn: Turn, written: list[Sent], *, has_quotas: bool) -> None:
+    def _submit(
+        self, turn: Turn, written: list[Sent], size_bytes: int, *, has_quotas: bool
+    ) -> None:
         self._full_since_ms = None
-        turn.answers.append(partial(self._answer, written, turn.sent_us))
+        turn.answers = [partial(self._answer, written, size_bytes, turn.sent_us)]
         try:
-            self._sequencer.submit(turn)
+            self._sequencer.submit(turn, size_bytes)
         except WoodpeckerError as error:
             self._refuse(written, self._leader.refusal_of_write(error))
             return
@@ -189,7 +196,7 @@ class BatchAppender:
         if isinstance(why, Again):
             leader.counts.repeat()
             sent.offset = why.offset
-            self._sequencer.after_all(partial(self._answer, [sent], None), is_repeat=True)
+            self._sequencer.after_all(partial(self._answer_repeat, sent), is_repeat=True)
         elif isinstance(why, Refuse):
             leader.counts.refused(why.refusal)
             self._hold_back(sent, why.refusal)
@@ -212,15 +219,20 @@ class BatchAppender:
             self._full_since_ms = now_ms
         return now_ms < self._full_since_ms + FULL_WAIT_MS
 
-    def _answer(self, batches: list[Sent], sent_us: int | None, refusal: Refusal | None) -> None:
-        """Give batches their outcome. ``sent_us`` is None for a duplicate."""
-        if refusal is not None:
+    def _answer(
+        self, batches: list[Sent], size_bytes: int, sent_us: int, refusal: Refusal | None
+    ) -> None:
+        if refusal is None:
+            self._count_ack(len(batches), size_bytes, (self._sequencer.settled_us - sent_us) / 1000)
+            _finish(batches)
+        else:
             self._refuse(batches, refusal)
-            return
-        if sent_us is not None:
-            took_ms = (self._sequencer.settled_us - sent_us) / 1000
-            self._leader.counts.ack(len(batches), sum(map(_SIZE, batches)), took_ms)
-        _finish(batches)
+
+    def _answer_repeat(self, sent: Sent, refusal: Refusal | None) -> None:
+        if refusal is None:
+            _finish([sent])
+        else:
+            self._refuse([sent], refusal)
 
     async def _refuse_when_sure(self, sent: Sent, refuse: Refuse) -> None:
         """Refuse a batch once the writes that the refusal rests on are durable [C6].

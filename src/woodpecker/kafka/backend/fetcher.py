@@ -78,15 +78,14 @@ class BatchFetcher:
         self._leader = leader
         self._view = view
         self._epoch_base = epoch_base
+        self._leader_epoch = epoch_base + leader.term
 
     def newest(self, offset: int, *, committed: bool) -> StoredBatch | None:
         """Return the partition's last batch, if it begins at ``offset`` and goes out as it came."""
         newest = self._leader.tail.newest(self._view.vcid, offset)
         if newest is None or newest[0] < self._plain_from(committed=committed):
             return None
-        return StoredBatch(
-            offset, self._epoch_base + self._leader.term, newest[1] - offset, newest[2]
-        )
+        return StoredBatch(offset, self._leader_epoch, newest[1] - offset, newest[2])
 
     async def at_tail(self, found: Found) -> bool:
         """Add batches from the tail buffer, without scanning for them.

@@ -157,9 +157,9 @@ class LedPartition:
 
     def read_rates(self) -> Rates:
         """Return the quotas on reading that apply now."""
-        rates = self._leader.read_rates(self.vcid)
+        rates = self._quotas.reads.of(self._fold, self.vcid)
         # A deleted partition must get its error at once.
-        return rates if rates and self.vcid in self._leader.sequencer.fold.vchannels else ()
+        return rates if rates and self.vcid in self._fold.vchannels else ()
 
     def peek(self) -> Fetched:
         """Return the partition's offsets without batches. The start is -1 if it needs a read."""
@@ -237,10 +237,10 @@ class LedPartition:
         return self._view.end if first_open is None else first_open
 
     def _may_have_expired(self, offset: int) -> bool:
-        leader, fold = self._leader, self._leader.sequencer.fold
-        channel = fold.vchannels.get(self.vcid)
+        channel = self._fold.vchannels.get(self.vcid)
         if channel is None or channel.retention_age_s is None or offset >= self._view.end:
             return False
+        leader, fold = self._leader, self._fold
         age_s, now_ms, young = channel.retention_age_s, leader.runtime.monotonic_ms(), self._young
         if now_ms < self._age_due_ms or (
             age_s == young[0] and offset >= young[1] and now_ms < young[2]

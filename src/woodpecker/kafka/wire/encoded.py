@@ -19,17 +19,17 @@ class Rows(Sequence[T]):
 
     Attributes:
         encoded: The bytes of each element. They can serve as its key in a cache.
-        read: Decodes an element, given its bytes and the position 0.
+        read: Decodes an element, given its bytes.
     """
 
     __slots__ = ("encoded", "read")
 
-    def __init__(self, encoded: list[bytes], read: Callable[[bytes, int], T]) -> None:
+    def __init__(self, encoded: list[bytes], read: Callable[[bytes], T]) -> None:
         self.encoded = encoded
         self.read = read
 
     @classmethod
-    def split(cls, data: Part, row_bytes: int, read: Callable[[bytes, int], T]) -> Rows[T]:
+    def split(cls, data: Part, row_bytes: int, read: Callable[[bytes], T]) -> Rows[T]:
         """Cut ``data`` into elements of ``row_bytes``."""
         return cls(list(chain.from_iterable(struct.iter_unpack(f"{row_bytes}s", data))), read)
 
@@ -39,7 +39,7 @@ class Rows(Sequence[T]):
     def __getitem__(self, index: Any) -> Any:  # noqa: ANN401  an index or a slice, as for a list
         if isinstance(index, slice):
             return list(self)[index]
-        return self.read(self.encoded[index], 0)
+        return self.read(self.encoded[index])
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Sequence) and list(self) == list(other)

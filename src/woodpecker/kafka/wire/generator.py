@@ -229,13 +229,22 @@ class _Reader:
     def _rows(self, element: Layout, name: str, size: str) -> None:
         assert isinstance(element, Message)
         source, row_bytes, title = self.source, _row_bytes(element), element.cls.__name__
-        row_reader = _Reader(element, is_flexible=False)
-        read = row_reader.source.compiled(f"read {title} of {row_bytes} bytes")
+        read = _row_reader(element).compiled(f"read {title} of {row_bytes} bytes")
         source.add(f"begin, at = at, at + {size} * {row_bytes}")
         with source.block("if at > end:"):
             source.add(f"raise Malformed(f'{{{size}}} elements with {{end - begin}} bytes left')")
         rows, read_row = source.constant("Rows", Rows), source.constant(f"read_{title}", read)
         source.add(f"{name} = {rows}.split(data[begin:at], {row_bytes}, {read_row})")
+
+
+def _row_reader(row: Message) -> _Source:
+    """Generate ``read(data)`` for a message of numbers, whose size is known to be right."""
+    source, names = _Source("data"), list(row.fields)
+    codes = "".join(one.code for one in row.fields.values() if isinstance(one, Number))
+    source.add(f"{', '.join(names)}, = {source.packer(codes, 'unpack')}(data)")
+    values = ", ".join(f"{name}={name}" for name in names)
+    source.add(f"return {source.constant(row.cls.__name__, row.cls)}({values})")
+    return source
 
 
 class _Writer:

@@ -197,7 +197,7 @@ class Appender:
         self._first_us = 0
         self._last_us = 0
         self._hinted = start
-        # The offsets from which the index, and the space ahead, need attention again.
+        # The offsets from which the index, and the space ahead or the hint, need attention again.
         self._index_due_at = self._space_due_at = 0
         self._mean_bytes = 0  # of the recent blocks
         self._is_plain = True  # true while no payload looks like a block
@@ -269,22 +269,17 @@ class Appender:
 
     # --- between blocks ---
 
-    @property
-    def is_hint_due(self) -> bool:
-        done, hinted = self.position, self._hinted
-        return (
-            done.offset - hinted.offset >= HINT_EVERY_BYTES
-            or done.block - hinted.block >= HINT_EVERY_BLOCKS
-        )
+    def afterwards(self) -> bool:
+        """Wake readers, and schedule zeroing and preallocation, after a block was acknowledged.
 
-    def afterwards(self) -> None:
-        """Wake readers, and schedule zeroing and preallocation, after a block was acknowledged."""
+        Returns: whether ``write_hint`` is due.
+        """
         if self.side.is_awaited:
             with suppress(OSError):  # readers also poll, so they only notice later
                 self.side.wake()
         offset = self.position.offset
         if offset < self._space_due_at:
-            return
+            return False
         # This step is small against what is kept ready ahead, which also grows with the file.
         self._space_due_at = offset + min(offset // 8, FIRST_ZEROS_BYTES)
         # A log with large blocks also has a few small ones, which must not start the zeroing.
@@ -293,6 +288,11 @@ class Appender:
         if max(size_bytes // 8, self._mean_bytes) < ZERO_FOR_BYTES:
             self.zeros.ask(offset)
         self.room.ensure_soon(offset)
+        # Each block takes at least one unit, so a hint cannot become due any sooner than this.
+        left_blocks = self._hinted.block + HINT_EVERY_BLOCKS - self.position.block
+        left_bytes = min(self._hinted.offset + HINT_EVERY_BYTES - offset, left_blocks * UNIT_BYTES)
+        self._space_due_at = min(self._space_due_at, offset + left_bytes)
+        return left_bytes <= 0
 
     def write_hint(self) -> None:
         """Record how far the file is synced. A failure is ignored, as it only slows recovery."""

@@ -303,8 +303,7 @@ class FileWriter:
             return self._refusal()
         end_ms = self._disk.runtime.monotonic_ms()
         self._disk.pace.took(end_ms - began_ms, end_ms)
-        appender.afterwards()
-        if appender.is_hint_due:
+        if appender.afterwards():
             self._lane.put(appender.write_hint)
         return self._written
 
@@ -318,10 +317,8 @@ class FileWriter:
         if step is not Step.ACKNOWLEDGED:
             self._appender.is_stopped = True
         post(self._loop, self._settle, job, step, begin_ms, end_ms)
-        if step is Step.ACKNOWLEDGED:
-            self._appender.afterwards()
-            if self._appender.is_hint_due:
-                self._appender.write_hint()
+        if step is Step.ACKNOWLEDGED and self._appender.afterwards():
+            self._appender.write_hint()
 
     def _settle(self, job: _Job, step: Step, begin_ms: float, end_ms: float) -> None:
         """Complete ``job``, which is the oldest one. A failure fails all pending jobs."""

@@ -175,11 +175,22 @@ class Fold:
         body, vcid = column.body, column.vcid
         if isinstance(body, kinds.Records) and column.offset >= 0:
             self.apply_records(meta, body)
-            return
-        if column.offset >= 0:
-            self._count(column, delivered(body, meta.count), newest_of(meta))
-        self._apply_other(meta, body, vcid)
-        self._advance(meta, meta.size_bytes)
+        elif type(body) is Data:
+            self.apply_data(meta, body)
+        else:
+            if column.offset >= 0:
+                self._count(column, delivered(body, meta.count), newest_of(meta))
+            self._apply_other(meta, body, vcid)
+            self._advance(meta, meta.size_bytes)
+
+    def apply_data(self, meta: BatchMeta, body: Data) -> None:
+        """Apply a native batch that is known to be the next one. ``apply`` would check that."""
+        if meta.column.offset >= 0:
+            self._count(meta.column, delivered(body, meta.count), newest_of(meta))
+        self.sessions.touch(meta, body, self.limits)
+        total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
+        self.sessions.add_result(meta, body, total)
+        self._advance(meta, body.size_bytes)
 
     def apply_records(self, meta: BatchMeta, body: kinds.Records) -> None:
         """Apply a Kafka batch that is known to be the next one. ``apply`` would check that."""
@@ -211,11 +222,7 @@ class Fold:
         self.limit = meta.column.limit
 
     def _apply_other(self, meta: BatchMeta, body: Body, vcid: int) -> None:
-        if isinstance(body, Data):
-            self.sessions.touch(meta, body, self.limits)
-            total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
-            self.sessions.add_result(meta, body, total)
-        elif isinstance(body, _ConsumerRecord):
+        if isinstance(body, _ConsumerRecord):
             self._apply_consumer(meta, body)
         elif isinstance(body, kinds.Commit | kinds.Rebalance | kinds.Forget):
             self._apply_group(body, meta.tick)
@@ -467,13 +474,12 @@ class Fold:
         It is ``NO_OFFSET`` if the batch delivers no message or offsets are not counted yet.
         """
         # No channel has a row until counting begins.
-        known = self.offsets.get(vcid)
-        if known is None or not delivered(body, entries):
+        if vcid not in self.offsets or not delivered(body, entries):
             return NO_OFFSET
         # A commit delivers nothing if its transaction has already been decided [C12].
         if type(body) is Data and body.txn >= 0 and not (body.begin or body.txn in self.open):
             return NO_OFFSET
-        return known.next
+        return self.offsets[vcid].next
 
     def first_counted(self, tick: int) -> dict[int, Offsets]:
         """Return the offsets that older channels were given when counting began at ``tick``.

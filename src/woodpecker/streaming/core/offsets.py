@@ -72,17 +72,15 @@ def delivered(body: Body, entries: int) -> int:
     has gaps.
     """
     # This runs several times for each batch, and class patterns would take thrice as long.
-    if isinstance(body, Records):
+    if type(body) is Data:
+        if body.txn < 0:
+            return 0 if body.hollow else entries
+        if not body.commit:
+            return 0
+        return min(1, body.entries) if body.join else body.entries
+    if isinstance(body, (Records, Gap)):
         return body.count
-    if not isinstance(body, Data):
-        if isinstance(body, Gap):
-            return body.count
-        return entries if isinstance(body, (Broadcast, Marker)) else 0
-    if body.txn < 0:
-        return 0 if body.hollow else entries
-    if not body.commit:
-        return 0
-    return min(1, body.entries) if body.join else body.entries
+    return entries if isinstance(body, (Broadcast, Marker)) else 0
 
 
 class BackwardCount:
@@ -111,8 +109,9 @@ class BackwardCount:
 
 def counted(before: Offsets, count: int, newest_ms: int) -> Offsets:
     """Return the counters after a batch with ``count`` messages and this newest create time."""
-    newest_ms = max(before.newest_ms, newest_ms)
-    return Offsets(next=before.next + count, newest_ms=newest_ms, start=before.start)
+    return Offsets(
+        next=before.next + count, newest_ms=max(before.newest_ms, newest_ms), start=before.start
+    )
 
 
 def newest_of(meta: BatchMeta) -> int:
@@ -121,7 +120,7 @@ def newest_of(meta: BatchMeta) -> int:
     if isinstance(body, Records):
         return body.newest_ms
     # Markers and gaps are no messages, so a lookup by time must not find them.
-    return -1 if isinstance(body, (Marker, Gap)) else meta.last_tick // 1000
+    return -1 if isinstance(body, (Marker, Gap)) else (meta.tick + meta.count - 1) // 1000
 
 
 def session_after(session: KafkaSession | None, meta: BatchMeta, records: Records) -> KafkaSession:

@@ -411,20 +411,20 @@ class PchannelLeader:
         """The limit for unacknowledged batches. Without growing, it would keep the window narrow."""
         return self.settings.queue_bytes + self._growth.extra_bytes
 
-    @property
-    def pressure(self) -> Pressure:
-        """The current backpressure on new batches. An empty queue accepts a batch of any size."""
-        settings, queued = self.settings, self.sequencer.queued_bytes
+    def pressure_on(self, vcid: int) -> Pressure:
+        """Return the backpressure on one channel, including its quotas.
+
+        An empty queue accepts a batch of any size.
+        """
+        quotas, queued = self.context.quotas, self.sequencer.queued_bytes
+        accounts = quotas.accounts_of(self.sequencer.fold, vcid)
         room = self.queue_max_bytes - queued if queued else _ROOMY_BYTES
         return Pressure(
             is_rejecting=self.rate.mode is Mode.REJECT,
             room_bytes=room,
-            control_room_bytes=room + settings.control_bytes,
+            control_room_bytes=room + self.settings.control_bytes,
+            refusal=quotas.refusal(accounts) if accounts else None,
         )
-
-    def pressure_on(self, vcid: int) -> Pressure:
-        """The backpressure on one channel, including its quotas."""
-        return self.context.quotas.pressure(self.sequencer.fold, vcid, self.pressure)
 
     def read_rates(self, vcid: int) -> Rates:
         """Return the quotas on reading that apply to a channel now."""
@@ -434,8 +434,11 @@ class PchannelLeader:
         """Whether ``wait_for_room`` would return at once."""
         sequencer = self.sequencer
         queued = sequencer.queued_bytes
-        is_full = bool(queued) and queued + size_bytes > self.queue_max_bytes
-        return sequencer.ended is not None or not (is_full or sequencer.ticks.wait_us(now.clock_us))
+        if (queued and queued + size_bytes > self.queue_max_bytes) or sequencer.ticks.wait_us(
+            now.clock_us
+        ):
+            return sequencer.ended is not None
+        return True
 
     async def wait_for_room(self, size_bytes: int) -> None:
         """Wait until the tick clock has caught up and the queue has room for ``size_bytes``.
@@ -580,24 +583,26 @@ class PchannelLeader:
         if self._is_closed:
             # The acknowledgement arrived after a shutdown that could not wait for it.
             return
-        metas, acked = turn.metas, self.sequencer.acked
+        metas, vcids, listeners = turn.metas, turn.vcids, self.listeners
         self.written_bytes += turn.size_bytes
         self.counts.written(metas)
         self.index.add(metas, turn.size_bytes)
-        if turn.vcids[0]:
-            self.subscriptions.idle_from = acked
+        if vcids[0]:
+            self.subscriptions.idle_from = self.sequencer.acked
+        body = None  # of a record of the leader, which is alone in its turn
         if not turn.is_plain:
+            body = metas[0].column.body
             for meta in metas:
                 self._take_note(meta)
         elif not turn.columns:
             self._steps = self._first_steps  # no longer idle
         self.tail.extend(turn)
-        if turn.next_offsets or isinstance(metas[0].column.body, _MOVING_BOUNDS):
-            self.listeners.tell(turn.vcids)
+        if listeners.watchers and (turn.next_offsets or isinstance(body, _MOVING_BOUNDS)):
+            listeners.tell(vcids)
         # The sequencer has split up a turn that has listeners.
-        if self.listeners.listen_to(turn.vcids) or type(metas[0].column.body) is Grant:
-            number = self.tail.next_number - 1
-            self.listeners.show(Slot(number, acked, turn.first_batch(), metas[0], turn.vcids[0]))
+        if vcids[0] in listeners.by_vcid or (body is not None and type(body) is Grant):
+            number, acked = self.tail.next_number - 1, self.sequencer.acked
+            listeners.show(Slot(number, acked, turn.first_batch(), metas[0], vcids[0]))
 
     def _take_note(self, meta: BatchMeta) -> None:
         """Follow a durable batch that is more than a plain delivery of messages."""

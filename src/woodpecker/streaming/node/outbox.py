@@ -7,7 +7,7 @@ from collections import deque
 from typing import Any, Generic, TypeVar
 
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.ports import Stream
+from woodpecker.streaming.ports import PromptStream, Stream
 
 Frame = TypeVar("Frame")
 
@@ -16,6 +16,8 @@ FRAME_BYTES = 256  # the approximate size of a frame that carries no data
 
 class Outbox(Generic[Frame]):
     """Queues a stream's frames without blocking, while one task sends them in order.
+
+    A frame skips the queue and the task if the stream takes it at once.
 
     The outbox has no size limit of its own. Its users bound it, through the credit of consumers and
     the in-flight batches of producers.
@@ -26,13 +28,15 @@ class Outbox(Generic[Frame]):
         self._frames: deque[tuple[Frame, int]] = deque()
         self._wake = asyncio.Event()
         self._room = asyncio.Event()
-        self._is_ending = False
+        self._offer = stream.offer if isinstance(stream, PromptStream) else None
+        self._is_ending = self._is_idle = False
         self.size_bytes = 0
 
     def put(self, frame: Frame, size_bytes: int = FRAME_BYTES) -> None:
         """Queue a frame, or drop it if the stream has ended."""
-        if self._is_ending:
+        if self._is_ending or (self._is_idle and self._offer is not None and self._offer(frame)):
             return
+        self._is_idle = False
         self._frames.append((frame, size_bytes))
         self.size_bytes += size_bytes
         self._wake.set()
@@ -63,6 +67,7 @@ class Outbox(Generic[Frame]):
         try:
             while self._frames or not self._is_ending:
                 if not self._frames:
+                    self._is_idle = True
                     self._wake.clear()
                     await self._wake.wait()
                     continue

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Hashable, Iterable, Sequence
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.runtime.runtime import Runtime
@@ -31,7 +31,6 @@ from woodpecker.streaming.core.archive.expiry import stored_bytes
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
-from woodpecker.streaming.core.write.admission import Pressure
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import find_topic
 from woodpecker.streaming.node.read_quotas import ReadQuotas
@@ -175,12 +174,6 @@ class Quotas:
             if refusal is not None:
                 return refusal
         return None
-
-    def pressure(self, fold: Fold, vcid: int, found: Pressure) -> Pressure:
-        """Return ``found``, with a refusal added if a quota of the channel forbids a batch now."""
-        accounts = self.accounts_of(fold, vcid)
-        refusal = self.refusal(accounts) if accounts else None
-        return found if refusal is None else structs.replace(found, refusal=refusal)
 
     def throttle_ms(self, accounts: Accounts) -> int:
         """Return how long to delay a producer that cannot be told to retry later."""

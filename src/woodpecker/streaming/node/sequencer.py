@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
+from operator import attrgetter
 from typing import Any
 
 from msgspec import Struct
@@ -17,13 +18,11 @@ from woodpecker.streaming.core.batch_meta import (
     BatchMeta,
     Body,
     Close,
-    Data,
     Limit,
     Records,
     StreamColumn,
 )
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.offsets import delivered
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.values import Properties
 from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of
@@ -35,6 +34,7 @@ from woodpecker.streaming.node.write.turn import Turn
 
 COLUMN_MAX_BYTES = 64 << 10  # the most metadata that the log stores with a batch
 NOTHING = Messages(payloads=[b""])  # the single entry of a batch without messages
+_COUNT = attrgetter("count")
 
 
 class ClockReading(Struct, frozen=True):
@@ -72,6 +72,10 @@ class Sequencer:
         is_followed: says whether anybody must see the batches of these channels one at a time.
         on_settled: called after all responses that are currently due have been given.
         on_end: called with the first failure.
+
+    Attributes:
+        on_next_write: each is called once, at the next batch. It must not write, but a write that
+            it schedules joins the block of that batch.
     """
 
     def __init__(
@@ -91,7 +95,7 @@ class Sequencer:
         self.ticks = ticks
         self.acked = fold.next_seq  # every seq below this is acknowledged
         self.queued_bytes = 0
-        self._runtime = runtime
+        self._runtime, self._now_ms = runtime, runtime.monotonic_ms
         self.proven_us = self.monotonic_us  # when this leader was last known to own the log
         self.settled_us = self.proven_us  # when the writer last reported the outcome of a block
         self.ended: WoodpeckerError | None = None
@@ -110,7 +114,7 @@ class Sequencer:
         self._lost: BatchMeta | None = None
         self._waiting: deque[Turn | _Response] = deque()
         self._turns: deque[Turn] = deque()  # the entries of _waiting that are batches
-        self._next_write: asyncio.Event | None = None
+        self.on_next_write: list[Callable[[], object]] = []
         self._pause: asyncio.TimerHandle | None = None
 
     # --- time ---
@@ -118,7 +122,7 @@ class Sequencer:
     @property
     def monotonic_us(self) -> int:
         """The monotonic clock in microseconds."""
-        return int(self._runtime.monotonic_ms() * 1000)
+        return int(self._now_ms() * 1000)
 
     @property
     def clock_us(self) -> int:
@@ -127,7 +131,7 @@ class Sequencer:
 
     def read_clock(self) -> ClockReading:
         """Read the clocks once, for any number of batches that are sequenced without an await."""
-        monotonic_us = int(self._runtime.monotonic_ms() * 1000)
+        monotonic_us = int(self._now_ms() * 1000)
         return ClockReading(monotonic_us, self._clock.ticking.read(monotonic_us))
 
     @property
@@ -187,16 +191,16 @@ class Sequencer:
     # --- sequencing ---
 
     def begin(self, count: int, now: ClockReading) -> Turn:
-        """Return an empty turn for at most ``count`` Kafka batches, which changes nothing.
+        """Return an empty turn for at most ``count`` entries, which changes nothing.
 
-        Call ``reserve``, then ``add`` for each batch, and then ``submit``. Nothing else may be
-        sequenced or answered in between, and nothing awaited.
+        For Kafka's batches, call ``reserve``, then ``add`` for each, and then ``submit``. Nothing
+        else may be sequenced or answered in between, and nothing awaited.
         """
-        tick = self.ticks.first(now.clock_us)
+        ticks, clock_us = self.ticks, now.clock_us
+        tick = ticks.first(clock_us)
         limit = next_limit(
-            limit=self.ticks.limit, last_tick=tick + count - 1, clock_us=now.clock_us,
-            step_us=self._step_us,
-        )  # fmt: skip
+            limit=ticks.limit, last_tick=tick + count - 1, clock_us=clock_us, step_us=self._step_us
+        )
         return Turn(tick, limit, now.monotonic_us)
 
     def reserve(self, size_bytes: int, count: int, *, has_messages: bool = True) -> None:
@@ -236,26 +240,38 @@ class Sequencer:
         turn.contents.append(payload)
         turn.columns.append(encoded)
         turn.next_offsets.append(offset + records.count)
-        turn.size_bytes += records.size_bytes + ENTRY_OVERHEAD_BYTES
         return offset
 
-    def submit(self, turn: Turn) -> None:
-        """Hand the batches of a turn to the writer. Raises: WoodpeckerError: the sequencer has ended."""
-        self._hand_over(turn, turn.contents, None, [1] * len(turn.metas), turn.columns)
+    def submit(self, turn: Turn, size_bytes: int) -> None:
+        """Hand the batches of a turn to the writer, given the size of their payloads.
+
+        Raises: WoodpeckerError: the sequencer has ended.
+        """
+        turn.size_bytes = size_bytes + ENTRY_OVERHEAD_BYTES * len(turn.metas)
+        self._hand_over(turn, turn.contents, None, turn.columns)
 
     def write(
-        self, admit: Admit, messages: Messages, size_bytes: int, answer: Answer,
-        headers: Sequence[Properties] | None, now: ClockReading,
+        self, turn: Turn, admit: Admit, messages: Messages, size_bytes: int,
+        headers: Sequence[Properties] | None,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence an admitted batch of a native producer. Those of one turn share their item in
-        the writer's queue, and their acknowledgement.
+        """Sequence an admitted batch of a native producer, in a turn that was begun for it.
+
+        Those that arrive together share their item in the writer's queue, and their acknowledgement.
 
         Raises: WoodpeckerError: either nothing was changed, or the sequencer has ended.
         """
-        tick = self.ticks.first(now.clock_us)
-        limit = self._limit(tick + admit.count - 1, now.clock_us)
-        meta = data_meta(self.fold, admit, tick=tick, limit=limit)
-        return self._submit(meta, messages or NOTHING, size_bytes, answer, headers, now)
+        fold, count, is_hollow = self.fold, admit.count, admit.data.hollow
+        meta = data_meta(fold, admit, tick=turn.tick, limit=turn.limit)
+        column = meta.column
+        if len(encoded := encode_column(column)) > COLUMN_MAX_BYTES:
+            raise _too_long(encoded)
+        self.reserve(size_bytes, count, has_messages=not is_hollow)
+        fold.apply_data(meta, column.body)  # type: ignore[arg-type]  # it is that of ``admit``
+        turn.is_plain = admit.data.number < 0 and column.offset >= 0
+        self._submit_one(
+            turn, meta, encoded, NOTHING if is_hollow else messages, size_bytes, headers
+        )
+        return meta
 
     def write_entry(
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
@@ -267,18 +283,28 @@ class Sequencer:
 
         Raises: the same errors as ``write``.
         """
-        now = now or self.read_clock()
-        tick = self.ticks.first(now.clock_us)
+        turn = self.begin(1, now := now or self.read_clock())
         if isinstance(body, Close):
             # The limit can be exact, because no unpersisted tick is handed out after Close.
-            limit = tick + 1
-        else:
-            limit = self._limit(tick, now.clock_us, step_us)
-        meta = meta_of(self.fold, body, tick=tick, limit=limit, term=term, vcid=vcid)
-        type_ = type_of(meta)
+            turn.limit = turn.tick + 1
+        elif step_us:
+            turn.limit = next_limit(
+                limit=self.ticks.limit, last_tick=turn.tick, clock_us=now.clock_us, step_us=step_us
+            )
+        meta = meta_of(self.fold, body, tick=turn.tick, limit=turn.limit, term=term, vcid=vcid)
+        if len(encoded := encode_column(meta.column)) > COLUMN_MAX_BYTES:
+            raise _too_long(encoded)
+        self.reserve(len(payload), 1, has_messages=isinstance(body, Records))
+        # Apply first: a batch that the fold rejects must never reach the log.
+        self.fold.apply(meta)
         # Unlike a list, a tuple of bytes is soon ignored by the garbage collector.
+        type_ = type_of(meta)
         messages = Messages(payloads=(payload,), types=(type_,) if type_ else ())
-        return self._submit(meta, messages, len(payload), answer, None, now)
+        turn.is_plain = False
+        if answer is not None:
+            turn.answers.append(answer)
+        self._submit_one(turn, meta, encoded, messages, len(payload), None)
+        return meta
 
     def after_all(
         self, answer: Answer, *, tick: int | None = None, is_repeat: bool = False
@@ -300,9 +326,13 @@ class Sequencer:
 
     async def next_write(self) -> None:
         """Wait for the next batch. One that is sequenced right afterwards joins its block."""
-        if self._next_write is None:
-            self._next_write = asyncio.Event()
-        await self._next_write.wait()
+        written = asyncio.Event()
+        self.on_next_write.append(wake := written.set)
+        try:
+            await written.wait()
+        finally:
+            if not written.is_set():
+                self.on_next_write.remove(wake)
 
     def unpersisted_tick(self) -> int | None:
         """Hand out a tick for something that is not written, or None if the leader is closing.
@@ -327,7 +357,7 @@ class Sequencer:
         if self._pause is not None:
             self._pause.cancel()
             self._pause = None
-            self._answered()
+            self._settle()
 
     def end(self, cause: WoodpeckerError) -> None:
         """Stop sequencing. Each batch in flight is still answered with its own outcome."""
@@ -337,98 +367,72 @@ class Sequencer:
 
     # --- internals ---
 
-    def _limit(self, last_tick: int, clock_us: int, step_us: int = 0) -> int:
-        return next_limit(
-            limit=self.ticks.limit,
-            last_tick=last_tick,
-            clock_us=clock_us,
-            step_us=step_us or self._step_us,
-        )
-
-    def _submit(
-        self, meta: BatchMeta, messages: Messages, size_bytes: int, answer: Answer | None,
-        headers: Sequence[Properties] | None, now: ClockReading,
-    ) -> BatchMeta:  # fmt: skip
-        """Sequence one batch as a turn of its own, which may join the previous one."""
+    def _submit_one(
+        self, turn: Turn, meta: BatchMeta, encoded: bytes, messages: Messages, size_bytes: int,
+        headers: Sequence[Properties] | None,
+    ) -> None:  # fmt: skip
+        """Hand over a batch that the fold contains as a turn of its own, which may join the last."""
         column, count = meta.column, meta.count
-        body, encoded = column.body, encode_column(column)
-        if len(encoded) > COLUMN_MAX_BYTES:
-            raise _too_long(encoded)
-        has_messages = not body.hollow if type(body) is Data else isinstance(body, Records)
-        self.reserve(size_bytes, count, has_messages=has_messages)
-        # Apply first: a batch that the fold rejects must never reach the log.
-        self.fold.apply(meta)
-        size_bytes += ENTRY_OVERHEAD_BYTES * count
-        next_offsets = [column.offset + delivered(body, count)] if column.offset >= 0 else []
-        is_plain = type(body) is Data and body.txn < 0 and column.offset >= 0
-        turn = Turn(
-            meta.tick, column.limit, now.monotonic_us, is_plain, [meta], [column.vcid],
-            [LogBatch(meta, size_bytes, messages)], [], next_offsets, size_bytes, None,
-            [] if answer is None else [answer],
-        )  # fmt: skip
-        self._hand_over(turn, messages.payloads, headers, [count], [encoded])
-        return meta
+        turn.size_bytes = size_bytes + ENTRY_OVERHEAD_BYTES * count
+        turn.metas, turn.vcids = [meta], [column.vcid]
+        turn.contents = [LogBatch(meta, turn.size_bytes, messages)]
+        if column.offset >= 0:
+            turn.next_offsets = [self.fold.offsets[column.vcid].next]
+        self._hand_over(turn, messages.payloads, headers, [encoded])
 
     def _hand_over(
         self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[Properties] | None,
-        counts: Sequence[int], columns: Sequence[bytes],
+        columns: Sequence[bytes],
     ) -> None:  # fmt: skip
         """Give the writer a turn whose batches the fold already contains."""
-        if self._next_write is not None:
-            # The waiting tasks must be scheduled before the writer, which would send the block.
-            self._next_write.set()
-            self._next_write = None
-        fold, waiting = self.fold, self._waiting
+        fold, turns, future = self.fold, self._turns, None
         ticks = range(turn.tick, fold.last_tick + 1)
         try:
-            future = turn.future = self._writer.submit(payloads, headers, ticks, counts, columns)
+            if self.on_next_write:
+                # Their writes must be scheduled before the writer, which would send the block.
+                while self.on_next_write:
+                    self.on_next_write.pop(0)()
+            elif turn.columns:
+                # Kafka's batches have already waited for the end of the loop's iteration.
+                future = self._writer.send_at_once(payloads, ticks, columns)
+            if future is None:
+                counts = [*map(_COUNT, turn.metas)]
+                future = self._writer.submit(payloads, headers, ticks, counts, columns)
         except WoodpeckerError as error:
             self._lost = turn.metas[0]
             # The fold cannot be taken back, so the sequencer cannot continue.
             self.end(error)
             raise
+        turn.future = future
         self.queued_bytes += turn.size_bytes
         self.ticks = self.ticks.sequenced(fold.last_tick, fold.limit, is_close=fold.is_closed)
-        if not self._turns or (previous := self._turns[-1]).future is not future:
-            future.add_done_callback(self._answered)
-        elif previous is waiting[-1] and previous.absorb(turn):
+        if not turns or turns[-1].future is not future:
+            future.add_done_callback(self._settle)
+        elif turns[-1] is self._waiting[-1] and turns[-1].absorb(turn):
             return
-        waiting.append(turn)
-        self._turns.append(turn)
+        self._waiting.append(turn)
+        turns.append(turn)
 
-    def _answered(self, _: object = None) -> None:
+    def _settle(self, _: object = None) -> None:
+        """Give all responses that are due, in order."""
+        self.settled_us = int(self._now_ms() * 1000)
+        waiting = self._waiting
         try:
-            self._settle()
+            while waiting and self._pause is None:
+                first = waiting[0]
+                if isinstance(first, _Response):
+                    waiting.popleft()
+                    first.answer(self._outcome_of_response(first))
+                elif first.future.done():
+                    waiting.popleft()
+                    self._settle_turn(self._turns.popleft())
+                else:
+                    break
+            self._on_settled()
         except Exception as error:
             # This is a bug. End the sequencer, so that streams with open requests are cut.
             self.end(OutcomeUnknown(f"internal error: {error!r}"))
             raise
-
-    def _settle(self) -> None:
-        """Give all responses that are due, in order."""
-        self.settled_us = self.monotonic_us
-        waiting = self._waiting
-        while waiting and self._pause is None:
-            first = waiting[0]
-            if isinstance(first, _Response):
-                waiting.popleft()
-                first.answer(self._outcome_of_response(first))
-                continue
-            assert first.future is not None
-            if not first.future.done():
-                break
-            waiting.popleft()
-            self._turns.popleft()
-            if len(first.metas) > 1 and self._is_followed(first.vcids):
-                # A listener takes the leader's position for its own while it is shown a batch.
-                singles = list(first.singles())[::-1]
-                waiting.extendleft(singles)
-                self._turns.extendleft(singles)
-                continue
-            refusal = self._outcome(first, _error_of(first.future))
-            for answer in first.answers:
-                answer(refusal)
-        self._on_settled()
 
     def _outcome_of_response(self, response: _Response) -> Refusal | None:
         if self.ended is None:
@@ -436,30 +440,39 @@ class Sequencer:
             return None
         return unknown(self.ended) if response.is_repeat else moved(str(self.ended))
 
-    def _outcome(self, turn: Turn, error: WoodpeckerError | None) -> Refusal | None:
+    def _settle_turn(self, turn: Turn) -> None:
+        metas, future, refusal = turn.metas, turn.future, None
+        if len(metas) > 1 and self._is_followed(turn.vcids):
+            # A listener takes the leader's position for its own while it is shown a batch.
+            singles = list(turn.singles())[::-1]
+            self._waiting.extendleft(singles)
+            self._turns.extendleft(singles)
+            return
         self.queued_bytes -= turn.size_bytes
-        if error is not None:
-            if self._lost is None or turn.metas[0].seq < self._lost.seq:
-                self._lost = turn.metas[0]
-            self.end(error)
-            return refusal_of(error)
-        last = turn.metas[-1]
-        self.acked = last.seq + last.count
-        self.proven_us = max(self.proven_us, turn.sent_us)
-        self.ticks = self.ticks.acknowledged(last.tick + last.count - 1)
-        self._on_acked(turn)
-        return None
+        if future.cancelled() or future.exception() is not None:
+            if self._lost is None or metas[0].seq < self._lost.seq:
+                self._lost = metas[0]
+            self.end(error := _error_of(future))
+            refusal = refusal_of(error)
+        else:
+            last = metas[-1]
+            self.acked = last.seq + last.count
+            self.proven_us = max(self.proven_us, turn.sent_us)
+            self.ticks = self.ticks.acknowledged(last.tick + last.count - 1)
+            self._on_acked(turn)
+        for answer in turn.answers:
+            answer(refusal)
 
 
 def _too_long(column: bytes) -> InvalidRequest:
     return InvalidRequest(f"names in this batch take {len(column)} bytes: shorten them")
 
 
-def _error_of(future: asyncio.Future[Any]) -> WoodpeckerError | None:
+def _error_of(future: asyncio.Future[Any]) -> WoodpeckerError:
     if future.cancelled():
         return OutcomeUnknown("a write was cancelled")
     error = future.exception()
-    if error is None or isinstance(error, WoodpeckerError):
+    if isinstance(error, WoodpeckerError):
         return error
     return OutcomeUnknown(f"a write failed on an internal error: {error!r}")
 

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from functools import partial
 from typing import Generic, TypeVar
 
 from woodpecker.streaming.core.refusals import Refused
@@ -12,7 +15,7 @@ from woodpecker.streaming.frames import Closed, Moved
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import Outbox
-from woodpecker.streaming.ports import Stream
+from woodpecker.streaming.ports import PromptStream, Stream
 
 Down = TypeVar("Down")
 Up = TypeVar("Up")
@@ -45,21 +48,46 @@ class ServedStream(ABC, Generic[Down, Up]):
         self._outbox.put(ready)
         number = self._leader.join(self)
         name = f"receive a {self._kind} stream"
-        self._receiving = self._leader.runtime.spawn(self._receive(), name)
+        self._receiving = self._leader.runtime.spawn(self._receive_to_the_end(), name)
         try:
             await self._outbox.run()
         finally:
             self._leader.part(number)
 
-    async def _receive(self) -> None:
+    async def _receive_to_the_end(self) -> None:
         try:
             await self._receive_all()
-        except Refused:  # the client has disconnected
-            self._outbox.end()
-        except Exception:  # noqa: BLE001  the log says why, the client sees a cut
-            _log.exception("a %s stream of %s failed", self._kind, self._leader.name)
+        except Exception as error:  # noqa: BLE001  the log says why, the client sees a cut
+            self._fail(error)
+
+    def _fail(self, error: Exception) -> None:
+        # A refusal means that the client has disconnected.
+        if not isinstance(error, Refused):
+            _log.error("a %s stream of %s failed", self._kind, self._leader.name, exc_info=error)
             self._stream.cut()
-            self._outbox.end()
+        self._outbox.end()
+
+    def _receiver(self) -> Callable[[], Awaitable[Up | None]]:
+        """Return the function that gives the next frame which ``_take_at_once`` has not taken."""
+        if not isinstance(self._stream, PromptStream):
+            return self._stream.receive
+        # The transport's callbacks do not run with this stream's principal.
+        run: Callable[..., bool] = copy_context().run
+        handle = partial(run, self._try_at_once)
+        return partial(self._stream.receive_or_pass, handle)
+
+    def _try_at_once(self, frame: Up) -> bool:
+        try:
+            return self._take_at_once(frame)
+        except Exception as error:  # noqa: BLE001  the log says why, the client sees a cut
+            self._stream.cut()
+            self._fail(error)
+            return True
+
+    def _take_at_once(self, frame: Up) -> bool:
+        """Handle a frame if that needs no wait. Otherwise do nothing, and return False."""
+        del frame
+        return False
 
     @abstractmethod
     async def _receive_all(self) -> None:

@@ -17,6 +17,7 @@ from typing import cast
 from woodpecker.host.sockets import keep_alive
 
 _LENGTH = Struct(">I")
+_LENGTH_BYTES = _LENGTH.size
 LEAST_BYTES, KEPT_BYTES = 16 << 10, 4 << 20  # sizes of the receive buffer
 JOINED_BYTES = 64 << 10  # up to this size, a copy costs less than a system call
 HELD_BYTES = 4 << 10  # small frames may wait for the next one, up to this total
@@ -40,7 +41,7 @@ class Direct(asyncio.BufferedProtocol):
         self._wanted = 0
         self._unsent = b""
         self._take_at_once: Take | None = None
-        self._is_deaf = self._is_between_frames = False
+        self._is_deaf = self._is_between_frames = self._may_write = False
         self._shrinking: asyncio.TimerHandle | None = None
         self._readable = asyncio.Event()
         self._writable = asyncio.Event()
@@ -57,7 +58,7 @@ class Direct(asyncio.BufferedProtocol):
         self._is_between_frames = True
         self._take_at_once = take if max_bytes >= LEAST_BYTES else None
         try:
-            (size_bytes,) = _LENGTH.unpack(await self._take(_LENGTH.size))
+            (size_bytes,) = _LENGTH.unpack(await self._take(_LENGTH_BYTES))
         finally:
             self._is_between_frames, self._take_at_once = False, None
         if size_bytes > max_bytes:
@@ -84,12 +85,12 @@ class Direct(asyncio.BufferedProtocol):
 
     def write_soon(self, frame: bytes) -> bool:
         """Send a small frame with the others of this turn of the event loop, or return False."""
-        is_open = self._writable.is_set() and not self.lost.is_set()
-        if not is_open or len(self._unsent) + len(frame) > HELD_BYTES:
+        unsent = self._unsent
+        if not self._may_write or len(unsent) + (size_bytes := len(frame)) > HELD_BYTES:
             return False
-        if not self._unsent:
+        if not unsent:
             self._loop.call_soon(self._flush)
-        self._unsent += _LENGTH.pack(len(frame)) + frame
+        self._unsent = unsent + _LENGTH.pack(size_bytes) + frame
         return True
 
     def _flush(self) -> None:
@@ -154,7 +155,7 @@ class Direct(asyncio.BufferedProtocol):
         if self.lost.is_set():
             made.abort()
         else:
-            self._transport = made
+            self._transport, self._may_write = made, True
             # A firewall may drop this connection while that of gRPC stays open.
             keep_alive(transport.get_extra_info("socket"), after_s=PROBE_S, dead_ms=DEAD_MS)
 
@@ -165,36 +166,45 @@ class Direct(asyncio.BufferedProtocol):
         if self._is_deaf:
             return
         self._end += nbytes
-        if self._take_at_once is not None:
-            self._offer_frames(self._take_at_once)
+        if self._take_at_once is not None and self._offer_frames(self._take_at_once):
+            return
         is_full = self._end == len(self._buffer)
         if is_full and self._transport is not None:
             self._transport.pause_reading()
         if is_full or self._end - self._start >= self._wanted:
             self._readable.set()
 
-    def _offer_frames(self, take: Take) -> None:
-        while (begin := self._start + _LENGTH.size) <= self._end:
-            (size_bytes,) = _LENGTH.unpack_from(self._buffer, self._start)
-            end = begin + size_bytes
-            is_small = 0 < size_bytes <= LEAST_BYTES and end <= self._end
-            if not (is_small and take(self._buffer[begin:end])):
-                return
-            self._start = end
-        if self._start == self._end:
-            self._start = self._end = 0
+    def _offer_frames(self, take: Take) -> bool:
+        """Offer the frames that are complete, and return whether nothing is left.
+
+        A flood is left to the reading task, which lets other work run in between.
+        """
+        buffer, start, stop = self._buffer, self._start, self._end
+        if stop > start + LEAST_BYTES:
+            return False
+        while (begin := start + _LENGTH_BYTES) < stop:
+            end = begin + _LENGTH.unpack_from(buffer, start)[0]
+            if not (begin < end <= stop and take(buffer[begin:end])):
+                break
+            if (start := end) == stop:
+                self._start = self._end = 0
+                return True
+        self._start = start
+        return False
 
     def pause_writing(self) -> None:
+        self._may_write = False
         self._writable.clear()
 
     def resume_writing(self) -> None:
+        self._may_write = self._transport is not None
         self._writable.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._shrinking is not None:
             self._shrinking.cancel()
         # A transport with TLS refers to this object, which would then stay until a garbage collection.
-        self._transport = None
+        self._transport, self._may_write = None, False
         for event in (self.lost, self._readable, self._writable):
             event.set()
 

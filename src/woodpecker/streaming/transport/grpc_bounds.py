@@ -32,7 +32,8 @@ class Parser:
 
     def __call__(self, data: bytes | memoryview) -> Message:
         """Return the message. Raises: Refused(INVALID): it has too many values, or is malformed."""
-        check_values(data, self._inner)
+        if len(data) > VALUES_MAX:
+            check_values(data, self._inner)
         try:
             return self._message.FromString(data)  # type: ignore[arg-type]  # any buffer
         except DecodeError:

@@ -1,6 +1,6 @@
 """Converts frames, requests and replies to and from the messages of ``woodpecker.streaming.v1``.
 
-A dataclass and its protobuf message have the same fields and the same name, except that the
+A class and its protobuf message have the same fields and the same name, except that the
 messages of requests end in ``Request``. The converters are therefore generated once from the
 descriptors. A field whose default is not zero is ``optional`` in protobuf, where unset means that
 default. Columns are copied as a whole.
@@ -11,17 +11,18 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import MISSING
 from enum import StrEnum
 from functools import cached_property
 from itertools import chain, compress, repeat
-from operator import attrgetter, call, is_not
+from operator import attrgetter, call, itemgetter
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, EnumDescriptor, FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
+from msgspec import Struct, structs
 
-from woodpecker.core.moved import mover
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.core import refusals, values
@@ -71,7 +72,7 @@ ENUMS: Mapping[str, tuple[type[StrEnum], StrEnum | None]] = {
 JOINED_FROM_BYTES = 128 << 10  # below it protobuf's encoder is quicker
 RUN_FROM_COUNT = 32
 _FIRST_BYTES = [bytes((128 | low,)) for low in range(128)]
-_MISSING = object()
+_COPY = itemgetter(slice(None))
 _run = deque[Any](maxlen=0).extend  # exhausts an iterator
 
 TAG_BITS = 3
@@ -150,7 +151,7 @@ def _named() -> dict[str, type[Any]]:
             group_requests,
         )
         for kind in vars(module).values()
-        if dataclasses.is_dataclass(kind) and isinstance(kind, type)
+        if isinstance(kind, type) and (dataclasses.is_dataclass(kind) or issubclass(kind, Struct))
     }
     asked = [kind for kind in found.values() if issubclass(kind, Request)]
     return found | {f"{kind.__name__}Request": kind for kind in asked}
@@ -178,32 +179,33 @@ def _make_shape(descriptor: Descriptor) -> Shape:
     cls = _CLASSES.get(descriptor.name)
     if cls is None:
         return _pair_shape(descriptor)
-    defaults = {field.name: _default(field) for field in dataclasses.fields(cls)}
-    parts = [(field.name, *_field(field, defaults[field.name])) for field in descriptor.fields]
+    defaults = defaults_of(cls)
+    parts = {field.name: _field(field, defaults[field.name]) for field in descriptor.fields}
     # Most fields are plain numbers or text, for which a call would cost more than the copy.
     plain = [field.name for field in descriptor.fields if _is_plain(field)]
-    others = [name for name, _, _ in parts if name not in plain]
-    puts = [put for name, put, _ in parts if name not in plain]
-    gets = [get for name, _, get in parts if name not in plain]
-    plain_of, others_of = _getter(plain), _getter(others)
+    columns = [field.name for field in descriptor.fields if _is_column(field)]
+    others = [name for name in parts if name not in plain and name not in columns]
+    plain_of, columns_of, others_of = _getter(plain), _getter(columns), _getter(others)
+    puts, gets = [parts[name][0] for name in others], [parts[name][1] for name in others]
+    column_puts = [parts[name][0] for name in columns]
 
     def fill(message: Any, value: Any) -> None:
         found = plain_of(value)
         _run(map(setattr, repeat(message), compress(plain, found), filter(None, found)))
         if puts:
             _run(map(call, puts, repeat(message), others_of(value)))
+        if columns:
+            found = columns_of(value)
+            _run(map(call, compress(column_puts, found), repeat(message), filter(None, found)))
 
     def read(message: Any) -> Any:
         given = dict(zip(plain, plain_of(message), strict=True))
         if gets:
-            found = [*map(call, gets, repeat(message))]
-            given.update(
-                compress(zip(others, found, strict=True), map(is_not, found, repeat(_MISSING)))
-            )
-        try:
-            return cls(**given)
-        except TypeError as error:
-            raise invalid(f"{descriptor.name}: a field is missing: {error}") from None
+            given.update(zip(others, map(call, gets, repeat(message)), strict=True))
+        if columns:
+            # Slicing a repeated field is much faster than iterating it, which ends with an exception.
+            given.update(zip(columns, map(tuple, map(_COPY, columns_of(message))), strict=True))
+        return cls(**given)
 
     return fill, read
 
@@ -212,28 +214,38 @@ def _getter(names: Sequence[str]) -> Callable[[Any], tuple[Any, ...]]:
     """Return a function that gives these attributes as a tuple, however few they are."""
     if len(names) > 1:
         return attrgetter(*names)
-    return lambda value: tuple(map(getattr, repeat(value), names))
+    if names:
+        return lambda value: (getattr(value, names[0]),)
+    return lambda _: ()
 
 
-def _default(field: dataclasses.Field[Any]) -> Any:
-    if field.default_factory is not dataclasses.MISSING:
-        return field.default_factory()
-    return _MISSING if field.default is dataclasses.MISSING else field.default
+def defaults_of(cls: type[Any]) -> dict[str, Any]:
+    """Return the default of each field of a frame, or ``MISSING`` if it has none."""
+    if issubclass(cls, Struct):
+        return {one.name: MISSING if one.required else one.default for one in structs.fields(cls)}
+    return {
+        one.name: one.default if one.default_factory is MISSING else one.default_factory()
+        for one in dataclasses.fields(cls)
+    }
+
+
+def _absent(message: Any, name: str, default: Any) -> Any:
+    """Return the value of a field that is not set. Raises: Refused(INVALID): it must be set."""
+    if default is MISSING:
+        raise invalid(f"{message.DESCRIPTOR.name}: a field is missing: {name}")
+    return default
 
 
 def _pair_shape(descriptor: Descriptor) -> Shape:
     """Return the shape of a message that stands for a tuple of its fields."""
-    parts = [_field(field, _MISSING) for field in descriptor.fields]
+    parts = [_field(field, MISSING) for field in descriptor.fields]
 
     def fill(message: Any, value: Any) -> None:
         for (put, _), each in zip(parts, value, strict=True):
             put(message, each)
 
     def read(message: Any) -> Any:
-        found = tuple(get(message) for _, get in parts)
-        if _MISSING in found:
-            raise invalid(f"{descriptor.name}: a field is missing")
-        return found
+        return tuple(get(message) for _, get in parts)
 
     return fill, read
 
@@ -254,6 +266,10 @@ def _field(field: FieldDescriptor, default: Any) -> tuple[Put, Get]:
 
 def _is_plain(field: FieldDescriptor) -> bool:
     return not (field.message_type or field.enum_type or field.has_presence or _is_many(field))
+
+
+def _is_column(field: FieldDescriptor) -> bool:
+    return field.message_type is None and _is_many(field)
 
 
 def _is_many(field: FieldDescriptor) -> bool:
@@ -278,7 +294,7 @@ def _optional(name: str, default: Any) -> tuple[Put, Get]:
             setattr(message, name, value)
 
     def get(message: Any) -> Any:
-        return getattr(message, name) if message.HasField(name) else _MISSING
+        return getattr(message, name) if message.HasField(name) else _absent(message, name, default)
 
     return put, get
 
@@ -313,7 +329,9 @@ def _message(name: str, shape: Shape, default: Any) -> tuple[Put, Get]:
             fill(inner, value)
 
     def get(message: Any) -> Any:
-        return read(getattr(message, name)) if message.HasField(name) else _MISSING
+        if message.HasField(name):
+            return read(getattr(message, name))
+        return _absent(message, name, default)
 
     return put, get
 
@@ -334,12 +352,11 @@ def _column(field: FieldDescriptor) -> tuple[Put, Get]:
     name, is_int64 = field.name, field.type == FieldDescriptor.TYPE_INT64
 
     def put(message: Any, value: Any) -> None:
-        if is_int64 and type(value) is range and (packed := varints(value)):
+        if type(value) is range and is_int64 and (packed := varints(value)):
             message.MergeFromString(head_of(field.number, len(packed)) + packed)
-        elif value:
+        else:
             getattr(message, name).extend(value)
 
-    # Slicing a repeated field is much faster than iterating it, which ends with an exception.
     return put, lambda message: tuple(getattr(message, name)[:])
 
 
@@ -413,41 +430,39 @@ class FrameCodec:
 
     def __init__(self, wrapper: Descriptor) -> None:
         self.message: type[Message] = GetMessageClass(wrapper)
-        self.parse = Parser(self.message)
+        self._parse = Parser(self.message)
         self._name = wrapper.name
-        self._puts: dict[type[Any], tuple[str, Put]] = {}
+        self._puts: dict[type[Any], tuple[str, Put, bool]] = {}
         self._numbers: dict[str, int] = {}
-        self._movers: dict[str, Callable[..., Any]] = {}
         self._gets: dict[str, Get] = {}
         for field in wrapper.oneofs_by_name["frame"].fields:
             assert field.message_type is not None, field.name
             put, get = shape_of(field.message_type)
             kind = _CLASSES[field.message_type.name]
-            self._puts[kind] = field.name, put
-            self._movers[field.name] = mover(kind)
+            self._puts[kind] = field.name, put, "messages" in field.message_type.fields_by_name
             self._gets[field.name] = get
             self._numbers[field.name] = field.number
 
     def encode(self, frame: Any) -> bytes:
         """Return the frame's bytes on the wire."""
         message: Any = self.message()
-        name, fill = self._puts[type(frame)]
+        name, fill, has_messages = self._puts[type(frame)]
         inner = getattr(message, name)
         inner.SetInParent()
-        payloads = frame.messages.payloads if hasattr(frame, "messages") else ()
-        if sum(map(len, payloads)) < JOINED_FROM_BYTES:
+        if not has_messages or sum(map(len, frame.messages.payloads)) < JOINED_FROM_BYTES:
             fill(inner, frame)
             return message.SerializeToString()  # type: ignore[no-any-return]  # bytes
-        whole = frame.messages
-        others = frames.Messages(
-            payloads=(), keys=whole.keys, properties=whole.properties, types=whole.types
-        )
-        fill(inner, self._movers[name](frame, messages=others))
+        replace = structs.replace if isinstance(frame, Struct) else dataclasses.replace
+        fill(inner, replace(frame, messages=structs.replace(frame.messages, payloads=())))
         columns = inner.messages.SerializeToString()
         inner.ClearField("messages")
         number = inner.DESCRIPTOR.fields_by_name["messages"].number
         path = ((self._numbers[name], inner.SerializeToString()), (number, columns))
-        return join(path, payloads)
+        return join(path, frame.messages.payloads)
+
+    def read(self, data: bytes | memoryview) -> Any:
+        """Do the same as ``decode`` for the bytes of a client that is not trusted."""
+        return self.decode(self._parse(data))
 
     def decode(self, message: Any) -> Any:
         """Return the frame, or None if its kind is unknown and may be ignored.

@@ -2,18 +2,20 @@
 
 gRPC ends the whole call if one of its reads or writes is cancelled. Two tasks therefore read and
 write, and the user exchanges frames with them through pipes. On a direct connection, small frames
-bypass these tasks while they are idle, because waking a task costs more than such a frame.
+bypass these tasks, and those of the user, while they are idle. Waking a task costs more than such a
+frame.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from google.protobuf.message import DecodeError
 
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.transport.direct import Direct
 from woodpecker.streaming.transport.grpc_route import GrpcRoute
 from woodpecker.streaming.transport.pipe import Pipe
 from woodpecker.streaming.transport.services import ended
@@ -35,25 +37,35 @@ class FramePipes:
         self.into: Pipe[Any] = Pipe(CAPACITY, lambda: ended(what))
         self._encode = encode
         self._decode = decode
-        self._route: GrpcRoute | None = None
+
+    def offer(self, frame: Any) -> bool:
+        """See ``PromptStream.offer``."""
+        return (handle := self.out.handle) is not None and handle(frame)
 
     async def send(self, frame: Any) -> None:
         """See ``Stream.send``."""
-        direct = None if self._route is None else self._route.writes
-        if direct is not None and self.out.is_awaited:
-            # The writing task meets the same error, and reports it.
-            with suppress(TypeError, ValueError):
-                frame = self._encode(frame)
-                if direct.write_soon(frame):
-                    return
-        await self.out.put(frame)
+        if not self.offer(frame):
+            await self.out.put(frame)
 
     async def write_all(self, route: GrpcRoute) -> None:
         """Write frames until ``out`` is closed. Raises: the errors of the pipe and the route."""
-        self._route = route
-        while (frame := await self.out.take()) is not None:
+        while True:
+            direct = route.writes
+            frame = await self.out.take(
+                None if direct is None else partial(self._write_soon, direct)
+            )
+            if frame is None:
+                return
             data = frame if type(frame) is bytes else self._encode(frame)
             await route.write(data, has_more=self.out.has_frames)
+
+    def _write_soon(self, direct: Direct, frame: Any) -> bool:
+        try:
+            data = self._encode(frame)
+        except (TypeError, ValueError):
+            # The writing task meets the same error, and reports it.
+            return False
+        return direct.write_soon(data) or self.out.offer(data)
 
     async def read_all(self, route: GrpcRoute, data: bytes | memoryview | None) -> None:
         """Pass on the first frame and all that follow. Raises: the errors of all their steps."""
@@ -63,10 +75,12 @@ class FramePipes:
             data = await route.read(self._take)
 
     def _take(self, data: memoryview) -> bool:
+        handle = self.into.handle
+        if handle is None and not self.into.has_room:
+            return False
         try:
-            return self.into.has_room and (
-                (frame := self._decode(data)) is None or self.into.offer(frame)
-            )
+            frame = self._decode(data)
         except (Refused, DecodeError):
             # The reading task meets the same error, and reports it.
             return False
+        return frame is None or (handle is not None and handle(frame)) or self.into.offer(frame)

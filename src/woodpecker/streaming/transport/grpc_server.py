@@ -238,9 +238,9 @@ class _ServerEnd:
         self._route = route
         self._what = what
         self._first_ms = first_ms
-        up = method.up
-        self._pipes = FramePipes(what, method.down.encode, lambda data: up.decode(up.parse(data)))
+        self._pipes = FramePipes(what, method.down.encode, method.up.read)
         self._out, self._into = self._pipes.out, self._pipes.into
+        self.offer, self.receive_or_pass = self._pipes.offer, self._into.take
 
     async def send(self, frame: Any) -> None:
         await self._pipes.send(frame)

@@ -19,6 +19,10 @@ class Pipe(Generic[Frame]):
         capacity: how many frames may wait. ``put`` blocks while the pipe is full.
         ended: creates the error that both sides get after ``cut``, and that ``put`` raises after
             ``close``.
+
+    Attributes:
+        handle: what the receiver has given to ``take``, for as long as it waits for a frame. A
+            sender may call it with a frame, and need not add the frame if the result is True.
     """
 
     def __init__(self, capacity: int, ended: Callable[[], Refused]) -> None:
@@ -33,16 +37,12 @@ class Pipe(Generic[Frame]):
         self._takes_more = True
         self._reason: Refused | None = None
         self.is_closed = False
+        self.handle: Callable[[Frame], bool] | None = None
 
     @property
     def has_frames(self) -> bool:
         """Whether a frame is waiting to be taken."""
         return bool(self._frames)
-
-    @property
-    def is_awaited(self) -> bool:
-        """Whether the receiver has handled all frames, and waits for the next one."""
-        return bool(self._waiting) and self._takes_more and not (self._frames or self._senders)
 
     @property
     def has_room(self) -> bool:
@@ -73,7 +73,7 @@ class Pipe(Generic[Frame]):
         finally:
             self._senders -= 1
 
-    async def take(self) -> Frame | None:
+    async def take(self, handle: Callable[[Frame], bool] | None = None) -> Frame | None:
         """Return the next frame, or None after the last one.
 
         Raises: Refused: the pipe was cut, or closed with a reason.
@@ -81,7 +81,13 @@ class Pipe(Generic[Frame]):
         while not self._is_cut:
             wait_s = self._wait_s()
             if wait_s is None or wait_s > 0:
-                await self._change(wait_s)
+                self.handle = (
+                    None if self._frames or self._senders or not self._takes_more else handle
+                )
+                try:
+                    await self._change(wait_s)
+                finally:
+                    self.handle = None
             elif self._frames:
                 frame = self._pop()
                 if self._waiting:
@@ -118,6 +124,7 @@ class Pipe(Generic[Frame]):
 
     def wake(self) -> None:
         """Make all waiting tasks check the pipe again."""
+        self.handle = None
         for future in self._waiting:
             if not future.done():
                 future.set_result(None)

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 import pytest
+from msgspec import structs
 from tests.unit.streaming.client.test_shared import a_channel, a_town, drain, fill, worker
 from tests.unit.streaming.client.test_storms import CLIENT, NAMES
 
@@ -214,16 +215,17 @@ async def test_jobs_pass_one_that_keeps_timing_out_beside_a_long_job(limit, part
 def older_frames(monkeypatch):
     """Leave out the fields that clients did not have before they reported what they run."""
     frames, on_jobs = Worker.frames, Worker.on_jobs
-    unknown = {
-        Join: {"reports_running": False},
-        Settle: {"is_closing": False, "has_crashed": False},
-    }
+
+    def older(frame):
+        if isinstance(frame, Settle):
+            return structs.replace(frame, is_closing=False, has_crashed=False)
+        return replace(frame, reports_running=False) if isinstance(frame, Join) else frame
 
     def send(self, now_ms):
-        return [replace(one, **unknown.get(type(one), {})) for one in frames(self, now_ms)]
+        return [*map(older, frames(self, now_ms))]
 
     def receive(self, frame, now_ms):
-        on_jobs(self, replace(frame, suspects=(), max_deliveries=0), now_ms)
+        on_jobs(self, structs.replace(frame, suspects=(), max_deliveries=0), now_ms)
 
     monkeypatch.setattr(Worker, "frames", send)
     monkeypatch.setattr(Worker, "on_jobs", receive)

@@ -159,7 +159,7 @@ async def test_a_newer_epoch_aborts_what_was_open() -> None:
         late = await consume(cluster, member)
         assert await late.until(1) == [b"2"]
         consumers = [
-            c for there in member.leader.listeners._by_vcid.values() for c in there.values()
+            c for there in member.leader.listeners.by_vcid.values() for c in there.values()
         ]
         held = [c._reader.assembly.held_bytes for c in consumers]
         assert held == [0, 0], "nobody waits for its commit"

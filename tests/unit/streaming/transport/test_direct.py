@@ -38,8 +38,8 @@ async def send_as_much(stream):
 
 
 @asynccontextmanager
-async def opened(access=None, port=0):
-    service = Service(work=send_as_much)
+async def opened(access=None, port=0, work=send_as_much):
+    service = Service(work=work)
     server = GrpcServer("127.0.0.1:0", SystemRuntime(), access, SETTINGS)
     dialer = GrpcDialer(SystemRuntime(), access, SETTINGS)
     try:
@@ -113,6 +113,44 @@ async def test_frames_of_all_sizes_keep_their_order_in_bursts():
         for _ in range(40):
             sizes = rng.choices((0, 5, 900, 4090, 16_380, 70_000), k=rng.choice((1, 3, 30)))
             await exchange(stream, *sizes)
+
+
+async def test_frames_that_are_handled_at_once_keep_their_order_and_leave_room_for_others():
+    order, at_once, in_a_row = [], [], [0]
+
+    def handle(frame):
+        if is_taken := frame.consumer % 1000 > 0:
+            order.append(frame.consumer)
+            at_once.append(frame.consumer)
+            in_a_row[-1] += 1
+        return is_taken
+
+    async def work(stream):
+        while True:
+            frame = await stream.receive_or_pass(handle)
+            if frame.consumer:
+                order.append(frame.consumer)
+            else:
+                messages = frames.Messages(payloads=[payload_of(frame.size_bytes)])
+                await stream.send(frames.Data(consumer=1, seqs=[0], ticks=[0], messages=messages))
+
+    async def bystander():
+        while True:
+            in_a_row.append(0)
+            await asyncio.sleep(0)
+
+    async with opened(work=work) as (_, _, stream):
+        await until_direct(stream)
+        other = asyncio.create_task(bystander())
+        for number in range(1, 3001):
+            await stream.send(frames.Credit(size_bytes=1, consumer=number))
+            if number in (1, 2, 10, 990):
+                await exchange(stream, 1)
+        await exchange(stream, 1)
+        other.cancel()
+    assert order == list(range(1, 3001))
+    assert at_once
+    assert max(in_a_row) <= direct.LEAST_BYTES // 8
 
 
 async def test_a_small_frame_that_is_malformed_ends_the_stream_with_a_reason():

@@ -50,21 +50,20 @@ def test_fields_of_messages_and_dataclasses_are_the_same():
         if message.name in PAIRS | WRAPPERS | {"Messages"}:
             continue
         cls = grpc_frames._CLASSES[message.name]
-        assert {f.name for f in message.fields} == {f.name for f in dataclasses.fields(cls)}, cls
+        assert {f.name for f in message.fields} == set(grpc_frames.defaults_of(cls)), cls
 
 
 def test_a_default_other_than_zero_is_an_optional_field():
     """Or what other languages leave out would mean something else."""
     for message in messages():
         cls = grpc_frames._CLASSES.get(message.name)
-        for field in dataclasses.fields(cls) if cls else ():
-            default = grpc_frames._default(field)
-            if default is grpc_frames._MISSING or (not default and default is not None):
+        for name, default in grpc_frames.defaults_of(cls).items() if cls else ():
+            if default is dataclasses.MISSING or (not default and default is not None):
                 continue
-            sent = message.fields_by_name.get(field.name)
+            sent = message.fields_by_name.get(name)
             if sent is not None and not grpc_frames._is_many(sent):
                 is_first = sent.enum_type is not None and sent.enum_type.values[0].number == 0
-                assert sent.has_presence or is_first, (message.name, field.name)
+                assert sent.has_presence or is_first, (message.name, name)
 
 
 def test_generated_code_is_that_of_the_proto_files():

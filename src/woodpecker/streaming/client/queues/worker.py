@@ -10,7 +10,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import repeat
 from typing import Protocol, Self
 
-from woodpecker.core.moved import mover
+from msgspec import structs
+
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.client.messages import Message
@@ -31,8 +32,6 @@ _UNSTORED = (Disposition.EXTEND, Disposition.RELEASE)
 # A busy worker asks this often whether its acknowledgements are durable. That costs the leader a
 # sync, and it stores them within moments anyway.
 CONFIRM_MS = 1_000.0
-
-_changed_settle = mover(Settle)
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,8 +360,8 @@ class Worker:
             return [Demand(worker=self.number, total=total)] if total else []
         last = unsent.pop() if unsent else self._empty_settle()
         return [
-            *(_changed_settle(frame, number=0) for frame in unsent),
-            _changed_settle(last, number=number, total=total),
+            *(structs.replace(frame, number=0) for frame in unsent),
+            structs.replace(last, number=number, total=total),
         ]
 
     def _empty_settle(self) -> Settle:

@@ -19,12 +19,10 @@ Marks = tuple[Mark, ...]
 
 def written(marks: Marks, seq: int, end: int, tick: int, size_bytes: int) -> Marks:
     """After a batch from ``seq`` to ``end``."""
-    marks = marks or ((seq, -1, 0),)
-    total = marks[-1][2] + size_bytes
-    if len(marks) > 1 and (
-        (gap := total - marks[-2][2]) <= LEAST_BYTES or gap <= _apart(marks[0], total)
-    ):
-        return (*marks[:-1], (end, tick, total))
+    *older, (_, _, total) = marks = marks or ((seq, -1, 0),)
+    total += size_bytes
+    if older and ((gap := total - older[-1][2]) <= LEAST_BYTES or gap <= _apart(older[0], total)):
+        return (*older, (end, tick, total))
     marks = (*marks, (end, tick, total))
     return marks if len(marks) <= MOST_MARKS else _thinned(marks)
 

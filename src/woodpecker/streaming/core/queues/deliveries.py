@@ -190,7 +190,7 @@ class Deliveries:
         """Return whose turn it is and the lowest messages for them, from offset ``start`` on."""
         if self.reclaim_until_ms:
             return None
-        if self.alone and (row := self.alone.first_from(start)):
+        if self.alone.rows and (row := self.alone.first_from(start)):
             first = max(row[0], start)
             for worker in sorted(self.credit, key=self.held.__getitem__):
                 if self.may_take(worker, is_alone=True):
@@ -205,9 +205,10 @@ class Deliveries:
     @property
     def wants_more(self) -> bool:
         """Whether a worker would get an ordinary message now, if there were one."""
-        return not self.reclaim_until_ms and any(
-            self.may_take(worker, is_alone=False) for worker in self.credit
-        )
+        for worker in () if self.reclaim_until_ms else self.credit:
+            if self.may_take(worker, is_alone=False):
+                return True
+        return False
 
     def may_take(self, worker: int, *, is_alone: bool) -> bool:
         """Return whether a worker with credit may get a message now [C87, C141].
@@ -224,16 +225,20 @@ class Deliveries:
             return not is_alone and not self.reserved[worker]
         if is_alone:
             return not self.held[worker] or not self.drain_until_ms
-        return not self.alone
+        return not self.alone.rows
 
     def lock(self, worker: int, first: int, end: int, now_ms: int) -> int:
         """Grant an offer or a part of it, end the worker's turn, and return the delivery count."""
-        ((_, _, waiting),) = self.alone.take(first, end) or self.ready.take(first, end)
-        self.set_credit(worker, self.credit.pop(worker) - (end - first))
+        taken = self.alone.take(first, end) if self.alone.rows else ()
+        ((_, _, waiting),) = taken or self.ready.take(first, end)
+        if (left := self.credit.pop(worker) - (end - first)) > 0:
+            self.credit[worker] = left
         lock = Lock(worker, self._deadline(worker, now_ms), waiting.deliveries + 1, waiting.place)
         if waiting.is_alone:
             lock = self._reserve(lock, now_ms)
         self._hold(first, end, lock)
+        if lock.deliveries == 1:
+            return 1
         return rules.delivery_count(lock.deliveries, self._max_deliveries(worker))
 
     def _reserve(self, lock: Lock, now_ms: int) -> Lock:
@@ -294,7 +299,9 @@ class Deliveries:
         refused: list[Range] = []
         for first, end in ranges:
             own = self._unlock(worker, first, end, is_final=disposition is not Disposition.EXTEND)
+            unowned = end - first
             for a, b, lock in own:
+                unowned -= b - a
                 if disposition is Disposition.EXTEND:
                     self._hold(a, b, self._extended(lock, now_ms, delay_ms))
                 elif disposition is Disposition.ACK or lock.is_finished:
@@ -305,7 +312,7 @@ class Deliveries:
                     self._nack(a, b, lock, delay_ms and now_ms + delay_ms, reason)
                 else:
                     self._wait(a, b, Waiting(lock.deliveries - 1, lock.place, 0, lock.is_alone))
-            if count_of(own) < end - first:
+            if unowned:
                 counts = self.counts_without_lock(worker, disposition)
                 for part in missing(own, first, end):
                     refused += self._acknowledge_late(*part) if counts else [part]
@@ -420,7 +427,7 @@ class Deliveries:
             finished=merged(self._finished),
             returned=tuple(self._returned),
             rejected=tuple(self._rejected),
-            dead=merged(self._dead),
+            dead=merged(self._dead) if self._dead else (),
         )
         self._finished, self._returned, self._rejected, self._dead = [], [], [], []
         return record
@@ -467,9 +474,13 @@ class Deliveries:
     def _unlock(
         self, worker: int, first: int, end: int, *, is_final: bool = True
     ) -> list[tuple[int, int, Lock]]:
-        own = [row for row in self.locked.within(first, end) if row[2].worker == worker]
-        for a, b, lock in own:
-            self.locked.take(a, b)
+        own, locked = [], self.locked
+        for row in locked.take(first, end):
+            a, b, lock = row
+            if lock.worker != worker:
+                locked.put(a, b, lock)
+                continue
+            own.append(row)
             self.held[worker] -= b - a
             if lock.is_alone and is_final:
                 self.reserved.pop(worker, None)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from operator import itemgetter
 from typing import Any, Generic, TypeVar
 
 V = TypeVar("V")
@@ -15,12 +16,13 @@ Range = tuple[int, int]
 Ranges = tuple[Range, ...]
 # A range, which may be followed by a value.
 _Row = tuple[int, int] | tuple[int, int, Any]
+_RANGE = itemgetter(0, 1)
 
 
 def merged(ranges: Iterable[_Row]) -> Ranges:
     """Return the same offsets as sorted ranges that neither overlap nor touch."""
     result: list[Range] = []
-    for first, end in sorted([row[:2] for row in ranges]):
+    for first, end in sorted(map(_RANGE, ranges)):
         if result and first <= result[-1][1]:
             if end > result[-1][1]:
                 result[-1] = (result[-1][0], end)
@@ -96,8 +98,10 @@ class Spans(Generic[V]):
     def first_from(self, offset: int) -> tuple[int, int, V] | None:
         """Return the first row that ends after ``offset``. It may begin before it."""
         rows = self.rows
-        if not rows or rows[0][1] > offset:
-            return rows[0] if rows else None
+        if not rows:
+            return None
+        if rows[0][1] > offset:
+            return rows[0]
         at = bisect_left(rows, (offset,))
         if at and rows[at - 1][1] > offset:
             at -= 1
@@ -105,7 +109,9 @@ class Spans(Generic[V]):
 
     def overlaps(self, first: int, end: int) -> bool:
         """Return whether any offset of a range has a value."""
-        row = self.first_from(first) if self.rows else None
+        if not self.rows or self.rows[0][0] >= end:
+            return False
+        row = self.first_from(first)
         return row is not None and max(row[0], first) < end
 
     def within(self, first: int, end: int) -> list[tuple[int, int, V]]:
@@ -122,7 +128,10 @@ class Spans(Generic[V]):
             return []
         a, b, value = rows[0]
         if a == first < end <= b:
-            rows[:1] = [(end, b, value)] if end < b else ()
+            if end < b:
+                rows[0] = end, b, value
+            else:
+                del rows[0]
             self.count -= end - first
             return [(first, end, value)]
         low, high = overlapping(rows, first, end)

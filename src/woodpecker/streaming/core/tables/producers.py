@@ -106,19 +106,18 @@ class ProducerTable(Table[str, Session]):
 
     def add_result(self, meta: BatchMeta, data: Data, total: int | None) -> None:
         """Record the batch's answer. ``total`` counts the messages that it committed, if any."""
-        is_commit = total is not None
+        end, last_tick = meta.seq + meta.count, meta.tick + meta.count - 1
+        if total is None:
+            seq, tick, count = meta.seq, meta.tick, 0 if data.hollow else meta.count
+        else:
+            seq, tick, count = end - 1, last_tick, total
         result = Result(
-            sequence=data.sequence,
-            seq=meta.end - 1 if is_commit else meta.seq,
-            tick=meta.last_tick if is_commit else meta.tick,
-            count=meta.messages if total is None else total,
-            low=meta.column.low,
-            end=meta.end,
+            sequence=data.sequence, seq=seq, tick=tick, count=count, low=meta.column.low, end=end
         )
         session = self[data.producer]
         results = (*session.results, result)[-KEPT_RESULTS:]
         self[data.producer] = structs.replace(
-            session, last_sequence=data.sequence, last_tick=meta.last_tick, results=results
+            session, last_sequence=data.sequence, last_tick=last_tick, results=results
         )
 
     def add_transaction(self, data: Data) -> None:

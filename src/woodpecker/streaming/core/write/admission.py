@@ -6,7 +6,7 @@ here changes the fold.
 - [C4] A repeat gets its first result before the size, channel, transaction or rate is checked.
   Limits may have changed since, and a batch that is in the log must not be refused.
 - [C5] To admit a batch, do all of this without an await: call ``judge``, take the ticks and the
-  writer's ``next_seq``, and call ``data_meta``, ``fold.apply`` and ``BatchQueue.submit``.
+  writer's ``next_seq``, and call ``data_meta``, ``fold.apply_data`` and ``BatchQueue.submit``.
 - [C6] A response that depends on unacknowledged batches waits until they are acknowledged.
 - [C7] A final refusal that rests on something *missing* from the fold needs a proof of ownership
   that began after the batch arrived. A replaced leader has not seen its successor's channels or

@@ -114,11 +114,6 @@ def start_of_term(*, limit: int, last_tick: int, clock_us: int) -> int:
     return max(limit, last_tick + 1, clock_us)
 
 
-def next_tick(last_tick: int, clock_us: int) -> int:
-    """Return the tick after ``last_tick``."""
-    return max(last_tick + 1, clock_us)
-
-
 def next_limit(*, limit: int, last_tick: int, clock_us: int, step_us: int) -> int:
     """Return the limit to store in a batch that ends at ``last_tick``."""
     return max(limit, last_tick + 1, clock_us + step_us)
@@ -142,7 +137,7 @@ class Ticks(Struct, frozen=True, kw_only=True):
 
     def first(self, clock_us: int) -> int:
         """Return the first tick of a batch that is sequenced now."""
-        return next_tick(self.last, clock_us)
+        return max(self.last + 1, clock_us)
 
     def sequenced(self, last_tick: int, limit: int, *, is_close: bool = False) -> Ticks:
         """Return the state after a batch with this last tick and limit was sequenced."""
@@ -167,7 +162,7 @@ class Ticks(Struct, frozen=True, kw_only=True):
         Call ``took`` to issue the tick. Show it only once everything that was sequenced before it
         is acknowledged.
         """
-        tick = next_tick(self.last, clock_us)
+        tick = self.first(clock_us)
         return None if self.is_closed or tick >= self.limit else tick
 
     def took(self, tick: int) -> Ticks:

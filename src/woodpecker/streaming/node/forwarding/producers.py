@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import field, replace
 
+from msgspec import structs
+
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -121,7 +123,8 @@ class ForwardingProduce(ForwardingStream[ProduceDown, ProduceUp]):
             session.unanswered += 1
             tick = batch.grant_tick if alias.grant_tick is None else alias.grant_tick
             sequence = _shifted(batch.sequence, alias.shift)
-            return await self._send({log: replace(batch, sequence=sequence, grant_tick=tick)})
+            sent = structs.replace(batch, sequence=sequence, grant_tick=tick)
+            return await self._send({log: sent})
         # A session's answers must come in the order of its batches.
         await self._wait_for_answers(batch.session)
         await self._refuse(batch.session, batch.sequence, Refusal(kind=kind, message=text))
@@ -213,6 +216,6 @@ def _shifted(sequence: int, shift: int) -> int:
 def _for_client(frame: frames.Ack | BatchRefused, alias: Alias) -> ProduceDown:
     sequence = _shifted(frame.sequence, -alias.shift)
     if isinstance(frame, frames.Ack):
-        return replace(frame, sequence=sequence)
+        return structs.replace(frame, sequence=sequence)
     refusal = replace(frame.refusal, expected=_shifted(frame.refusal.expected, -alias.shift))
     return replace(frame, sequence=sequence, refusal=refusal)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 from hashlib import blake2b
+from operator import attrgetter
 
 from msgspec import Struct
 
@@ -23,6 +24,8 @@ from woodpecker.streaming.node.read.outgoing_batches import (
     whole_of_entry,
 )
 
+_CONTENT, _SIZE = attrgetter("content"), attrgetter("size_bytes")
+
 
 class Chunk:
     """The messages of one batch, transaction or archive entry. They are unpacked on first use.
@@ -32,11 +35,12 @@ class Chunk:
         seq: the seq from which the log must be read to find it again.
         record_batch: Kafka's batch as it is stored, or None for native messages.
         present: the offsets that hold a message for the queue. Unpacking may reveal fewer.
+        is_whole: whether those are all of its offsets, as far as is known.
     """
 
     __slots__ = (
-        "_offsets", "_source", "_whole", "end", "offset", "present", "record_batch", "seq",
-        "size_bytes", "term",
+        "_offsets", "_source", "_whole", "end", "is_whole", "offset", "present", "record_batch",
+        "seq", "size_bytes", "term",
     )  # fmt: skip
 
     def __init__(self, source: Delivery[LogBatch] | Entry, seq: int) -> None:
@@ -48,13 +52,14 @@ class Chunk:
             if source.kind == KAFKA:
                 self.record_batch = source.payloads[0]
         else:
-            self.end = source.offset + source.count
-            batches = [piece.content for piece in source.pieces if piece.content is not None]
-            self.size_bytes = sum([batch.size_bytes for batch in batches])
-            has_gaps = batches[0].has_gaps
-            if isinstance(batches[0].meta.column.body, Records):
-                self.record_batch = batches[0].messages.payloads[0]
+            self.end, has_gaps = source.offset + source.count, False
+            self.size_bytes = sum(map(_SIZE, filter(None, map(_CONTENT, source.pieces))))
+            first = source.pieces[0]
+            if isinstance(first.meta.column.body, Records) and first.content is not None:
+                self.record_batch = first.content.messages.payloads[0]
+                has_gaps = first.content.has_gaps
         self.present: Ranges = ((self.offset, self.end),)
+        self.is_whole = True
         self._source = source
         self._whole: OutgoingBatch | None = None
         self._offsets: Sequence[int] = ()
@@ -89,6 +94,7 @@ class Chunk:
         """Leave out the messages below ``offset``, which were trimmed."""
         if offset > self.offset:
             self.present = tuple((max(a, offset), b) for a, b in self.present if b > offset)
+            self.is_whole = False
 
     def select(self, where: Where) -> None:
         """Leave out the messages that do not pass a filter."""
@@ -98,6 +104,7 @@ class Chunk:
     def _keep(self, offsets: Sequence[int]) -> None:
         lowest = self.present[0][0] if self.present else self.end
         self.present = merged([(at, at + 1) for at in offsets if at >= lowest])
+        self.is_whole = self.present == ((self.offset, self.end),)
 
     def keys(self, first: int, end: int) -> list[int | None]:
         """Return a digest of the key at each offset of a range, or None where there is no key."""
@@ -111,7 +118,7 @@ class Chunk:
 
     def part(self, first: int, end: int) -> OutgoingBatch:
         """Return the messages of a range that lies within ``present``."""
-        whole = self.unpack()
+        whole = self._whole or self.unpack()
         if end - first == len(whole.seqs):
             return whole
         low, high = bisect_left(self._offsets, first), bisect_left(self._offsets, end)

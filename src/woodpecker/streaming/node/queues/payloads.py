@@ -79,8 +79,6 @@ class Payloads:
 
         Reading has not finished those that were locked then, or that only unpacking reveals.
         """
-        if chunk.present == ((chunk.offset, chunk.end),):
-            return False
         gaps = missing(chunk.present, first, end)
         for gap in gaps:
             self._state.skip(*gap)
@@ -168,12 +166,10 @@ class Payloads:
     def _is_needed(self, chunk: Chunk) -> bool:
         state, first, end = self._state, chunk.offset, chunk.end
         unread = state.unread if state.keys is None else state.keys.unread
-        return (
-            unread.overlaps(first, end)
-            or state.ready.overlaps(first, end)
-            or state.blocked.overlaps(first, end)
-            or state.alone.overlaps(first, end)
-        )
+        for spans in unread, state.ready, state.blocked, state.alone:
+            if spans.rows and spans.overlaps(first, end):
+                return True
+        return False
 
     def drop_if_spent(self, chunk: Chunk) -> None:
         """Drop a chunk if none of its messages waits for a worker."""
@@ -186,6 +182,8 @@ class Payloads:
 
     def charge(self) -> None:
         """Tell the node's budget of the change in size. Call this after delivering, not before."""
+        if not (self.size_bytes or self._charged_bytes):
+            return
         # Late acknowledgements finish messages without a delivery that would drop their chunk.
         while self._chunks.rows and not self._is_needed(lowest := self._chunks.rows[0][2]):
             self._drop(lowest)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 
 from woodpecker.runtime.tasks import TaskSet
@@ -21,7 +20,7 @@ from woodpecker.streaming.node.sequencer import Answer
 
 RETRY_MS = 500  # while the log has no space
 # Acknowledgements are gathered for this long, and then wait as long again for somebody else's write.
-GATHER_MS = 25
+GATHER_MS = 50
 
 
 class ProgressWriter:
@@ -42,7 +41,9 @@ class ProgressWriter:
         self._on_written = on_written
         self._unwritten: deque[QueueProgress] = deque()
         self._waiting: list[Answer] = []
-        self._is_busy = self._is_gathering = self._is_closed = False
+        self._is_busy = self._is_closed = False
+        self._loop = asyncio.get_running_loop()
+        self._timer: asyncio.TimerHandle | None = None  # while acknowledgements are gathered
 
     @property
     def is_idle(self) -> bool:
@@ -57,18 +58,27 @@ class ProgressWriter:
         """Write at once if somebody waits, and otherwise within twice ``GATHER_MS``."""
         if self._waiting or self._unwritten:
             self.write()
-        elif not self._is_gathering:
-            self._is_gathering = True
-            self._tasks.spawn(self._gather(), f"acknowledgements in {self._leader.name}")
+        elif self._timer is None and not self._is_closed:
+            self._timer = self._loop.call_later(GATHER_MS / 1000, self._wait_for_write)
 
-    async def _gather(self) -> None:
-        await self._leader.runtime.sleep_ms(GATHER_MS)
-        with suppress(TimeoutError):
-            async with asyncio.timeout(GATHER_MS / 1000):
-                await self._leader.sequencer.next_write()
-        self._is_gathering = False
-        if not self._is_closed:
+    def _wait_for_write(self) -> None:
+        self._timer = self._loop.call_later(GATHER_MS / 1000, self._write_gathered)
+        self._leader.sequencer.on_next_write.append(self._join_write)
+
+    def _write_gathered(self) -> None:
+        if self._timer is not None:
+            self._stop_gathering()
             self.write()
+
+    def _stop_gathering(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._join_write in self._leader.sequencer.on_next_write:
+            self._leader.sequencer.on_next_write.remove(self._join_write)
+
+    def _join_write(self) -> None:
+        self._loop.call_soon(self._write_gathered)
 
     def write(self) -> None:
         """Write all that has happened, unless a write is in flight."""
@@ -111,6 +121,7 @@ class ProgressWriter:
         """Refuse those who wait for the next write, after the answers of the one in flight."""
         waiting, self._waiting, self._is_closed = self._waiting, [], True
         self._unwritten.clear()
+        self._stop_gathering()
 
         def refuse(_: Refusal | None) -> None:
             for answer in waiting:

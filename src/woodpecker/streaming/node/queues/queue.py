@@ -9,8 +9,8 @@ from functools import partial
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.auth.read_rates import Rates, Reader
-from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
-from woodpecker.streaming.core.offsets import delivered
+from woodpecker.streaming.core.batch_meta import Cut, Data, Delete, Trim
+from woodpecker.streaming.core.offsets import Offsets, delivered
 from woodpecker.streaming.core.queues import rules
 from woodpecker.streaming.core.queues.deliveries import NEVER, Deliveries
 from woodpecker.streaming.core.queues.records import (
@@ -27,13 +27,13 @@ from woodpecker.streaming.core.queues.records import (
 from woodpecker.streaming.core.queues.spans import Range, Ranges, count_of, merged
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
-from woodpecker.streaming.core.values import Start
+from woodpecker.streaming.core.values import ANYTHING, Start
 from woodpecker.streaming.core.write.admission import gone
 from woodpecker.streaming.node.queues.chunks import Chunk, Handout
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
 from woodpecker.streaming.node.queues.progress import ProgressWriter
-from woodpecker.streaming.node.queues.source import read_stretch, resolve_start
+from woodpecker.streaming.node.queues.source import read_stretch, resolve_start, simple_chunk
 from woodpecker.streaming.node.queues.starting import (
     as_refusals,
     check_settings,
@@ -48,6 +48,7 @@ from woodpecker.streaming.node.sequencer import Answer
 RANGES_PER_PAUSE_MS = 200
 
 UNLIMITED = 1 << 62
+_NO_OFFSETS = Offsets()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,6 +102,9 @@ class Queue:
         self._paused_until_ms = 0
         self._is_scheduled = self._is_running = False
         self._durable_generation = -1
+        self._offsets = leader.sequencer.fold.offsets
+        self._is_plain = state.keys is None and state.settings.where == ANYTHING
+        self._first = 0  # all below it was finished when ``_skip_removed`` last looked
         self._quota = Reader(self.wake)
         self._listening = leader.listeners.join(self)
         self._begin()
@@ -230,6 +234,7 @@ class Queue:
         for number, worker in self._workers.items():
             self.state.attach(number, old.terms[number])
             worker.change_credit(worker.credit, worker.credit_bytes)
+        self._first = 0
         self._drop_payloads()
         self._begin()
         await leader.settled()
@@ -301,9 +306,11 @@ class Queue:
         if column.offset >= 0:
             self._end = column.offset + delivered(column.body, batch.meta.count)
             if self._payloads is not None:
-                if column.offset < self._stable_end():
+                if column.offset >= self._stable_end():
+                    self.wake()
+                elif not (self._is_lone(batch) and self._pass_on(batch)):
                     self._payloads.show(batch)
-                self.wake()
+                    self.wake()
             elif self.state.credit:
                 self.wake()
         elif isinstance(column.body, Delete):
@@ -311,6 +318,47 @@ class Queue:
         elif isinstance(column.body, Trim | Cut):
             self._drop_payloads()
             self.wake()
+
+    def _is_lone(self, batch: LogBatch) -> bool:
+        """Whether a round would do nothing but give this native message to a waiting worker."""
+        state, offset = self.state, batch.meta.column.offset
+        sequenced_end = self._offsets.get(self.vcid, _NO_OFFSETS).next
+        return (
+            state.next_unread == offset == sequenced_end - 1
+            and self._is_plain
+            and type(batch.meta.column.body) is Data
+            and not (self._is_scheduled or state.ready.rows or state.alone.rows)
+            and self._durable_generation == state.generation
+            and state.wants_more
+            and self.room > 0
+        )
+
+    def _pass_on(self, batch: LogBatch) -> bool:
+        """Deliver a lone message without keeping it, or do nothing and return False."""
+        state, rates, chunk = self.state, self._leader.read_rates(self.vcid), simple_chunk(batch)
+        if chunk is None or (rates and not self._quota.room(rates)):
+            return False
+        state.admit(chunk.offset, chunk.end, chunk.seq)
+        offer = state.offer()
+        assert offer is not None
+        worker, size_bytes = self._workers[offer[0]], chunk.size_bytes
+        deliveries = state.lock(worker.number, chunk.offset, chunk.end, self.now_ms())
+        worker.change_credit(worker.credit - 1, worker.credit_bytes - size_bytes)
+        self._count(self._counted + 1)
+        if state.due_ms < self._timer_ms:
+            self._set_timer()
+        if rates:
+            self._quota.charge(rates, batch.meta.size_bytes)
+        self._leader.counts.delivered(self.vcid, 1, size_bytes)
+        handout = Handout(chunk, chunk.offset, chunk.end, deliveries, state.generation, size_bytes)
+        worker.on_messages([handout])
+        return True
+
+    @property
+    def has_backlog(self) -> bool:
+        """Whether any message may be waiting for a worker."""
+        state = self.state
+        return bool(state.ready.rows or state.alone.rows) or state.next_unread < self._end
 
     def wake(self) -> None:
         """Run in the next turn of the event loop, so that all that arrives together is one round."""
@@ -327,22 +375,32 @@ class Queue:
         if self._is_running or self.ended is not None:
             self.wake()
             return
-        self._skip_removed()
-        self._is_running = True
-        try:
-            if self.state.credit and self._durable_generation == self.generation:
-                self._deliver()
-        finally:
-            self._is_running = False
-        if self.ended is None:
-            if self._payloads is not None:
-                self._payloads.charge()
-            self._count(self.state.unfinished)
+        state = self.state
+        if self._first < self._offsets.get(self.vcid, _NO_OFFSETS).start:
+            self._skip_removed()
+        if state.credit and self._durable_generation == state.generation:
+            self._is_running = True
+            try:
+                self._deliver(state)
+            finally:
+                self._is_running = False
+            if self.ended is not None:
+                return
+        if self._payloads is not None:
+            self._payloads.charge()
+        if (unfinished := state.unfinished) != self._counted:
+            self._count(unfinished)
+        if state.due_ms < self._timer_ms:
             self._set_timer()
-            if self.state.may_delay_progress:
-                self._writer.write_soon()
-            else:
-                self._writer.write()
+        if state.may_delay_progress:
+            self._writer.write_soon()
+        else:
+            self._writer.write()
+
+    def serve_credit(self) -> None:
+        """Run, unless it is certain that new credit finds no message."""
+        if self._payloads is None or self.has_backlog:
+            self.run()
 
     def write_progress(self) -> None:
         """Write what has happened without waiting for more."""
@@ -390,16 +448,18 @@ class Queue:
         """
         fold = self._leader.sequencer.fold
         row = fold.queues.get((self.vcid, self.name))
-        if row is not None and row.first < fold.offsets[self.vcid].start and self.state.unfinished:
-            self.state.skip(0, fold.offsets[self.vcid].start)
+        if row is not None:
+            self._first, start = row.first, fold.offsets[self.vcid].start
+            if row.first < start and self.state.unfinished:
+                self.state.skip(0, start)
 
     def _stable_end(self) -> int:
         oldest = self._leader.isolation.oldest_open(self.vcid)
         return self._end if oldest is None or not self.settings.is_committed else oldest.offset
 
-    def _deliver(self) -> None:
-        around, state = self._around, self.state
+    def _deliver(self, state: Deliveries) -> None:
         if self._payloads is None:
+            around = self._around
             self._payloads = Payloads(
                 self._leader,
                 self.vcid,
@@ -409,8 +469,10 @@ class Queue:
                 self._was_read,
                 self._quota,
             )
+        if not self.has_backlog:
+            return
         end = self._stable_end()
-        if not (state.ready or state.alone or state.next_unread < end):
+        if not (state.ready.rows or state.alone.rows or state.next_unread < end):
             return
         # [C313] Messages wait for a quota before they are locked, so that no lock runs out.
         rates = self._leader.read_rates(self.vcid)
@@ -463,13 +525,15 @@ class Queue:
         return self.state.progress(self.vcid, self.name) if self.state.has_progress else None
 
     def _written(self, records: list[QueueProgress]) -> None:
-        current = [one for one in records if one.generation == self.generation]
-        for record in current:
-            self.state.confirm(record)
+        has_rejected = False
+        for record in records:
+            if record.generation == self.state.generation:
+                self.state.confirm(record)
+                has_rejected = has_rejected or bool(record.rejected)
         # Only in an ordered queue do messages wait for a record to become durable.
         if self.state.keys is not None or self.state.has_progress or not self._writer.is_idle:
             self.wake()
-        if self.ended is None and any(one.rejected for one in current):
+        if has_rejected and self.ended is None:
             self._around.on_rejected(self)
 
     def _set_timer(self) -> None:
@@ -545,7 +609,7 @@ class AttachedWorker:
         self.change_credit(messages, size_bytes)
         if messages > 0:
             self.queue.state.hear(self.number)
-            self.queue.run()
+            self.queue.serve_credit()
 
     def change_credit(self, messages: int, size_bytes: int) -> None:
         """Replace the credit without delivering anything."""
@@ -568,9 +632,11 @@ class AttachedWorker:
         Raises: Refused: the worker has ended; INVALID.
         """
         queue, checked = self.queue, self._checked(ranges)
-        most_ms = LOCK_MAX_MS if disposition is Disposition.EXTEND else DELAY_MAX_MS
-        if not 0 <= delay_ms <= most_ms:
-            raise invalid(f"the time of {disposition} must be 0 to {most_ms} ms, not {delay_ms}")
+        if delay_ms:
+            most_ms = LOCK_MAX_MS if disposition is Disposition.EXTEND else DELAY_MAX_MS
+            if not 0 <= delay_ms <= most_ms:
+                text = f"the time of {disposition} must be 0 to {most_ms} ms, not {delay_ms}"
+                raise invalid(text)
         if generation is not None and generation != queue.state.generation:
             return checked
         if reason:
@@ -622,11 +688,11 @@ class AttachedWorker:
     def _checked(self, ranges: Iterable[Range]) -> Ranges:
         if self.ended is not None:
             raise Refused(self.ended)
-        given = list(ranges)
+        given = tuple(ranges)
         for first, end in given:
             if not 0 <= first <= end < NEVER:
                 raise invalid(f"{first} to {end} is not a valid range of offsets")
-        return merged(given)
+        return given if len(given) == 1 and first < end else merged(given)
 
 
 def dispatch(
@@ -645,7 +711,7 @@ def dispatch(
     share, start = rules.fair_share(backlog, len(state.credit)), 0
     is_starved = False
     while state.credit:
-        offer = state.offer(start)
+        offer = state.offer(start) if state.ready.rows or state.alone.rows else None
         if offer is None:
             if not state.wants_more:
                 break
@@ -668,7 +734,7 @@ def dispatch(
         if not worker.is_kafka:
             chunk.unpack()
         last = min(last, chunk.end)
-        if payloads.skip_absent(chunk, first, last):
+        if not chunk.is_whole and payloads.skip_absent(chunk, first, last):
             continue
         count, cost_bytes = _portion(worker, chunk, last - first, share, most_bytes)
         last, most_bytes = first + count, most_bytes - cost_bytes
@@ -694,7 +760,8 @@ def _admit(state: Deliveries, payloads: Payloads, end: int, room: int) -> bool:
         return False
     last = min(chunk.end, first + room)
     keys = () if state.keys is None else chunk.keys(first, last)
-    payloads.skip_absent(chunk, first, last)
+    if not chunk.is_whole:
+        payloads.skip_absent(chunk, first, last)
     state.admit(first, last, chunk.seq, keys)
     return True
 

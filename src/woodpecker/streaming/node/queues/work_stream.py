@@ -109,6 +109,7 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
         self._starved: dict[int, None] = {}  # workers that wait for room in the outbox
         self._has_starved = asyncio.Event()
         self._tasks = TaskSet(leader.runtime)
+        self._most_bytes = leader.settings.stream_credit_bytes  # in the outbox
 
     async def run(self) -> None:
         """Serve until the stream ends. Whatever its workers then hold is delivered again."""
@@ -125,38 +126,42 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
     # --- receiving ---
 
     async def _receive_all(self) -> None:
-        most_bytes = self._leader.settings.stream_credit_bytes
-        while (frame := await self._stream.receive()) is not None:
+        receive = self._receiver()
+        while (frame := await receive()) is not None:
             # A client that does not read its responses must not make the outbox grow.
-            if self._outbox.size_bytes >= most_bytes:
-                await self._outbox.wait_below(most_bytes)
-            match frame:
-                case _ if isinstance(frame, _OfWorker):
-                    if seat := self._seats.get(frame.worker):
-                        self._serve(seat, frame)
-                case work_frames.Join():
-                    await self._join(frame)
-                case frames.Close():
-                    break
+            await self._outbox.wait_below(self._most_bytes)
+            if isinstance(frame, work_frames.Join):
+                await self._join(frame)
+            elif isinstance(frame, frames.Close):
+                break
+            elif isinstance(frame, _OfWorker):
+                self._serve(frame)
         await self._close()
 
-    def _serve(self, seat: _Seat, frame: _OfWorker) -> None:
+    def _take_at_once(self, frame: WorkUp) -> bool:
+        if not isinstance(frame, _OfWorker) or self._outbox.size_bytes >= self._most_bytes:
+            return False
+        self._serve(frame)
+        return True
+
+    def _serve(self, frame: _OfWorker) -> None:
+        if (seat := self._seats.get(frame.worker)) is None:
+            return
         try:
-            match frame:
-                case work_frames.Settle():
-                    self._settle(seat, frame)
-                case work_frames.Demand():
-                    seat.demand(frame.total)
-                    self._feed(seat)
-                case work_frames.Running():
-                    if frame.generation == seat.worker.queue.generation:
-                        blame = Blame.EVERYTHING if frame.is_alone else Blame.EXPIRY
-                        seat.worker.blame(frame.offset, blame)
-                    self._outbox.put(work_frames.RunningNoted(worker=seat.number))
-                case work_frames.Leave():
-                    seat.worker.release_all()
-                    self._remove(seat)
-                    seat.worker.queue.when_durable(partial(self._say_ended, seat.number))
+            if type(frame) is work_frames.Settle:
+                self._settle(seat, frame)
+            elif type(frame) is work_frames.Demand:
+                seat.demand(frame.total)
+                self._feed(seat)
+            elif type(frame) is work_frames.Running:
+                if frame.generation == seat.worker.queue.generation:
+                    blame = Blame.EVERYTHING if frame.is_alone else Blame.EXPIRY
+                    seat.worker.blame(frame.offset, blame)
+                self._outbox.put(work_frames.RunningNoted(worker=seat.number))
+            else:
+                seat.worker.release_all()
+                self._remove(seat)
+                seat.worker.queue.when_durable(partial(self._say_ended, seat.number))
         except Refused as error:
             self._end(seat, error.refusal)
 
@@ -312,7 +317,8 @@ class WorkStream(ServedStream[WorkDown, WorkUp]):
 
     def _feed(self, seat: _Seat) -> None:
         """Give the queue the worker's credit, or withhold it while the outbox is full."""
-        seat.stop_timer()
+        if seat.credit_timer is not None:
+            seat.stop_timer()
         credit = max(0, seat.total - seat.sent)
         if credit and self._outbox.size_bytes >= BURST_BYTES:
             self._starve(seat)
@@ -386,6 +392,8 @@ def _jobs_of(worker: int, handouts: Sequence[Handout], settings: QueueSettings) 
 
 def ranges_of(offsets: Sequence[int]) -> list[Range]:
     """Return offsets, which may repeat and have any order, as sorted half-open ranges."""
+    if len(offsets) == 1:
+        return [(offsets[0], offsets[0] + 1)]
     unique = sorted(set(offsets))
     if not unique:
         return []

@@ -130,7 +130,7 @@ def size_of(messages: Messages) -> int:
     size = sum(map(len, messages.payloads))
     if messages.keys:
         size += sum(map(len, messages.keys))
-    return size + sum(map(size_of_pairs, messages.properties))
+    return size + sum(map(size_of_pairs, messages.properties)) if messages.properties else size
 
 
 def size_of_pairs(pairs: Properties) -> int:

@@ -250,7 +250,7 @@ def _packed(delivery: Delivery[LogBatch]) -> OutgoingBatch | None:
 
 def cost_of(messages: Messages) -> int:
     """Return how much of a consumer's credit the messages use."""
-    return size_of(messages) + ENTRY_OVERHEAD_BYTES * len(messages)
+    return size_of(messages) + ENTRY_OVERHEAD_BYTES * len(messages.payloads)
 
 
 def _costs(messages: Messages) -> Iterator[int]:
@@ -265,6 +265,13 @@ def _costs(messages: Messages) -> Iterator[int]:
 
 def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
     """Return all messages of a delivery, unfiltered."""
+    if not delivery.is_txn and (batch := delivery.pieces[0].content) is not None:
+        seq, tick, count = delivery.seq, delivery.tick, delivery.count
+        return OutgoingBatch(
+            seqs=range(seq, seq + count), indexes=(), ticks=range(tick, tick + count),
+            messages=batch.messages, cost_bytes=batch.size_bytes, low=delivery.low,
+            term=delivery.term, offset=delivery.offset,
+        )  # fmt: skip
     contents = [piece.content for piece in delivery.pieces if piece.content is not None]
     indexes: Sequence[int] = ()
     if isinstance(delivery.pieces[0].meta.column.body, Records):
@@ -277,12 +284,12 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
         if delivery.is_joined:
             messages = structs.replace(_cut(messages, 0, 1), payloads=[join(messages.payloads)])
         cost_bytes = cost_of(messages)
-    count, is_txn = len(messages), delivery.is_txn
-    seq, tick, indexes = delivery.seq, delivery.tick, indexes or range(count)
+    count = len(messages)
+    indexes = indexes or range(count)
     return OutgoingBatch(
-        seqs=[seq] * count if is_txn else range(seq, seq + count),
-        indexes=indexes if is_txn and indexes[-1] else (),
-        ticks=[tick] * count if is_txn else range(tick, tick + count),
+        seqs=[delivery.seq] * count,
+        indexes=indexes if indexes[-1] else (),
+        ticks=[delivery.tick] * count,
         messages=messages,
         cost_bytes=cost_bytes,
         low=delivery.low,

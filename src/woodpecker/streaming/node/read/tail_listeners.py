@@ -25,63 +25,66 @@ class TailListeners:
 
     A *listener* is shown each batch of its channel. A *watcher* is only called once for all that
     changed it in one turn. The cost of a batch depends only on those of its own channel.
+
+    Attributes:
+        by_vcid, watchers: those of each channel that has any. Do not change them.
     """
 
     def __init__(self) -> None:
-        self._by_vcid: dict[int, dict[int, TailListener]] = {}
-        self._watchers: dict[int, dict[int, Callable[[], None]]] = {}
+        self.by_vcid: dict[int, dict[int, TailListener]] = {}
+        self.watchers: dict[int, dict[int, Callable[[], None]]] = {}
         self._joined = 0
 
     def watch(self, vcid: int, on_change: Callable[[], None]) -> Callable[[], None]:
         """Register a watcher, and return a function that unregisters it."""
         number = self._joined = self._joined + 1
-        watchers = self._watchers.setdefault(vcid, {})
+        watchers = self.watchers.setdefault(vcid, {})
         watchers[number] = on_change
 
         def unwatch() -> None:
             if watchers.pop(number, None) and not watchers:
-                del self._watchers[vcid]
+                del self.watchers[vcid]
 
         return unwatch
 
     def tell(self, vcids: Iterable[int]) -> None:
         """Call the watchers of these channels."""
-        for vcid in self._watchers.keys() & vcids:
-            for on_change in list(self._watchers.get(vcid, {}).values()):
+        for vcid in self.watchers.keys() & vcids:
+            for on_change in list(self.watchers.get(vcid, {}).values()):
                 on_change()
 
     def listen_to(self, vcids: Iterable[int]) -> bool:
         """Return whether any of these channels has a listener."""
-        return not self._by_vcid.keys().isdisjoint(vcids)
+        return not self.by_vcid.keys().isdisjoint(vcids)
 
     def join(self, consumer: TailListener) -> int:
         """Register a listener and return the number to pass to ``leave``."""
         self._joined += 1
-        self._by_vcid.setdefault(consumer.vcid, {})[self._joined] = consumer
+        self.by_vcid.setdefault(consumer.vcid, {})[self._joined] = consumer
         return self._joined
 
     def leave(self, consumer: TailListener, number: int) -> None:
         """Unregister a listener."""
-        there = self._by_vcid.get(consumer.vcid, {})
+        there = self.by_vcid.get(consumer.vcid, {})
         there.pop(number, None)
         if not there:
-            self._by_vcid.pop(consumer.vcid, None)
+            self.by_vcid.pop(consumer.vcid, None)
 
     def show(self, slot: Slot[LogBatch | Ephemeral]) -> None:
         """Notify the listeners of the slot's channel, or all listeners if the slot is a Grant."""
-        for consumer in list(self._by_vcid.get(slot.vcid, {}).values()):
+        for consumer in list(self.by_vcid.get(slot.vcid, {}).values()):
             consumer.show(slot)
-        if slot.meta is not None and isinstance(slot.meta.column.body, Grant):
-            for there in list(self._by_vcid.values()):
+        if slot.meta is not None and type(slot.meta.column.body) is Grant:
+            for there in list(self.by_vcid.values()):
                 for consumer in list(there.values()):
                     consumer.show(slot)
 
     @property
     def wants_ticks(self) -> bool:
         """Whether any listener has asked for tick signals."""
-        return any(c.wants_ticks for there in self._by_vcid.values() for c in there.values())
+        return any(c.wants_ticks for there in self.by_vcid.values() for c in there.values())
 
     @property
     def count(self) -> int:
         """The number of listeners."""
-        return sum(map(len, self._by_vcid.values()))
+        return sum(map(len, self.by_vcid.values()))

@@ -53,8 +53,8 @@ class Counts:
         self._seldom = Seldom(runtime)
         self._observer = observer
         self._pchannel = pchannel
-        self._batches = self._bytes = self._repeats = self._delivered = 0
-        self._messages = 0
+        self._bytes = self._repeats = self._delivered = self._messages = 0
+        self._acks_ms: list[float] = []  # the latency of each batch
         self._observe_ack = binder_of(observer).histogram_of(Histogram.STREAM_ACK)
         self._recent = defaultdict[int, Traffic](Traffic)  # not in the sums yet
         self._traffic = defaultdict[int, Traffic](Traffic)
@@ -67,24 +67,25 @@ class Counts:
 
     def ack(self, batches: int, size_bytes: int, took_ms: float) -> None:
         """Count batches that were acknowledged to their producers, and record their latency."""
-        self._batches += batches
+        self._acks_ms += [took_ms] * batches
         self._bytes += size_bytes
-        if not self.is_silent:
-            self._observe_ack(took_ms, batches)
 
     def written(self, metas: Iterable[BatchMeta]) -> None:
         """Count batches that have become durable."""
         for meta in metas:
-            body, vcid = meta.column.body, meta.column.vcid
+            column = meta.column
+            body = column.body
             if type(body) is Records:
                 messages, size_bytes = body.count, body.size_bytes
+            elif type(body) is Data and not body.hollow:
+                messages, size_bytes = meta.count, body.size_bytes
             # The commit of a transaction delivers messages, even if it holds none.
             elif (messages := meta.messages) or type(body) is Data:
                 size_bytes = meta.size_bytes
             else:
                 continue
-            self.end_seqs[vcid] = meta.seq + meta.count
-            traffic = self._recent[vcid]
+            self.end_seqs[column.vcid] = meta.seq + meta.count
+            traffic = self._recent[column.vcid]
             traffic.messages += messages
             traffic.size_bytes += size_bytes
 
@@ -143,7 +144,7 @@ class Counts:
         self._add_up()
         count = self._observer.count
         for name, n in (
-            (Counter.STREAM_PRODUCE_BATCHES, self._batches),
+            (Counter.STREAM_PRODUCE_BATCHES, len(self._acks_ms)),
             (Counter.STREAM_PRODUCE_BYTES, self._bytes),
             (Counter.STREAM_PRODUCE_REPEATS, self._repeats),
             (Counter.STREAM_DELIVERED, self._delivered),
@@ -152,8 +153,11 @@ class Counts:
                 count(name, n)
         for (name, labels), n in self._others.items():
             count(name, n, **dict(labels))
+        if self._acks_ms and not self.is_silent:
+            self._observe_ack(self._acks_ms)
+        self._acks_ms.clear()
         self.messages_s, self.delivered_s = self._messages, self._delivered
-        self._batches = self._bytes = self._repeats = self._delivered = self._messages = 0
+        self._bytes = self._repeats = self._delivered = self._messages = 0
         self._others.clear()
         if self._moved_bytes or self.last_second.vcids:
             self.last_second = report(self._pchannel, self._moved_bytes)

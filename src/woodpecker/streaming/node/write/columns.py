@@ -17,11 +17,16 @@ _RESERVED = KEY_HEADER[:1]
 
 def problem_of(messages: Messages, settings: StreamSettings) -> Refusal | None:
     """Return the refusal for invalid messages, or None. Payloads are not inspected."""
-    count = len(messages)
+    count = len(messages.payloads)
     if count > settings.batch_max_messages:
         return _invalid(
             f"a batch of {count} messages; the limit is {settings.batch_max_messages}: send it in parts"
         )
+    has_columns = messages.keys or messages.properties or messages.types
+    return _problem_of_columns(messages, count, settings) if has_columns else None
+
+
+def _problem_of_columns(messages: Messages, count: int, settings: StreamSettings) -> Refusal | None:
     for column in (messages.keys, messages.properties, messages.types):
         if column and len(column) != count:
             return _invalid(f"a column of {len(column)} for {count} messages")

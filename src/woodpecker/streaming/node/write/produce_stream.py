@@ -42,6 +42,7 @@ from woodpecker.streaming.node.read.outgoing_batches import cost_of
 from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
 from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.node.write.columns import batch_type, headers_of, missing_key, problem_of
+from woodpecker.streaming.node.write.turn import Turn
 from woodpecker.streaming.ports import Stream
 
 # The limit for one stream's unanswered requests, and separately for its unsent responses.
@@ -71,7 +72,6 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     ) -> None:
         super().__init__(leader, stream, "Produce")
         self._sessions: dict[int, _Session] = {}
-        self._unanswered = 0
         self._unanswered_bytes = 0
         self._answered = asyncio.Event()
         self._is_closing = False
@@ -96,7 +96,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
 
     def leave(self, last: frames.Moved) -> None:
         """End the stream after the leader has stopped and has answered all that it could."""
-        if self._unanswered:
+        if self._unanswered_bytes:
             # The outcome of the remaining requests is unknown, and a cut tells the client so.
             self._stream.cut()
         super().leave(last)
@@ -108,42 +108,55 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
     # --- receiving ---
 
     async def _receive_all(self) -> None:
-        while (frame := await self._stream.receive()) is not None:
+        receive = self._receiver()
+        while (frame := await receive()) is not None:
+            if self._take_at_once(frame):
+                continue
             while self._unanswered_bytes > CREDIT_BYTES:
                 self._answered.clear()
                 await self._answered.wait()
             # A client that does not read its responses must not make the outbox grow.
-            if self._outbox.size_bytes >= CREDIT_BYTES:
-                await self._outbox.wait_below(CREDIT_BYTES)
-            if isinstance(frame, frames.Batch):
-                fold = self._leader.sequencer.fold
-                if self._channel_authorizer.is_undecided(Action.WRITE, fold, frame.vcid):
-                    await self._channel_authorizer.look_up(
-                        self._leader.context.catalog, fold, frame.vcid
-                    )
-                cost, now = cost_of(frame.messages), self._leader.sequencer.read_clock()
-                if not self._leader.has_room(cost, now):
-                    await self._leader.wait_for_room(cost)
-                    now = self._leader.sequencer.read_clock()
-                self._batch(frame, cost, now)
-            else:
-                self._take(frame)
+            await self._outbox.wait_below(CREDIT_BYTES)
+            match frame:
+                case frames.Batch():
+                    await self._batch_after_waits(frame)
+                case frames.Attach():
+                    self._attach(frame)
+                case frames.KeepAlive():
+                    self._keep_alive(frame)
+                case frames.Close():
+                    self._is_closing = True
             if self._is_closing:
                 break
         self._is_closing = True
         self._close_if_answered()
 
-    def _take(self, frame: frames.ProduceUp) -> None:
-        match frame:
-            case frames.Attach():
-                self._attach(frame)
-            case frames.KeepAlive():
-                self._keep_alive(frame)
-            case frames.Close():
-                self._is_closing = True
+    def _take_at_once(self, frame: frames.ProduceUp) -> bool:
+        leader = self._leader
+        if (
+            type(frame) is not frames.Batch
+            or self._unanswered_bytes > CREDIT_BYTES
+            or self._outbox.size_bytes >= CREDIT_BYTES
+            or self._channel_authorizer.problem(Action.WRITE, leader.sequencer.fold, frame.vcid)
+        ):
+            return False
+        cost, now = cost_of(frame.messages), leader.sequencer.read_clock()
+        if not leader.has_room(cost, now):
+            return False
+        self._batch(frame, cost, now, None)
+        return True
+
+    async def _batch_after_waits(self, batch: frames.Batch) -> None:
+        leader, authorizer, cost = self._leader, self._channel_authorizer, cost_of(batch.messages)
+        fold = leader.sequencer.fold
+        if authorizer.is_undecided(Action.WRITE, fold, batch.vcid):
+            await authorizer.look_up(leader.context.catalog, fold, batch.vcid)
+        await leader.wait_for_room(cost)
+        denied = authorizer.problem(Action.WRITE, fold, batch.vcid)
+        self._batch(batch, cost, leader.sequencer.read_clock(), denied)
 
     def _close_if_answered(self) -> None:
-        if self._is_closing and not self._unanswered:
+        if self._is_closing and not self._unanswered_bytes:
             self._outbox.end(frames.Closed())
 
     def _reply(
@@ -153,14 +166,13 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
 
         The callback sends the frame that ``say`` returns, or the refusal that it is called with.
         """
-        self._unanswered += 1
-        self._unanswered_bytes += cost + FRAME_BYTES
+        cost += FRAME_BYTES
+        self._unanswered_bytes += cost
 
         def answer(refusal: Refusal | None) -> None:
-            self._unanswered -= 1
-            self._unanswered_bytes -= cost + FRAME_BYTES
+            self._unanswered_bytes -= cost
             self._outbox.put(say() if refusal is None else _refused(session, sequence, refusal))
-            if self._unanswered_bytes + cost + FRAME_BYTES > CREDIT_BYTES:
+            if self._unanswered_bytes + cost > CREDIT_BYTES:
                 self._answered.set()
             if self._is_closing:
                 self._close_if_answered()
@@ -211,80 +223,77 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
 
     # --- batches ---
 
-    def _batch(self, batch: frames.Batch, cost: int, now: ClockReading) -> None:
-        """Validate, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
-        leader, messages = self._leader, batch.messages
-        size = cost - ENTRY_OVERHEAD_BYTES * len(messages)
-        session = self._sessions.get(batch.session)
-        problem, malformed = leader.refusal, problem_of(messages, leader.settings)
-        if session is None:
-            problem = Refusal(
-                kind=ErrorCode.INVALID, message=f"session {batch.session} was not attached"
-            )
-        elif denied := self._channel_authorizer.problem(
-            Action.WRITE, leader.sequencer.fold, batch.vcid
-        ):
-            problem = denied
-        elif batch.sequence < 0 and not batch.ephemeral:
-            problem = Refusal(
-                kind=ErrorCode.INVALID, message=f"sequence {batch.sequence}: from 0 on"
-            )
-        elif batch.ephemeral:
-            problem = malformed or too_large(size, _largest(messages), leader.settings) or problem
-        if problem is not None or session is None:
-            assert problem is not None
-            self._refuse(batch.session, batch.sequence, problem, cost)
-            return
-        if batch.ephemeral:
-            self._ephemeral(batch, size, cost)
-            return
-        asked = _asked(batch, session, size)
-        sequencer = leader.sequencer
-        if batch.vcid in sequencer.fold.policies and sequencer.fold.policies[batch.vcid].compact:
-            malformed = malformed or missing_key(batch, leader.settings)
-        judged = judge(
-            sequencer.fold,
-            asked,
-            tick=sequencer.ticks.first(now.clock_us),
-            pressure=leader.pressure_on(batch.vcid),
-            settings=leader.settings,
-        )
-        match judged:
-            # A duplicate gets its first result even if it is malformed now [C4].
-            case Repeat(result=result):
-                leader.counts.repeat()
-                ack = _ack(batch, result)
-                answer = self._reply(batch.session, batch.sequence, cost, lambda: ack)
-                sequencer.after_all(answer, is_repeat=True)
-            case _ if malformed is not None:
-                self._refuse(batch.session, batch.sequence, malformed, cost)
-            case Admit():
-                self._write(batch, judged, size, cost, now)
-            case Refuse():
-                leader.counts.refused(judged.refusal)
-                self._refuse_if_owner(batch.session, batch.sequence, judged, cost)
-
-    def _write(
-        self, batch: frames.Batch, admit: Admit, size: int, cost: int, now: ClockReading
+    def _batch(
+        self, batch: frames.Batch, cost: int, now: ClockReading, denied: Refusal | None
     ) -> None:
-        leader, data = self._leader, admit.data
+        """Validate, sequence, fold and submit a batch in one step [C5]. This is the hot path."""
+        leader, messages, count = self._leader, batch.messages, len(batch.messages.payloads)
+        size = cost - ENTRY_OVERHEAD_BYTES * count
+        session = self._sessions.get(batch.session)
+        malformed = problem_of(messages, leader.settings)
+        if session is None or denied or leader.refusal or batch.sequence < 0 or batch.ephemeral:
+            if problem := self._problem(batch, size, denied, malformed):
+                self._refuse(batch.session, batch.sequence, problem, cost)
+            else:
+                self._ephemeral(batch, size, cost)
+            return
+        sequencer, vcid = leader.sequencer, batch.vcid
+        fold, turn = sequencer.fold, sequencer.begin(count or 1, now)
+        if vcid in fold.policies and fold.policies[vcid].compact:
+            malformed = malformed or missing_key(batch, leader.settings)
+        asked, pressure = _asked(batch, session, count, size), leader.pressure_on(vcid)
+        judged = judge(fold, asked, tick=turn.tick, pressure=pressure, settings=leader.settings)
+        if type(judged) is Admit and malformed is None:
+            self._write(turn, batch, judged, size, cost)
+        elif isinstance(judged, Repeat):
+            # A duplicate gets its first result even if it is malformed now [C4].
+            leader.counts.repeat()
+            ack = _ack(batch, judged.result)
+            answer = self._reply(batch.session, batch.sequence, cost, lambda: ack)
+            sequencer.after_all(answer, is_repeat=True)
+        elif malformed is not None:
+            self._refuse(batch.session, batch.sequence, malformed, cost)
+        elif isinstance(judged, Refuse):
+            leader.counts.refused(judged.refusal)
+            self._refuse_if_owner(batch.session, batch.sequence, judged, cost)
+
+    def _problem(
+        self, batch: frames.Batch, size: int, denied: Refusal | None, malformed: Refusal | None
+    ) -> Refusal | None:
+        """Return why a batch is refused before its session is looked at, if it is."""
+        leader = self._leader
+        if batch.session not in self._sessions:
+            text = f"session {batch.session} was not attached"
+            return Refusal(kind=ErrorCode.INVALID, message=text)
+        if denied is not None:
+            return denied
+        if batch.ephemeral:
+            largest = max(map(len, batch.messages.payloads), default=0)
+            return malformed or too_large(size, largest, leader.settings) or leader.refusal
+        if batch.sequence < 0:
+            return Refusal(kind=ErrorCode.INVALID, message=f"sequence {batch.sequence}: from 0 on")
+        return leader.refusal
+
+    def _write(self, turn: Turn, batch: frames.Batch, admit: Admit, size: int, cost: int) -> None:
+        leader, data, sent_us = self._leader, admit.data, turn.sent_us
+        sequencer = leader.sequencer
 
         def say() -> frames.Ack:
-            leader.counts.ack(1, size, (leader.sequencer.settled_us - now.monotonic_us) / 1000)
+            leader.counts.ack(1, size, (sequencer.settled_us - sent_us) / 1000)
             return ack
 
         answer = self._reply(batch.session, batch.sequence, cost, say)
+        turn.answers = [answer]
         try:
             headers = headers_of(batch.messages, data.type)
-            meta = leader.sequencer.write(admit, batch.messages, size, answer, headers, now)
-            leader.context.quotas.wrote(leader.name, leader.sequencer.fold, batch.vcid, size)
+            meta = sequencer.write(turn, admit, batch.messages, size, headers)
+            leader.context.quotas.wrote(leader.name, sequencer.fold, batch.vcid, size)
         except WoodpeckerError as error:
-            refusal = _refusal_of(error, leader.sequencer)
-            leader.sequencer.after_all(lambda _: answer(refusal))
+            refusal = _refusal_of(error, sequencer)
+            sequencer.after_all(lambda _: answer(refusal))
             return
-        ack = _ack(batch, leader.sequencer.fold.sessions[data.producer].results[-1])
-        written = meta.column.body
-        if isinstance(written, Data) and written.number >= 0:
+        ack = _ack(batch, sequencer.fold.sessions[data.producer].results[-1])
+        if data.number >= 0 and isinstance(written := meta.column.body, Data):
             leader.timers.wrote(written)
 
     def _ephemeral(self, batch: frames.Batch, size: int, cost: int) -> None:
@@ -417,16 +426,16 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             self._leader.timers.touch(txn)
 
 
-def _asked(batch: frames.Batch, session: _Session, size: int) -> Asked:
+def _asked(batch: frames.Batch, session: _Session, count: int, size: int) -> Asked:
     messages = batch.messages
     return Asked(
         producer=session.producer,
         epoch=session.epoch,
         sequence=batch.sequence,
         vcid=batch.vcid,
-        count=len(messages),
+        count=count,
         size_bytes=size,
-        largest_bytes=_largest(messages),
+        largest_bytes=max(map(len, messages.payloads), default=0),
         number=batch.txn_number,
         begin=batch.begin,
         commit=batch.commit,
@@ -434,12 +443,8 @@ def _asked(batch: frames.Batch, session: _Session, size: int) -> Asked:
         join=batch.join,
         keep_alive_ms=batch.keep_alive_ms,
         grant_tick=batch.grant_tick,
-        type=batch_type(messages),
+        type=batch_type(messages) if messages.types else "",
     )
-
-
-def _largest(messages: frames.Messages) -> int:
-    return max(map(len, messages.payloads), default=0)
 
 
 def _ack(batch: frames.Batch, result: Result) -> frames.Ack:

@@ -44,7 +44,7 @@ class Turn(Struct, eq=False):
     columns: list[bytes] = field(default_factory=list)
     next_offsets: list[int] = field(default_factory=list)
     size_bytes: int = 0
-    future: asyncio.Future[Any] | None = None
+    future: asyncio.Future[Any] = None  # type: ignore[assignment]  # set before anybody waits
     answers: list[Answer] = field(default_factory=list)
 
     def absorb(self, later: Turn) -> bool:
