@@ -16,23 +16,23 @@ from tempfile import TemporaryDirectory
 from tests.counts import loads
 from tests.counts.server import counted_server
 
-SAMPLES = 12
+SAMPLES = 8
 # Idempotence, users, ACLs and quotas may together cost this much more.
 WITH_USERS = 1.3
+# For each load: its title, how often a sample repeats it, and its limit.
 # Each limit is a few percent above the count. Lower it together with the count.
 LIMITS = {
-    "together": ("Produce, with 256 in flight", loads.produce_together, 1_300),
-    "alone": ("Produce, alone", loads.produce_alone, 5_300),
-    "fetch": ("Produce and Fetch, alone", loads.produce_and_fetch, 8_500),
-    "job": ("job of a queue, alone", loads.job_alone, 17_000),
+    "together": ("Produce, with 256 in flight", loads.produce_together, 1, 1_230),
+    "alone": ("Produce, alone", loads.produce_alone, 8, 4_080),
+    "fetch": ("Produce and Fetch, alone", loads.produce_and_fetch, 4, 7_200),
+    "job": ("job of a queue, alone", loads.job_alone, 16, 9_500),
 }
 
 
-def typical(samples):
-    """Returns each function's lower quartile, because periodic work falls into many samples."""
-    names = {name for counts in samples for name in counts}
-    ranked = {name: sorted(counts[name] for counts in samples) for name in names}
-    return Counter({name: found[len(samples) // 4] for name, found in ranked.items()})
+def cheapest(server, work, repeats):
+    """Returns the cheapest of some samples, because rare work falls into the others."""
+    samples = [server.count(lambda: sum(work() for _ in range(repeats))) for _ in range(SAMPLES)]
+    return min(samples, key=Counter.total)
 
 
 def check(names, *, has_users, functions):
@@ -43,9 +43,10 @@ def check(names, *, has_users, functions):
         counted_server(Path(folder), has_users=has_users) as server,
         loads.producer_of_new_topic(server) as producer,
     ):
-        for title, load, limit in map(LIMITS.get, names):
+        server.find_periodic_tasks()
+        for title, load, repeats, limit in map(LIMITS.get, names):
             with load(server, producer) as work:
-                counts = typical([server.count(work) for _ in range(SAMPLES)])
+                counts = cheapest(server, work, repeats)
             most = limit * WITH_USERS if has_users else limit
             verdict = "ok" if counts.total() <= most else "TOO MANY"
             is_within &= counts.total() <= most

@@ -138,10 +138,10 @@ def produce_and_fetch(server, producer):
 
 @contextmanager
 def job_alone(server, _):
-    def work():
+    def work(pause_s=PAUSE_S):
         sender.send(bytes(256))
         queue.ack(next(jobs))
-        time.sleep(PAUSE_S)
+        time.sleep(pause_s)
         return 1
 
     address = f"grpc://127.0.0.1:{server.native_port}"
@@ -149,6 +149,7 @@ def job_alone(server, _):
         channel = service.create_channel(QUEUE)
         with channel.producer() as sender, channel.subscribe("workers", shared=True) as queue:
             jobs = iter(queue)
-            for _ in range(40):
-                work()
+            # A stream moves to a direct connection once it is busy.
+            for _ in range(300):
+                work(0)
             yield work

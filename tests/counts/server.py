@@ -21,6 +21,7 @@ USER = "shop"
 TOPIC, QUEUE = "t", "jobs"
 PARTITIONS = 32
 WAIT_S = 120
+IDLE_S = 3
 
 
 @dataclass
@@ -30,12 +31,22 @@ class CountedServer:
     kafka_port: int
     native_port: int
     key: str  # of USER, or "" if the server has no users
+    periodic: frozenset[str] = frozenset()
+
+    def find_periodic_tasks(self):
+        """Leaves the tasks that run without any request out of all later counts."""
+        self._ask(signal.SIGUSR1)
+        time.sleep(IDLE_S)
+        self.periodic = frozenset(self._ask(signal.SIGUSR2)) - {""}
 
     def count(self, work) -> Counter:
         """Returns the bytecodes by function, for each of the requests that ``work`` says it made."""
         self._ask(signal.SIGUSR1)
-        requests = work()
-        return Counter({name: n / requests for name, n in self._ask(signal.SIGUSR2).items()})
+        requests, found = work(), Counter()
+        for task, counts in self._ask(signal.SIGUSR2).items():
+            if task not in self.periodic:
+                found.update({name: n / requests for name, n in counts.items()})
+        return found
 
     def _ask(self, number):
         self.process.send_signal(number)

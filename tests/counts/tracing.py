@@ -1,4 +1,4 @@
-"""Runs ``woodpecker`` and counts the bytecodes of its main thread, by function.
+"""Runs ``woodpecker`` and counts the bytecodes of its main thread, by task and function.
 
 SIGUSR1 starts the count, and SIGUSR2 ends it. Each then writes the file that the first argument
 names, so that the caller knows when the signal has taken effect.
@@ -6,11 +6,13 @@ names, so that the caller knows when the signal has taken effect.
 
 from __future__ import annotations
 
+import asyncio
 import json
+import re
 import runpy
 import signal
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from pathlib import Path
 
 
@@ -26,21 +28,23 @@ class Function:
 
 
 def main(report: Path, arguments: list[str]) -> None:
-    counts = {}  # by the id of the code, whose hash is slow
+    counts = {}  # by the task's name and the id of the code, whose hash is slow
 
     def on_call(frame, *_):
         frame.f_trace_opcodes, frame.f_trace_lines = True, False
-        code = frame.f_code
-        return (counts.get(id(code)) or counts.setdefault(id(code), Function(code))).on_step
+        task = asyncio.current_task()
+        key = task.get_name() if task else "", id(frame.f_code)
+        return (counts.get(key) or counts.setdefault(key, Function(frame.f_code))).on_step
 
     def write():
-        by_name = Counter()
-        for one in counts.values():
+        by_task = defaultdict(Counter)
+        for (task, _), one in counts.items():
             file = one.code.co_filename
             if file != __file__:
-                by_name[f"{file.rpartition('/woodpecker/')[2]} {one.code.co_qualname}"] += one.count
+                name = f"{file.rpartition('/woodpecker/')[2]} {one.code.co_qualname}"
+                by_task[re.sub(r"\d+", "N", task)][name] += one.count
         draft = report.with_suffix(".new")
-        draft.write_text(json.dumps(by_name))
+        draft.write_text(json.dumps(by_task))
         draft.rename(report)
 
     def start(*_):
