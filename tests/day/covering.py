@@ -21,19 +21,6 @@ def covering_set(choices, impossible):
     return min(attempts, key=len)
 
 
-def with_every_value(cases):
-    """A few of the cases, which together have all the values that the cases have."""
-    missing = {value for case in cases for value in case.items()}
-    attempts = []
-    for first in cases:
-        chosen, left = [first], missing - first.items()
-        while left:
-            chosen.append(max(cases, key=lambda case: len(left & case.items())))
-            left -= chosen[-1].items()
-        attempts.append(chosen)
-    return min(attempts, key=len)
-
-
 def _attempt(choices, forbidden, chance):
     values = [(choice, name) for choice, names in choices.items() for name in names]
     values.sort(key=lambda _: chance.random())

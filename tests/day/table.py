@@ -10,7 +10,7 @@ from tests.day.clients.cli import CliClient
 from tests.day.clients.http import HttpClient
 from tests.day.clients.kafka import KafkaClient
 from tests.day.clients.python import AsyncioClient, BlockingClient
-from tests.day.covering import covering_set, with_every_value
+from tests.day.covering import covering_set
 from tests.day.expiry import Expiring
 from tests.day.feature import Feature
 from tests.day.services import Standalone, ThreeMembers, ThreeWithOneDead, TwoWorkers
@@ -87,7 +87,6 @@ STAND_INS = {
 }
 
 CASES = covering_set(CHOICES, IMPOSSIBLE)
-FEW_CASES = with_every_value(CASES)
 
 
 def name_of(case):

@@ -8,7 +8,7 @@ import pytest
 from tests.day.clients.base import STEPS
 from tests.day.covering import covering_set
 from tests.day.scenario import KEYS
-from tests.day.table import CASES, CHOICES, FEW_CASES, IMPOSSIBLE, STAND_INS
+from tests.day.table import CASES, CHOICES, IMPOSSIBLE, STAND_INS
 
 from woodpecker.streaming.core.channels.partitioning import partition_of
 
@@ -40,12 +40,6 @@ def test_impossible_pairs_name_values_of_the_table():
     for pair in IMPOSSIBLE:
         assert len(pair) == 2
         assert all(name in CHOICES[choice] for choice, name in pair.items())
-
-
-def test_the_short_form_has_every_value_in_few_cases():
-    values = {(choice, name) for choice, names in CHOICES.items() for name in names}
-    assert {value for case in FEW_CASES for value in case.items()} == values
-    assert len(FEW_CASES) <= max(map(len, CHOICES.values())) + 1
 
 
 @pytest.mark.parametrize("name", CHOICES["client"])

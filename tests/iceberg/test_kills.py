@@ -167,7 +167,7 @@ async def maintain(spark, done):
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("open_lake", size([rest_lake], full=[sql_lake, rest_lake]))
+@pytest.mark.parametrize("open_lake", [sql_lake, rest_lake])
 async def test_flights_with_kills_a_second_sink_and_compaction(
     open_lake, seaweed, tmp_path, rng, record_property
 ):

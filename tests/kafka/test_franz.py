@@ -105,16 +105,10 @@ def inconclusive_error(strike, said):
     return first if MOVING.search(first) or (strike is kill and CUT_OFF.search(first)) else None
 
 
-# Kills are left to the full size, because they make many runs inconclusive.
-CASES = size(
-    [(drain, "TestGroupETL"), (move, "TestTxnEtl")],
-    full=list(itertools.product([kill, move, drain], ["TestGroupETL", "TestTxnEtl"])),
-)
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(1500)
-@pytest.mark.parametrize(("strike", "test"), CASES)
+@pytest.mark.parametrize("test", ["TestGroupETL", "TestTxnEtl"])
+@pytest.mark.parametrize("strike", [kill, move, drain])
 async def test_groups_of_franz_go(test, strike, tmp_path, record_property):
     def notify(text):
         record_property("notice", f"{test} under {strike.__name__} {text}")

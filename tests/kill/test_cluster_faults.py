@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from tests.kill.test_faults import AGAIN, assert_good
-from tests.tiers import size
 
 from woodpecker.testing.internal.faults.clean_exit import clean_exit
 from woodpecker.testing.internal.faults.cluster_kill import cluster_kill_loop
@@ -79,7 +78,7 @@ BUGS = [
 
 @pytest.mark.slow
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize(("mutant", "strike", "kills"), size(BUGS[:1], full=BUGS))
+@pytest.mark.parametrize(("mutant", "strike", "kills"), BUGS)
 async def test_a_planted_bug_is_found(tmp_path: Path, mutant: str, strike: str, kills: int) -> None:
     # Whether a strike exposes the bug depends on the timing of real processes, so a run can miss it.
     for seed in (1, 2, 3):
