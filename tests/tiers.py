@@ -10,6 +10,8 @@ import functools
 import os
 import subprocess
 from collections.abc import Generator
+from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from typing import TypeVar
 
@@ -90,6 +92,22 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if collection_path.match("test_*.py") and tiers_in(collection_path).isdisjoint(chosen):
         return True
     return None
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection(session: pytest.Session) -> None:
+    """Lets each worker import another part of the fast tier first, and so compile only that part.
+
+    In a fresh clone, all workers would otherwise compile every file, which takes half a minute.
+    """
+    config, worker = session.config, getattr(session.config, "workerinput", None)
+    if worker is None or _chosen(config) != ["fast"] or config.getoption("file_or_dir"):
+        return
+    files = [one for one in sorted(ROOT.rglob("test_*.py")) if tier_of_path(one) == "fast"]
+    for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
+        # The collection meets the same error, and reports it.
+        with suppress(Exception, pytest.skip.Exception):
+            import_module(".".join(file.relative_to(ROOT.parent).with_suffix("").parts))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

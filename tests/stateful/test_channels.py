@@ -13,7 +13,7 @@ from tests.stateful.step import parse
 from woodpecker.streaming import Channel
 
 
-@pytest.mark.parametrize("seed", seeds(14, fast=2))
+@pytest.mark.parametrize("seed", seeds(15, fast=1))
 def test_the_service_agrees_with_the_reference(seed):
     if failure := run(draw(seed)):
         pytest.fail(str(shrink(failure)), pytrace=False)

@@ -85,6 +85,7 @@ async def test_who_never_reads_is_not_read_from(address, log, broker):
     writer.transport.abort()
 
 
+@pytest.mark.integration
 async def test_who_reads_no_answer_goes(address, log, monkeypatch):
     monkeypatch.setattr(connection, "UNREAD_MS", 300)
     for number in range(200):

@@ -237,7 +237,7 @@ async def storm(seed: int, seconds: float) -> Load:
     return load
 
 
-@pytest.mark.parametrize("seed", seeds(1, fast=1))
+@pytest.mark.parametrize("seed", seeds(2))
 def test_nothing_is_lost_or_seen_twice(seed: int) -> None:
     load = run(storm(seed, 15))
     assert len(load.told) > 300
