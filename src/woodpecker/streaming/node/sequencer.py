@@ -393,7 +393,7 @@ class Sequencer:
                 while self.on_next_write:
                     self.on_next_write.pop(0)()
             elif turn.columns:
-                # Kafka's batches have already waited for the end of the loop's iteration.
+                # Kafka's batches were gathered already, so nothing would join them in the queue.
                 future = self._writer.send_at_once(payloads, ticks, columns)
             if future is None:
                 counts = [*map(_COUNT, turn.metas)]

@@ -51,10 +51,8 @@ class FramePipes:
         """Write frames until ``out`` is closed. Raises: the errors of the pipe and the route."""
         while True:
             direct = route.writes
-            frame = await self.out.take(
-                None if direct is None else partial(self._write_soon, direct)
-            )
-            if frame is None:
+            handle = None if direct is None else partial(self._write_soon, direct)
+            if (frame := await self.out.take(handle)) is None:
                 return
             data = frame if type(frame) is bytes else self._encode(frame)
             await route.write(data, has_more=self.out.has_frames)

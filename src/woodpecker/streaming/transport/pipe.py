@@ -81,9 +81,8 @@ class Pipe(Generic[Frame]):
         while not self._is_cut:
             wait_s = self._wait_s()
             if wait_s is None or wait_s > 0:
-                self.handle = (
-                    None if self._frames or self._senders or not self._takes_more else handle
-                )
+                if self._takes_more and not (self._frames or self._senders):
+                    self.handle = handle
                 try:
                     await self._change(wait_s)
                 finally:
