@@ -89,7 +89,7 @@ class Subscribed:
 
     ``begin``: where it was when the first of them had it: what was too old by then is nobody's.
     ``stored``: the highest position that a leader has confirmed to one of them.
-    ``holder``: the machine that has subscribed last.
+    ``holders``: the machine of each subscription that was confirmed, in that order.
     ``terms``: by log, the term that had claimed it when the subscription was first confirmed.
     """
 
@@ -98,7 +98,7 @@ class Subscribed:
     stored: Position = field(default_factory=lambda: Position(0))
     handed: set[bytes] = field(default_factory=set)
     acked: set[bytes] = field(default_factory=set)
-    holder: str = ""
+    holders: list[str] = field(default_factory=list)
     terms: dict[str, int] = field(default_factory=dict)
 
 

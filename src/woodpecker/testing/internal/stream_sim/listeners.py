@@ -73,7 +73,7 @@ class SubscriberUser:
         self._machine = machine
         self._book: Book = town.books[name]
         slot = machine.name.partition(".")[0]
-        self._is_attached = False
+        self._earlier_holders = 0
         self._cursor = "mailer" if town.plan.rivals else f"mailer-{slot}"
         self._type = "a" if town.plan.filters and slot == "s1" and not town.plan.rivals else None
 
@@ -97,20 +97,23 @@ class SubscriberUser:
                 await asyncio.sleep(AGAIN_S)
 
     def _is_replaced(self) -> bool:
-        """Whether another machine has taken the cursor over since this one subscribed."""
-        record = self._book.cursors.get(self._cursor)
-        return self._is_attached and record is not None and record.holder != self._machine.name
+        """Whether another machine has taken the cursor since this one asked for it.
+
+        A machine that was stopped may get its own confirmation after that of its successor.
+        """
+        holders = self._book.cursors.get(self._cursor, Subscribed()).holders
+        return any(name != self._machine.name for name in holders[self._earlier_holders :])
 
     async def _attend(self, channel: Channel) -> None:
         book, rng = self._book, self._machine.rng
         where = Where(type=self._type)
-        stored = book.cursors.get(self._cursor, Subscribed()).stored
-        self._is_attached = False
+        known = book.cursors.get(self._cursor, Subscribed())
+        stored, self._earlier_holders = known.stored, len(known.holders)
         async with channel.subscribe(self._cursor, where=where) as sub:
             new = Subscribed(self._type, sub.position, terms=self._town.witness.terms())
             record = book.cursors.setdefault(self._cursor, new)
             record.stored = max(record.stored, sub.position)
-            record.holder, self._is_attached = self._machine.name, True
+            record.holders.append(self._machine.name)
             waiting: list[Message] = []
             mine: list[Message] = []
             async for message in sub:
