@@ -19,9 +19,9 @@ from woodpecker.testing.sim import campaign
 from woodpecker.testing.sim.mutants import all_mutants
 
 SEEDS = {"any": 240, "stream": 80, "kafka": 60, "queue": 24}
-# A kind that has not met every fault and action by then gets more seeds, up to this many. The
-# rarest fault takes some hundred seeds, so a lower limit would often be reached by chance.
-MOST_SEEDS = 8 * campaign.LONG_ENOUGH
+# A kind that has not met every fault and action by then gets more seeds, up to this many. If
+# that happens often, give the rare fault a theme.
+MOST_SEEDS = 2 * campaign.LONG_ENOUGH
 REQUIRED_SHARE = 0.9
 
 

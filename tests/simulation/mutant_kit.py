@@ -36,7 +36,7 @@ THEMES = {
     "unclear": "unreadable_means_fenced lost_answer_means_refused own_put_taken_for_a_rivals "
     "repeat_written_again",
     "straight": "lone_append_beside_others",
-    "overtaken": "unknown_called_not_written",
+    "overtaken": "unknown_called_not_written exists_means_stored",
     "sleepers": "forgets_dropped_segments",
     "forgetful": "empty_disk_votes",
     "flipped": "cut_journal_votes",

@@ -291,7 +291,7 @@ def _sweeps(plan: Plan, rng: random.Random) -> None:
     plan.writers, plan.tasks, plan.calls, plan.pace_ms = 1, 1, 20, 200.0
     plan.on_records.latency_ms, plan.background = 3.0, True
     plan.options["segment_max_blocks"], plan.rest_ms = rng.choice((1, 2)), (10,)
-    plan.strikes = ()
+    plan.strikes, plan.on_objects.rates = (), {Fault.PARTIAL: 0.3}
 
 
 def _unclear(plan: Plan, rng: random.Random) -> None:
@@ -299,7 +299,7 @@ def _unclear(plan: Plan, rng: random.Random) -> None:
     _plain(plan)
     plan.writers, plan.strikes, plan.calls, plan.pace_ms = 1, (), 20, 50.0
     plan.options["segment_max_blocks"] = rng.choice((8, 30))
-    plan.on_objects.rates = {Fault.ERROR_BEFORE: 0.2, Fault.ERROR_AFTER: 0.1}
+    plan.on_objects.rates = {Fault.ERROR_BEFORE: 0.2, Fault.ERROR_AFTER: 0.1, Fault.REPEATED: 0.03}
     plan.producers, plan.gives_up, plan.rest_ms = True, 0.3, (100,)
     plan.on_records.rates = {Fault.READ_FAILED: 0.3, Fault.ERROR_AFTER: 0.3}
 
@@ -386,6 +386,15 @@ def _beaten(plan: Plan, rng: random.Random) -> None:
     plan.node_queue_bytes = rng.choice((20_000, 4 << 20))
 
 
+def _storm(plan: Plan, rng: random.Random) -> None:
+    """Every fault of nodes that keeps their synced data strikes, so that few seeds meet them all."""
+    _plain(plan)
+    plan.node_strikes = tuple(fault for fault in NODE_STRIKES if fault not in DESTROYING)
+    plan.strikes, plan.strike_s, plan.followers = (), rng.choice((0.3, 0.6)), 1
+    plan.tasks, plan.calls, plan.pace_ms, plan.ends = 1, 20, 300.0, True
+    plan.on_records.rates = {Fault.WATCH_LATE: 0.1, Fault.WATCH_EARLY: 0.1}
+
+
 Theme = Callable[[Plan, random.Random], None]
 # With None, a seed has no theme.
 THEMES: dict[str, tuple[Theme | None, ...]] = {
@@ -412,6 +421,7 @@ THEMES: dict[str, tuple[Theme | None, ...]] = {
         _flipped,
         _beaten,
         _set_back,
+        _storm,
         None,
     ),
 }

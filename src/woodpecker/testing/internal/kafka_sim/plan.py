@@ -73,8 +73,16 @@ def _heirs(plan: KafkaPlan) -> None:
     plan.settings = replace(plan.settings, pchannels=1, checkpoint_age_ms=1_000, free_patience_ms=1)
 
 
+def _expiring(plan: KafkaPlan) -> None:
+    """Retention by age and by size overtakes readers that pause."""
+    _calm(plan)
+    aged, sized = Topic(name="aged", retention_ms=2_000), Topic(name="sized", retention_bytes=1_500)
+    plan.topics, plan.users, plan.active_s = (Topic(name=KEPT), aged, sized), "kkgrr", 12.0
+    plan.pace_ms = 1_000.0
+
+
 # By the last digit of the seed. A theme brings together what would rarely meet by chance.
-THEMES = {1: _abandoned, 2: _heirs, 3: _tombstones, 6: _abandoned, 7: _heirs}
+THEMES = {1: _abandoned, 2: _heirs, 3: _tombstones, 4: _expiring, 6: _abandoned, 7: _heirs}
 
 
 def draw_without_theme(seed: int) -> KafkaPlan:

@@ -20,7 +20,7 @@ from woodpecker.testing.sim.world import Machine
 
 TROUBLES = {
     "nack": 6, "delay": 4, "reject": 3, "extend": 2, "late": 2, "forget": 2,
-    "leave": 1.5, "die": 0.7, "hang": 0.5,
+    "leave": 1.5, "die": 0.7, "hang": 2,
 }  # fmt: skip
 
 

@@ -229,9 +229,10 @@ def _broadcasts(plan: Plan, rng: random.Random) -> None:
 
 
 def _deletions(plan: Plan, rng: random.Random) -> None:
-    """Channels are deleted while they are written to, and a guest's permissions change."""
+    """Users lose what they use: channels are deleted, permissions change, and rivals take over."""
     _small(plan)
-    plan.producers, plan.consumers, plan.deleters, plan.guests = 0, 0, 2, 1
+    plan.consumers, plan.deleters, plan.guests = 0, 2, 1
+    plan.producers, plan.subscribers, plan.named, plan.rivals = 2, 2, True, True
     plan.members, plan.combined, plan.active_s = 2, True, 8.0
     # Without the tiny archive the log is not trimmed, so the judge sees what follows a deletion.
     plan.settings = replace(_settings(rng), pchannels=1, session_ttl_ms=3_000)
