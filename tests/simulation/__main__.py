@@ -35,13 +35,13 @@ def simulate(first: int, jobs: int) -> bool:
     return is_good
 
 
-def hunt(first: int, names: list[str]) -> bool:
+def hunt(first: int, names: list[str], most_tries: int | None = None) -> bool:
     caught = 0
     for name in names:
         if name in OUT_OF_REACH:
             print(f"{name:42} MISSED, not tried: {OUT_OF_REACH[name]}")
             continue
-        seeds = likeliest_first(name, range(first, first + SEEDS[kind_of(name)]))
+        seeds = likeliest_first(name, range(first, first + SEEDS[kind_of(name)]))[:most_tries]
         began_s = time.process_time()
         found = find_mutant(name, seeds)
         head = f"{name:42} {time.process_time() - began_s:5.1f} CPU s,"
@@ -60,12 +60,13 @@ def main() -> int:
     parser.add_argument("--commit", help="use the seeds of this commit on the present code")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="not for --mutants")
     parser.add_argument("--mutants", nargs="*", choices=all_mutants(), metavar="NAME")
+    parser.add_argument("--tries", type=int, help="count a mutant as missed after this many seeds")
     args = parser.parse_args()
     first = first_seed_of(args.commit) if args.commit else first_seed()
     campaign.prepare_process()
     if args.mutants is None:
         return not simulate(first, args.jobs)
-    return not hunt(first, args.mutants or list(all_mutants()))
+    return not hunt(first, args.mutants or list(all_mutants()), args.tries)
 
 
 if __name__ == "__main__":

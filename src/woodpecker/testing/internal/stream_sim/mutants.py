@@ -275,19 +275,22 @@ def stream_subscriptions_hold_nothing() -> Patches:
 
 @mutant("a checkpoint holds what is acknowledged", STREAM)
 def stream_checkpoints_run_ahead() -> Patches:
-    write = Upkeep.write_checkpoint
+    write, settled = Upkeep.write_checkpoint, PchannelLeader.settled
+    writing: set[object] = set()
 
-    async def settled() -> None:
-        pass
+    # Other tasks must still wait, because some call it in a loop that would then never yield.
+    async def unless_writing(self: Any) -> None:
+        if asyncio.current_task() not in writing:
+            await settled(self)
 
     async def at_once(self: Any) -> CheckpointsRecord | None:
-        self._leader.settled = settled
+        writing.add(task := asyncio.current_task())
         try:
             return await write(self)
         finally:
-            del self._leader.settled
+            writing.discard(task)
 
-    return [(Upkeep, "write_checkpoint", at_once)]
+    return [(Upkeep, "write_checkpoint", at_once), (PchannelLeader, "settled", unless_writing)]
 
 
 @mutant("a new owner gives open transactions their time anew", STREAM)
