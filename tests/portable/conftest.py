@@ -11,6 +11,7 @@ import os
 import subprocess
 import sys
 import uuid
+from pathlib import Path
 
 import pytest
 
@@ -18,6 +19,12 @@ collect_ignore = {
     "darwin": ["test_windows.py"],
     "win32": ["test_macos.py", "test_directories.py"],
 }.get(sys.platform, ["test_macos.py", "test_windows.py"])
+
+
+def pytest_collection_modifyitems(items):
+    """A share names its files, and pytest then collects them in spite of ``collect_ignore``."""
+    ignored = {Path(__file__).with_name(name) for name in collect_ignore}
+    items[:] = [item for item in items if item.path not in ignored]
 
 
 @pytest.fixture(scope="module")
