@@ -29,6 +29,8 @@ def first_seed_of(revision: str, root: Path = ROOT) -> int:
 
 def choose_first_seed(root: Path) -> int:
     if chosen := os.environ.get(VARIABLE):
+        if not chosen.isdecimal():
+            sys.exit(f"{VARIABLE} must be a whole number, not {chosen!r}")
         return int(chosen)
     try:
         return first_seed_of("HEAD", root)

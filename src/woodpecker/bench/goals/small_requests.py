@@ -25,7 +25,7 @@ PARTITIONS, SIZE_BYTES = 32, 200
 # The bystander waits for each response, so at a higher rate it would queue behind itself.
 BYSTANDER_RATE = 20
 # These are multiples of the plan's seconds.
-WARM_UP, SLICE, PEER_WARM_UP = 2, 5, 20
+WARM_UP, SLICE, PEER_WARM_UP = 2, 5, 50
 
 
 class _Load(NamedTuple):

@@ -75,7 +75,8 @@ class SharedSubscription:
         name: The name of the subscription.
     Raises:
         NotFound: The channel or the subscription was deleted.
-        InvalidRequest: The permission to read the channel was revoked.
+        InvalidRequest: The permission to read the channel was revoked. It is ``NotFound`` if the
+            user may no longer see the channel at all.
         Corrupt: Stored data is damaged.
         Closed: The subscription is not open.
     """
