@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
+import threading
 from collections.abc import Callable, Sized
 
 from woodpecker.client.environment import Environment
@@ -13,8 +13,10 @@ from woodpecker.observability.levels import Level
 from woodpecker.observability.names import Counter, Gauge, Histogram
 from woodpecker.observability.series import binder_of
 
-# A server's own observer is told of all blocks of such a period at once, which is far cheaper.
-GATHER_S = 0.25
+# An observer that can wait is told of so many blocks at once, which is far cheaper.
+GATHERED_BLOCKS = 64
+# Writers share their series, and such an observer may ask for them from another thread.
+_TELLING = threading.Lock()
 
 
 class WriterMetrics:
@@ -22,7 +24,6 @@ class WriterMetrics:
 
     Attributes:
         is_sampled: whether the observer reads the gauges itself, so that ``show_levels`` is needless.
-            Such an observer is only looked at from time to time, so its counters can wait too.
     """
 
     def __init__(self, env: Environment, kind: Kind, queue: AppendQueue, in_flight: Sized) -> None:
@@ -43,21 +44,27 @@ class WriterMetrics:
             level.add(share)
         self.is_sampled = level.is_sampled
         self._untold: list[tuple[int, int, int, float]] = []
+        self._stop_deferring = binder.defer(self._tell_safely)
 
     def count_block(self, header: BlockHeader, payload_bytes: int, latency_ms: float) -> None:
         """Count a block that has become durable."""
         self._untold.append((header.count, payload_bytes, header.size_bytes, latency_ms))
-        if not self.is_sampled:
+        if self._stop_deferring is None:
             self._tell()
+        elif len(self._untold) >= GATHERED_BLOCKS:
+            self._tell_safely()
+        if not self.is_sampled:
             self.show_levels()
-        elif len(self._untold) == 1:
-            asyncio.get_running_loop().call_later(GATHER_S, self._tell)
+
+    def _tell_safely(self) -> None:
+        with _TELLING:
+            self._tell()
 
     def _tell(self) -> None:
-        if not self._untold:
+        if not (blocks := self._untold[:]):
             return
-        entries, payload_bytes, block_bytes, latencies_ms = zip(*self._untold, strict=True)
-        self._untold.clear()
+        del self._untold[: len(blocks)]
+        entries, payload_bytes, block_bytes, latencies_ms = zip(*blocks, strict=True)
         self._entries(sum(entries))
         self._payload_bytes(sum(payload_bytes))
         self._blocks(len(entries))
@@ -72,6 +79,9 @@ class WriterMetrics:
 
     def close(self) -> None:
         """Take this writer out of the gauges."""
-        self._tell()
+        if self._stop_deferring is not None:
+            self._stop_deferring()
+            self._stop_deferring = None
+            self._tell_safely()
         for level, share in self._shares:
             level.remove(share)

@@ -31,6 +31,14 @@ class SeriesBinder:
         del name, read, labels
         return False
 
+    def defer(self, tell: Callable[[], None]) -> Callable[[], None] | None:
+        """Let the observer call ``tell`` before it shows its series, from any thread.
+
+        Returns: the function that ends this, or None if the observer must be told at once.
+        """
+        del tell
+        return None
+
     def histogram_of(self, name: Histogram, **labels: str) -> Observe:
         """Return a function that adds observations to one series of a histogram."""
 

@@ -60,6 +60,7 @@ class Tally(LoggingObserver, SeriesBinder, Collector):
             (name,): _Spread(name) for name in Histogram if not name.labels
         }
         self._sampled: dict[Series, Callable[[], float]] = {}
+        self._deferred: set[Callable[[], None]] = set()
         self._events = dict.fromkeys(Event, 0)
         self._last_corrupt: dict[str, Field] | None = None
 
@@ -93,6 +94,11 @@ class Tally(LoggingObserver, SeriesBinder, Collector):
         self._sampled[name, *labels.items()] = read
         return True
 
+    def defer(self, tell: Callable[[], None]) -> Callable[[], None]:
+        """See ``SeriesBinder``."""
+        self._deferred.add(tell)
+        return partial(self._deferred.discard, tell)
+
     def histogram_of(self, name: Histogram, **labels: str) -> Observe:
         """See ``SeriesBinder``."""
         series = name, *labels.items()
@@ -118,6 +124,8 @@ class Tally(LoggingObserver, SeriesBinder, Collector):
 
     def collect(self) -> list[Metric]:
         """All families as they are now."""
+        for tell in self._deferred.copy():
+            tell()
         families = {
             name: Metric(PREFIX + name, name.meaning, kind.__name__.lower())
             for kind in (Counter, Gauge, Histogram)

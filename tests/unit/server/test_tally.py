@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from woodpecker.app.client import connect
-from woodpecker.client.writer_metrics import GATHER_S
+from woodpecker.client.writer_metrics import GATHERED_BLOCKS
 from woodpecker.observability.names import Counter, Event, Gauge, Histogram
 from woodpecker.observability.prometheus import PREFIX, PrometheusObserver
 from woodpecker.server.tally import Tally
@@ -34,7 +32,7 @@ def test_both_show_the_same_page(values):
 
 
 @on_virtual_time
-async def test_blocks_are_counted_within_a_moment_and_when_their_writer_closes():
+async def test_blocks_are_counted_whenever_somebody_looks():
     registry, tally = CollectorRegistry(), Tally("test", 0)
     registry.register(tally)
 
@@ -47,7 +45,8 @@ async def test_blocks_are_counted_within_a_moment_and_when_their_writer_closes()
         async with await (await client.create_log("a")).open_writer() as writer:
             await writer.append_many([b"a", b"b"])
             await writer.append(b"c")
-            await asyncio.sleep(GATHER_S)
             assert counted() == [3, 2]
-            await writer.append(b"d")
-        assert counted() == [4, 3]
+            for _ in range(GATHERED_BLOCKS + 1):
+                await writer.append(b"d")
+        assert counted() == [GATHERED_BLOCKS + 4, GATHERED_BLOCKS + 3]
+    assert not tally._deferred
