@@ -434,11 +434,8 @@ class PchannelLeader:
         """Whether ``wait_for_room`` would return at once."""
         sequencer = self.sequencer
         queued = sequencer.queued_bytes
-        if (queued and queued + size_bytes > self.queue_max_bytes) or sequencer.ticks.wait_us(
-            now.clock_us
-        ):
-            return sequencer.ended is not None
-        return True
+        is_full = queued and queued + size_bytes > self.queue_max_bytes
+        return not (is_full or sequencer.ticks.wait_us(now.clock_us)) or sequencer.ended is not None
 
     async def wait_for_room(self, size_bytes: int) -> None:
         """Wait until the tick clock has caught up and the queue has room for ``size_bytes``.

@@ -57,3 +57,14 @@ async def test_a_lone_job_needs_no_round_and_its_lock_still_expires(monkeypatch)
             await producing.put(b"job")
             assert [job.deliveries for job in await working.next(1)] == [1]
         assert [job.deliveries for job in await working.next(1)] == [2]
+
+
+@on_virtual_time
+async def test_a_later_read_does_not_scan_the_jobs_that_were_passed_on():
+    async with a_channel() as (_, member, producing):
+        working = Working(await open_queue(member))
+        await producing.put(b"a", b"b")
+        await working.next(2)
+        await producing.put(b"alone")
+        await working.next(1)
+        assert working.queue._payloads._ahead == (3, working.handouts[-1].chunk.seq)

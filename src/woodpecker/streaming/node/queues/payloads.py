@@ -96,6 +96,10 @@ class Payloads:
             self._ahead = stretch.end, stretch.place
             self._add(stretch)
 
+    def pass_over(self, chunk: Chunk) -> None:
+        """Note a chunk that was delivered without being kept, so that no read begins before it."""
+        self._ahead = chunk.end, chunk.seq
+
     def read_ahead(self, end: int) -> None:
         """Read on towards ``end``, if the next unread message is missing or little is in memory."""
         first, (reached, place) = self._state.next_unread, self._ahead

@@ -308,7 +308,7 @@ class Queue:
             if self._payloads is not None:
                 if column.offset >= self._stable_end():
                     self.wake()
-                elif not (self._is_lone(batch) and self._pass_on(batch)):
+                elif not (self._is_lone(batch) and self._pass_on(batch, self._payloads)):
                     self._payloads.show(batch)
                     self.wake()
             elif self.state.credit:
@@ -333,11 +333,12 @@ class Queue:
             and self.room > 0
         )
 
-    def _pass_on(self, batch: LogBatch) -> bool:
+    def _pass_on(self, batch: LogBatch, payloads: Payloads) -> bool:
         """Deliver a lone message without keeping it, or do nothing and return False."""
         state, rates, chunk = self.state, self._leader.read_rates(self.vcid), simple_chunk(batch)
         if chunk is None or (rates and not self._quota.room(rates)):
             return False
+        payloads.pass_over(chunk)
         state.admit(chunk.offset, chunk.end, chunk.seq)
         offer = state.offer()
         assert offer is not None
