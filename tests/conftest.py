@@ -35,6 +35,9 @@ pytest_plugins = [
     "woodpecker.testing.pytest_plugin",
 ]
 
+# Unit tests use these helpers too, and may import them first.
+pytest.register_assert_rewrite("tests.growth.load")
+
 NO_SKIPS = os.environ.get("WOODPECKER_NO_SKIPS") == "1"
 
 # By default Hypothesis fails a test whose examples are slow, and on a busy machine any can be.

@@ -103,7 +103,8 @@ def pytest_collection(session: pytest.Session) -> None:
     config, worker = session.config, getattr(session.config, "workerinput", None)
     if worker is None or _chosen(config) != ["fast"] or config.getoption("file_or_dir"):
         return
-    files = [one for one in sorted(ROOT.rglob("test_*.py")) if tier_of_path(one) == "fast"]
+    # The other folders are small, and some must load their ``conftest.py`` before their helpers.
+    files = sorted((ROOT / "unit").rglob("test_*.py"))
     for file in files[int(worker["workerid"].removeprefix("gw")) :: worker["workercount"]]:
         # The collection meets the same error, and reports it.
         with suppress(Exception, pytest.skip.Exception):
