@@ -30,6 +30,7 @@ PARTS = (
     "channel",
     "keyed",
     "small_requests",
+    "request_rate",
     "neighbour",
     "neighbour_quorum",
     "read_quota",

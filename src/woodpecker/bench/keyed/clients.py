@@ -122,15 +122,18 @@ async def keyed_load(
     pids: Sequence[int] = (),
     producers: int = 1,
     readers: int = 1,
+    settings: Sequence[str] = (),
 ) -> AsyncIterator[KeyedLoad]:
     """Create a topic at ``address`` and start clients on it. ``pids`` are the server's processes.
+
+    ``settings`` are for librdkafka's producers, as ``name=value``.
 
     Raises: NotHere: the client is not installed. Unavailable: it cannot join its group.
     """
     program = await _program(client)
     topic = await asyncio.to_thread(make_topic, address, {}, partitions)
     argv = [*program, address, topic, *map(str, (size_bytes, DRAIN_S, producers, readers))]
-    async with running(argv, stdin=asyncio.subprocess.PIPE) as process:
+    async with running([*argv, *settings], stdin=asyncio.subprocess.PIPE) as process:
         await _line(process, START_S)
         yield KeyedLoad(process, size_bytes, pids, readers)
 

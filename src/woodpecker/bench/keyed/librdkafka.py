@@ -18,15 +18,15 @@ LEAST_SLEEP_S = 0.001  # waking up for each message would take the server's core
 
 
 class _Load:
-    """Producers, and readers that each have a group of their own, with default settings."""
+    """Producers, and readers that each have a group of their own."""
 
     def __init__(
         self, address: str, topic: str, size_bytes: int, drain_s: float, *, producers: int,
-        readers: int,
+        readers: int, producer_settings: dict[str, str],
     ) -> None:  # fmt: skip
         library = client_library("confluent_kafka", "confluent-kafka")
         common = {"bootstrap.servers": address, "log_level": 0}
-        self._producers = [library.Producer(common) for _ in range(producers)]
+        self._producers = [library.Producer(common | producer_settings) for _ in range(producers)]
         self._consumers = [
             library.Consumer(common | {"group.id": f"{topic}-{n}", "auto.offset.reset": "earliest"})
             for n in range(readers)
@@ -84,11 +84,14 @@ class _Load:
 
 
 def main(
-    address: str, topic: str, size_bytes: str, drain_s: str, producers: str, readers: str
-) -> None:
-    """Serve the commands on standard input."""
-    clients = {"producers": int(producers), "readers": int(readers)}
-    load = _Load(address, topic, int(size_bytes), float(drain_s), **clients)
+    address: str, topic: str, size_bytes: str, drain_s: str, producers: str, readers: str,
+    *settings: str,
+) -> None:  # fmt: skip
+    """Serve the commands on standard input. ``settings`` are the producers', as ``name=value``."""
+    load = _Load(
+        address, topic, int(size_bytes), float(drain_s), producers=int(producers),
+        readers=int(readers), producer_settings=dict(one.split("=") for one in settings),
+    )  # fmt: skip
     load.start()
     print("ready", flush=True)
     for line in sys.stdin:
