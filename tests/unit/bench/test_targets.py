@@ -69,7 +69,8 @@ async def test_a_part_makes_rows_of_the_table(part, tmp_path, monkeypatch):
     measured = [row for row in rows if row.figures]
     table = [row.name for row in rows if not row.figures]
     assert measured
-    # A backlog that does not grow is the only figure that may be zero.
-    assert all(row.figures["value"] > 0 or "adds to the backlog" in row.name for row in measured)
+    # Only a backlog's growth and a count of leaks may be zero.
+    zeros = [row.name for row in measured if not row.figures["value"] > 0]
+    assert all("adds to the backlog" in name or "leave behind" in name for name in zeros), zeros
     assert table[:2] == list(HEAD)
     assert len(table) == 2 + len(measured)
