@@ -60,6 +60,7 @@ _ANSWERS: dict[type[Any], Answer] = {
     records_api.LeaderEpochRequest: offsets.leader_epochs,
     records_api.DeleteRecordsRequest: offsets.delete_records,
     topics_api.MetadataRequest: topics.describe,
+    topics_api.DescribePartitionsRequest: topics.describe_partitions,
     topics_api.CreateTopicsRequest: topics.create_topics,
     topics_api.DeleteTopicsRequest: topics.delete_topics,
     topics_api.CreatePartitionsRequest: topics.create_partitions,

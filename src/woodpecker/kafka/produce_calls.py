@@ -124,6 +124,9 @@ class KnownEnvelopes:
         """Remember the envelope of a decoded frame, if that ends with its only record batch."""
         if len(call.batches) != 1 or not call.batches[0]:
             return
+        header = call.envelope.header
+        if header.version >= header.api.flexible_from:
+            return  # tagged fields follow its records
         size = len(frame) - len(call.batches[0]) - SIZE.size
         if size > ENVELOPE_MAX_BYTES:
             return

@@ -674,6 +674,7 @@ KAFKA = {
     ),
     "Produce with another id": (NO_USER, kafka(produce_with_another_id)),
     "Metadata": (ANY_GRANT, kafka(topics.MetadataRequest(), shows=TOPIC)),
+    "DescribeTopicPartitions": (ANY_GRANT, kafka(topics.DescribePartitionsRequest(), shows=TOPIC)),
     "Metadata that creates a topic": (MANAGE, kafka(auto_create)),
     "DescribeConfigs": (
         ANY_GRANT,

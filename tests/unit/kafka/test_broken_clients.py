@@ -33,7 +33,7 @@ async def connect(address):
 def requests(rng):
     """Of every kind and version, with anything in them."""
     for api in APIS.values():
-        for version in range(api.first, api.last + 1):
+        for version in api.accepted:
             yield write_request(
                 api.key, version, 1, "fuzz", example(layout_of(api.request, version), rng)
             )

@@ -32,10 +32,10 @@ def calls_in(*frames):
 
 @st.composite
 def frames(draw):
-    records = draw(st.sampled_from([None, b"", b"a", b"b", b"\0\0\0\1a"]))
+    records = draw(st.sampled_from([None, b"", b"a", b"b", b"\0\0\0\1a", bytes(128)]))
     topic, index = draw(st.sampled_from(["t", "u", "tt"])), draw(st.sampled_from([0, -1, -2]))
     request = produce_request(topic, records, index=index, acks=draw(st.sampled_from([0, -1])))
-    version, client = draw(st.sampled_from([3, 8])), draw(st.sampled_from(["", "c"]))
+    version, client = draw(st.sampled_from([3, 8, 9])), draw(st.sampled_from(["", "c"]))
     frame = write_request(0, version, draw(st.integers(0, 2)), client, request)[SIZE.size :]
     # Kafka ignores what follows a request, and this looks like the records of one.
     frame += draw(st.sampled_from([b"", b"", b"\0\0\0\1z", b"z"]))

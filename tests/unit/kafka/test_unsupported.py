@@ -26,6 +26,7 @@ RELEASED = {
 }  # fmt: skip
 ONLY_TO_REFUSE = {55: 2, 68: 1, 76: 1, 88: 0}
 FOR_TOOLS = {30: 1, 31: 1, 35: 4, 43: 2, 45: 1, 46: 0, 48: 1, 49: 1, 50: 0, 51: 0, 60: 2, 74: 0}
+FOR_TOOLS |= {75: 0}
 
 
 async def offered(client):

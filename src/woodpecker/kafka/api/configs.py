@@ -13,7 +13,13 @@ from woodpecker.kafka.api.topics import (
     warn_of_caveats,
 )
 from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.described_settings import OF_CLUSTER, OF_GROUP, described, described_topic
+from woodpecker.kafka.described_settings import (
+    DEFAULT,
+    OF_CLUSTER,
+    OF_GROUP,
+    described,
+    described_topic,
+)
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import SETTINGS, Type, check
 from woodpecker.kafka.wire.errors import Error
@@ -82,6 +88,8 @@ async def _settings(
         raise _unsupported(context, asked.resource_type)
     keys = asked.configuration_keys
     chosen = [one for one in shown if keys is None or one.name in keys]
+    for one in chosen:
+        one.is_default = one.config_source == DEFAULT
     for one in chosen if synonyms else ():
         name = LOG_RETENTION if one.config_source == OF_CLUSTER else one.name
         one.synonyms = [SettingSynonym(name=name, value=one.value, source=one.config_source)]

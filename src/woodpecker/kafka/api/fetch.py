@@ -34,9 +34,11 @@ from woodpecker.kafka.wire.records_api import (
     FetchTopicResponse,
 )
 from woodpecker.kafka.wire.tables import encode, packer
+from woodpecker.kafka.wire.varints import NO_TAGS, varint
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.core.access.permissions import Action
 
+FLEXIBLE_VERSION = 12
 ANSWER_MAX_BYTES = 50 << 20
 WAIT_MAX_MS = 60_000
 FETCH_WAIT_MS = 100  # the least time allowed to search the log for older data
@@ -127,10 +129,20 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
 
 
 @functools.cache
-def _packer(version: int) -> Callable[[int, int, int, int, int], bytes]:
-    """Return the encoder of a partition's response, up to its records."""
+def _packer(version: int) -> tuple[Callable[[int, int, int, int, int], bytes], Sequence[bytes]]:
+    """Return the encoder of a partition's response up to its records, and what follows records."""
+    if version >= FLEXIBLE_VERSION:
+        return _pack_flexible, (NO_TAGS,)
     names = "partition_index", "high_watermark", "last_stable_offset", "log_start_offset", "records"
-    return packer(FetchPartitionResponse(partition_index=0), version, *names)
+    return packer(FetchPartitionResponse(partition_index=0), version, *names), ()
+
+
+def _pack_flexible(index: int, end: int, stable: int, start: int, size: int) -> bytes:
+    empty = FetchPartitionResponse(
+        partition_index=index, high_watermark=end, last_stable_offset=stable, log_start_offset=start
+    )
+    whole = b"".join(encode(empty, FLEXIBLE_VERSION, is_flexible=True))
+    return whole.removesuffix(varint(1) + NO_TAGS) + varint(size + 1) if size else whole
 
 
 def count_consumer(context: RequestContext, topic: str) -> None:
@@ -158,7 +170,7 @@ class _FetchPoll:
     def __init__(self, context: RequestContext, request: FetchRequest) -> None:
         self._context, self._request = context, request
         self._cache = context.session.idle_partitions
-        self._pack = _packer(context.session.version)
+        self._pack, self._after_records = _packer(context.session.version)
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
         self._is_committed = request.isolation_level == READ_COMMITTED
         self._limited: dict[tuple[_Topic, int], _Limited] = {}  # those that are not read yet
@@ -365,6 +377,7 @@ class _FetchPoll:
             for batch in found.batches:
                 head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
                 parts += head, memoryview(batch.data)[_PATCHED:]
+            parts += self._after_records
             reached = batch.base_offset + batch.count
         self._size += size
         # Waiting is useless while a partition has a backlog.
@@ -376,7 +389,8 @@ class _FetchPoll:
         error = fetch_error_of(refusal)
         self._context.warn(topic, error, refusal.message)
         response = FetchPartitionResponse(partition_index=asked.partition, error_code=error)
-        return _Read(encode(response, self._context.session.version))
+        version = self._context.session.version
+        return _Read(encode(response, version, is_flexible=version >= FLEXIBLE_VERSION))
 
 
 def _wrong_epoch(asked: int, leader_epoch: int) -> KafkaRefusal:

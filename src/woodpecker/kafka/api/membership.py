@@ -37,6 +37,7 @@ MOVE_MS, LOOK_MS = 5_000.0, 100.0
 # From this version of JoinGroup on, a new member first gets its id and then joins with it, so that
 # a lost response leaves no ghost member.
 ID_FIRST_VERSION = 4
+NULL_PROTOCOL_VERSION = 7  # of JoinGroup
 OF_ONE_MEMBER = (Error.NONE, Error.UNKNOWN_MEMBER_ID, Error.FENCED_INSTANCE_ID)
 
 Answer = TypeVar("Answer", Joined, Synced, Error)
@@ -117,10 +118,12 @@ async def join_group(context: RequestContext, request: JoinGroupRequest) -> Join
     joined = await _ask(
         context, request.group_id, make, lambda error: Joined(error=error), request.member_id
     )
+    no_protocol = None if session.version >= NULL_PROTOCOL_VERSION else ""
     return JoinGroupResponse(
         error_code=joined.error,
         generation_id=joined.generation,
-        protocol_name=joined.protocol,
+        protocol_type=None if joined.error else request.protocol_type,
+        protocol_name=no_protocol if joined.error else joined.protocol,
         leader=joined.leader,
         member_id=joined.member,
         members=[
@@ -161,11 +164,18 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
             member=request.member_id,
             instance=request.group_instance_id or "",
             generation=request.generation_id,
+            protocol_type=request.protocol_type,
+            protocol=request.protocol_name,
             assignments={one.member_id: one.assignment for one in request.assignments},
         )
 
     synced = await _ask(context, request.group_id, make, lambda error: Synced(error=error))
-    return SyncGroupResponse(error_code=synced.error, assignment=synced.assignment)
+    return SyncGroupResponse(
+        error_code=synced.error,
+        protocol_type=synced.protocol_type,
+        protocol_name=synced.protocol,
+        assignment=synced.assignment,
+    )
 
 
 async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:

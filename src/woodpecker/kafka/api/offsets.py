@@ -21,6 +21,7 @@ from woodpecker.kafka.wire.records_api import (
     LeaderEpochRequest,
     LeaderEpochResponse,
     LeaderEpochTopicResponse,
+    ListOffsetsPartition,
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsResponse,
@@ -48,15 +49,19 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
                 partition = await open_partition(
                     context, Action.READ_OFFSETS, topic.name, one.partition_index
                 )
-                opened.append((topic.name, partition, one.timestamp, answers[-1]))
+                opened.append((topic.name, partition, one, answers[-1]))
         topics.append(ListOffsetsTopicResponse(name=topic.name, partitions=answers))
 
-    async def look_up(one: tuple[str, Partition, int, ListOffsetsPartitionResponse]) -> None:
-        name, partition, time_ms, answer = one
+    async def look_up(
+        one: tuple[str, Partition, ListOffsetsPartition, ListOffsetsPartitionResponse],
+    ) -> None:
+        name, partition, asked, answer = one
         with _reporting(context, name, answer):
-            await _fill(answer, partition, time_ms, committed=committed)
+            await _fill(answer, partition, asked.timestamp, committed=committed)
+            if answer.offset >= 0 and asked.max_num_offsets > 0:
+                answer.old_style_offsets = (answer.offset,)
 
-    wants_ends = all(time_ms == LATEST for _, _, time_ms, _ in opened)
+    wants_ends = all(asked.timestamp == LATEST for _, _, asked, _ in opened)
     await in_pool(look_up, opened, ENDS_AT_ONCE if wants_ends else AT_ONCE)
     return ListOffsetsResponse(topics=topics)
 

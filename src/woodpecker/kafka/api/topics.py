@@ -1,4 +1,4 @@
-"""Handles Metadata, CreateTopics, DeleteTopics and CreatePartitions."""
+"""Handles Metadata, DescribeTopicPartitions, CreateTopics, DeleteTopics and CreatePartitions."""
 
 from __future__ import annotations
 
@@ -29,6 +29,10 @@ from woodpecker.kafka.wire.topics_api import (
     DeletedTopic,
     DeleteTopicsRequest,
     DeleteTopicsResponse,
+    DescribedPartition,
+    DescribedTopic,
+    DescribePartitionsRequest,
+    DescribePartitionsResponse,
     GrownTopic,
     GrownTopicResponse,
     MetadataPartition,
@@ -38,6 +42,8 @@ from woodpecker.kafka.wire.topics_api import (
     NewTopic,
     NewTopicResponse,
     NewTopicSetting,
+    PartitionCursor,
+    TopicToDelete,
 )
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
@@ -48,6 +54,7 @@ NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
 TOPICS_AT_ONCE = 64
 PARTITIONS_AT_ONCE = 256
+PAGE_PARTITIONS = 2_000  # Kafka's max.request.partition.size.limit
 # These topics are never created automatically. Monitoring tools ask for them, and an empty one
 # would tell them that there are no groups.
 INTERNAL = frozenset(
@@ -88,6 +95,56 @@ async def describe(context: RequestContext, request: MetadataRequest) -> Metadat
             if not topic.error_code:
                 topic.topic_authorized_operations = topic_operations(context, topic.name or "")
     return response
+
+
+async def describe_partitions(
+    context: RequestContext, request: DescribePartitionsRequest
+) -> DescribePartitionsResponse:
+    """Describe one page of partitions, ordered by topic. A request without topics means all."""
+    names = sorted({one.name for one in request.topics})
+    cursor = request.cursor or PartitionCursor(topic_name=min(names, default=""), partition_index=0)
+    if cursor.partition_index < 0 or (names and cursor.topic_name not in names):
+        refused = [DescribedTopic(name=name, error_code=Error.INVALID_REQUEST) for name in names]
+        return DescribePartitionsResponse(topics=refused)
+    placement = Placement(await context.brokers.all(context.session.listener))
+    room = max(1, min(request.response_partition_limit, PAGE_PARTITIONS))
+    names = names or sorted(topic.name for topic in await _all(context))
+    names = [name for name in names if name >= cursor.topic_name]
+    page: list[DescribedTopic] = []
+    # Each topic takes at least one place, so the name after these is the latest possible cursor.
+    for topic in await _named(context, names[: room + 1], placement, may_create=False):
+        name = topic.name or ""
+        first = cursor.partition_index if name == cursor.topic_name else 0
+        partitions = topic.partitions[first:]
+        if room and (request.topics or not topic.error_code):
+            page.append(_described(context, topic, partitions[:room]))
+        if (size := max(len(partitions), 1)) > room:
+            following = PartitionCursor(topic_name=name, partition_index=first + room)
+            return DescribePartitionsResponse(topics=page, next_cursor=following)
+        room -= size
+    return DescribePartitionsResponse(topics=page)
+
+
+def _described(
+    context: RequestContext, topic: MetadataTopicResponse, partitions: Sequence[MetadataPartition]
+) -> DescribedTopic:
+    return DescribedTopic(
+        error_code=topic.error_code,
+        name=topic.name,
+        topic_id=topic.topic_id,
+        partitions=[
+            DescribedPartition(
+                error_code=one.error_code,
+                partition_index=one.partition_index,
+                leader_id=one.leader_id,
+                leader_epoch=one.leader_epoch,
+                replica_nodes=one.replica_nodes,
+                isr_nodes=one.isr_nodes,
+            )
+            for one in partitions
+        ],
+        topic_authorized_operations=topic_operations(context, topic.name or ""),
+    )
 
 
 def _broker(broker: BrokerAddress) -> Broker:
@@ -285,12 +342,30 @@ async def delete_topics(
 ) -> DeleteTopicsResponse:
     """Delete topics with all their partitions."""
 
-    async def delete(name: str) -> DeletedTopic:
-        refused = await _refusal(_delete(context, name))
-        return DeletedTopic(name=name, error_code=Error.NONE if refused is None else refused.reason)
+    async def delete(asked: TopicToDelete) -> DeletedTopic:
+        answer = DeletedTopic(name=asked.name, topic_id=asked.topic_id)
+        try:
+            answer.name = await _name_of(context, asked)
+            await _delete(context, answer.name)
+        except KafkaRefusal as refused:
+            answer.error_code, answer.error_message = refused.reason, refused.message
+        return answer
 
-    names = dict.fromkeys(request.topic_names)
-    return DeleteTopicsResponse(responses=await in_waves(delete, names, TOPICS_AT_ONCE))
+    topics = request.topics or [TopicToDelete(name=name) for name in request.topic_names]
+    distinct = {(one.name, one.topic_id): one for one in topics}.values()
+    return DeleteTopicsResponse(responses=await in_waves(delete, list(distinct), TOPICS_AT_ONCE))
+
+
+async def _name_of(context: RequestContext, asked: TopicToDelete) -> str:
+    """Return the name of a topic that is given by name or by id. Raises: KafkaRefusal."""
+    if (asked.name is None) == (asked.topic_id == NO_UUID):
+        raise KafkaRefusal(Error.INVALID_REQUEST, "give either the name or the id of a topic")
+    if asked.name is not None:
+        return asked.name
+    (found,) = await _identified(context, [asked.topic_id], Placement(()))
+    if found.error_code or not found.name:
+        raise KafkaRefusal(Error(found.error_code), "no topic with this id was found")
+    return found.name
 
 
 async def _delete(context: RequestContext, name: str) -> None:

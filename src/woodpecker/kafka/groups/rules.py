@@ -319,6 +319,11 @@ class _Rules:
             error = Error.ILLEGAL_GENERATION
         if not error and self.group.phase is Phase.JOINING:
             error = Error.REBALANCE_IN_PROGRESS
+        if not error and (
+            event.protocol_type not in (None, self.group.protocol_type)
+            or event.protocol not in (None, self.group.protocol)
+        ):
+            error = Error.INCONSISTENT_GROUP_PROTOCOL
         if error:
             self._reply(event.call, Synced(error=error))
             return
@@ -344,7 +349,12 @@ class _Rules:
         if member.assignment is None:
             self._rebalance()
         else:
-            self._reply(member.syncing, Synced(assignment=member.assignment))
+            synced = Synced(
+                assignment=member.assignment,
+                protocol_type=self.group.protocol_type,
+                protocol=self.group.protocol,
+            )
+            self._reply(member.syncing, synced)
             self._put(self._alive(replace(member, syncing=None)))
 
     # --- heartbeats, leaving and timeouts ---

@@ -91,12 +91,14 @@ class Join:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sync:
-    """SyncGroup; ``assignments``: of the leader."""
+    """SyncGroup. Only the leader has assignments, and only newer clients name the protocol."""
 
     call: int
     member: str
     instance: str = ""
     generation: int
+    protocol_type: str | None = None
+    protocol: str | None = None
     assignments: Mapping[str, bytes] = field(default_factory=dict)
 
 
@@ -147,6 +149,8 @@ class Synced:
 
     error: Error = Error.NONE
     assignment: bytes = b""
+    protocol_type: str | None = None
+    protocol: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from woodpecker.kafka.wire.tables import Int8, Int16, Int32, Text, message
+from woodpecker.kafka.wire.tables import Int8, Int16, Int32, Text, message, since
+
+LITERAL = 3  # the only type of pattern in version 0
 
 
 @message
 class DescribeAclsRequest:
     resource_type_filter: Int8
     resource_name_filter: Text | None = None
-    pattern_type_filter: Int8
+    pattern_type_filter: Int8 = since(1, default=LITERAL)
     principal_filter: Text | None = None
     host_filter: Text | None = None
     operation: Int8
@@ -30,7 +32,7 @@ class Acl:
 class AclResource:
     resource_type: Int8
     resource_name: Text
-    pattern_type: Int8
+    pattern_type: Int8 = since(1, default=LITERAL)
     acls: Sequence[Acl]
 
 
@@ -46,7 +48,7 @@ class DescribeAclsResponse:
 class AclCreation:
     resource_type: Int8
     resource_name: Text
-    resource_pattern_type: Int8
+    resource_pattern_type: Int8 = since(1, default=LITERAL)
     principal: Text
     host: Text
     operation: Int8
@@ -84,7 +86,7 @@ class DeletedAcl:
     error_message: Text | None = None
     resource_type: Int8
     resource_name: Text
-    pattern_type: Int8
+    pattern_type: Int8 = since(1, default=LITERAL)
     principal: Text
     host: Text
     operation: Int8

@@ -33,10 +33,13 @@ NEVER = 0x7FFF
 
 @dataclass(frozen=True, slots=True)
 class Api:
-    """Describes one API. Versions ``first`` to ``last`` are accepted.
+    """Describes one API. Versions ``first`` to ``last`` are negotiated with clients.
 
     Attributes:
         offered: The lowest version that is advertised to clients, if it differs from ``first``.
+        pinned: The lowest and highest version that is accepted, if there are more than those. A
+            client that is pinned to a release of Kafka sends that release's versions without asking.
+            They are not advertised, because they add little, and Produce and Fetch cost more in them.
         flexible_from: The first flexible version.
         levels: Maps a version to the feature level from which it and all later ones are advertised
             [C49]. They are accepted at any level, so a handler that writes must check for itself.
@@ -49,8 +52,15 @@ class Api:
     first: int
     last: int
     offered: int | None = None
+    pinned: tuple[int, int] | None = None
     flexible_from: int = NEVER
     levels: Mapping[int, int] = field(default_factory=dict, hash=False)
+
+    @property
+    def accepted(self) -> range:
+        """All versions that the server answers."""
+        first, last = self.pinned or (self.first, self.last)
+        return range(first, last + 1)
 
     def last_at(self, level: int) -> int:
         """Return the highest version advertised at a feature level. Below ``first``, none is."""
@@ -72,8 +82,27 @@ STREAMS_HEARTBEAT = 88
 # 1, OffsetFetch 1, OffsetCommit 2, and version 0 of the group APIs and of InitProducerId. It
 # compresses only if the advertised versions of Produce begin at 0.
 _ALL = (
-    Api(0, "Produce", records.ProduceRequest, records.ProduceResponse, 3, 8, offered=0),
-    Api(1, "Fetch", records.FetchRequest, records.FetchResponse, 4, 11),
+    Api(
+        0,
+        "Produce",
+        records.ProduceRequest,
+        records.ProduceResponse,
+        3,
+        8,
+        pinned=(3, 9),
+        flexible_from=9,
+        offered=0,
+    ),
+    Api(
+        1,
+        "Fetch",
+        records.FetchRequest,
+        records.FetchResponse,
+        4,
+        11,
+        pinned=(4, 12),
+        flexible_from=12,
+    ),
     Api(
         2,
         "ListOffsets",
@@ -81,6 +110,7 @@ _ALL = (
         records.ListOffsetsResponse,
         1,
         7,
+        pinned=(0, 7),
         flexible_from=6,
         levels={6: KAFKA_ADMIN_VERSIONS},
     ),
@@ -101,6 +131,7 @@ _ALL = (
         groups.OffsetCommitResponse,
         2,
         9,
+        pinned=(0, 9),
         flexible_from=8,
         levels={8: CONSUMER_PROTOCOL},
     ),
@@ -111,15 +142,70 @@ _ALL = (
         groups.OffsetFetchResponse,
         1,
         9,
+        pinned=(0, 9),
         flexible_from=6,
         levels={6: KAFKA_TRANSACTIONS, 8: CONSUMER_PROTOCOL},
     ),
-    Api(10, "FindCoordinator", groups.FindCoordinatorRequest, groups.FindCoordinatorResponse, 0, 2),
-    Api(11, "JoinGroup", groups.JoinGroupRequest, groups.JoinGroupResponse, 0, 5),
-    Api(12, "Heartbeat", groups.HeartbeatRequest, groups.HeartbeatResponse, 0, 3),
-    Api(13, "LeaveGroup", groups.LeaveGroupRequest, groups.LeaveGroupResponse, 0, 3),
-    Api(14, "SyncGroup", groups.SyncGroupRequest, groups.SyncGroupResponse, 0, 3),
-    Api(15, "DescribeGroups", groups.DescribeGroupsRequest, groups.DescribeGroupsResponse, 0, 4),
+    Api(
+        10,
+        "FindCoordinator",
+        groups.FindCoordinatorRequest,
+        groups.FindCoordinatorResponse,
+        0,
+        2,
+        pinned=(0, 3),
+        flexible_from=3,
+    ),
+    Api(
+        11,
+        "JoinGroup",
+        groups.JoinGroupRequest,
+        groups.JoinGroupResponse,
+        0,
+        5,
+        pinned=(0, 7),
+        flexible_from=6,
+    ),
+    Api(
+        12,
+        "Heartbeat",
+        groups.HeartbeatRequest,
+        groups.HeartbeatResponse,
+        0,
+        3,
+        pinned=(0, 4),
+        flexible_from=4,
+    ),
+    Api(
+        13,
+        "LeaveGroup",
+        groups.LeaveGroupRequest,
+        groups.LeaveGroupResponse,
+        0,
+        3,
+        pinned=(0, 4),
+        flexible_from=4,
+    ),
+    Api(
+        14,
+        "SyncGroup",
+        groups.SyncGroupRequest,
+        groups.SyncGroupResponse,
+        0,
+        3,
+        pinned=(0, 5),
+        flexible_from=4,
+    ),
+    Api(
+        15,
+        "DescribeGroups",
+        groups.DescribeGroupsRequest,
+        groups.DescribeGroupsResponse,
+        0,
+        4,
+        pinned=(0, 5),
+        flexible_from=5,
+    ),
     Api(
         16,
         "ListGroups",
@@ -131,7 +217,16 @@ _ALL = (
         levels={3: CONSUMER_PROTOCOL},
     ),
     Api(17, "SaslHandshake", session.SaslHandshakeRequest, session.SaslHandshakeResponse, 0, 1),
-    Api(18, "ApiVersions", session.ApiVersionsRequest, session.ApiVersionsResponse, 0, 2),
+    Api(
+        18,
+        "ApiVersions",
+        session.ApiVersionsRequest,
+        session.ApiVersionsResponse,
+        0,
+        2,
+        pinned=(0, 3),
+        flexible_from=3,
+    ),
     Api(
         19,
         "CreateTopics",
@@ -139,11 +234,30 @@ _ALL = (
         topics.CreateTopicsResponse,
         2,
         7,
+        pinned=(0, 7),
         flexible_from=5,
         levels={5: KAFKA_ADMIN_VERSIONS},
     ),
-    Api(20, "DeleteTopics", topics.DeleteTopicsRequest, topics.DeleteTopicsResponse, 1, 3),
-    Api(21, "DeleteRecords", records.DeleteRecordsRequest, records.DeleteRecordsResponse, 0, 1),
+    Api(
+        20,
+        "DeleteTopics",
+        topics.DeleteTopicsRequest,
+        topics.DeleteTopicsResponse,
+        1,
+        3,
+        pinned=(0, 6),
+        flexible_from=4,
+    ),
+    Api(
+        21,
+        "DeleteRecords",
+        records.DeleteRecordsRequest,
+        records.DeleteRecordsResponse,
+        0,
+        1,
+        pinned=(0, 2),
+        flexible_from=2,
+    ),
     Api(
         22,
         "InitProducerId",
@@ -154,7 +268,16 @@ _ALL = (
         flexible_from=2,
         levels={2: KAFKA_TRANSACTIONS},
     ),
-    Api(23, "OffsetForLeaderEpoch", records.LeaderEpochRequest, records.LeaderEpochResponse, 2, 3),
+    Api(
+        23,
+        "OffsetForLeaderEpoch",
+        records.LeaderEpochRequest,
+        records.LeaderEpochResponse,
+        2,
+        3,
+        pinned=(0, 4),
+        flexible_from=4,
+    ),
     Api(
         24,
         "AddPartitionsToTxn",
@@ -162,6 +285,8 @@ _ALL = (
         txn.AddPartitionsToTxnResponse,
         0,
         2,
+        pinned=(0, 3),
+        flexible_from=3,
         levels={0: KAFKA_TRANSACTIONS},
     ),
     Api(
@@ -171,9 +296,21 @@ _ALL = (
         txn.AddOffsetsToTxnResponse,
         0,
         2,
+        pinned=(0, 3),
+        flexible_from=3,
         levels={0: KAFKA_TRANSACTIONS},
     ),
-    Api(26, "EndTxn", txn.EndTxnRequest, txn.EndTxnResponse, 0, 2, levels={0: KAFKA_TRANSACTIONS}),
+    Api(
+        26,
+        "EndTxn",
+        txn.EndTxnRequest,
+        txn.EndTxnResponse,
+        0,
+        2,
+        pinned=(0, 3),
+        flexible_from=3,
+        levels={0: KAFKA_TRANSACTIONS},
+    ),
     Api(
         28,
         "TxnOffsetCommit",
@@ -184,9 +321,36 @@ _ALL = (
         flexible_from=3,
         levels={0: KAFKA_TRANSACTIONS},
     ),
-    Api(29, "DescribeAcls", acls.DescribeAclsRequest, acls.DescribeAclsResponse, 1, 1),
-    Api(30, "CreateAcls", acls.CreateAclsRequest, acls.CreateAclsResponse, 1, 1),
-    Api(31, "DeleteAcls", acls.DeleteAclsRequest, acls.DeleteAclsResponse, 1, 1),
+    Api(
+        29,
+        "DescribeAcls",
+        acls.DescribeAclsRequest,
+        acls.DescribeAclsResponse,
+        1,
+        1,
+        pinned=(0, 2),
+        flexible_from=2,
+    ),
+    Api(
+        30,
+        "CreateAcls",
+        acls.CreateAclsRequest,
+        acls.CreateAclsResponse,
+        1,
+        1,
+        pinned=(0, 2),
+        flexible_from=2,
+    ),
+    Api(
+        31,
+        "DeleteAcls",
+        acls.DeleteAclsRequest,
+        acls.DeleteAclsResponse,
+        1,
+        1,
+        pinned=(0, 2),
+        flexible_from=2,
+    ),
     Api(
         50,
         "DescribeUserScramCredentials",
@@ -205,8 +369,26 @@ _ALL = (
         0,
         flexible_from=0,
     ),
-    Api(32, "DescribeConfigs", topics.DescribeConfigsRequest, topics.DescribeConfigsResponse, 1, 3),
-    Api(33, "AlterConfigs", topics.AlterConfigsRequest, topics.AlterConfigsResponse, 0, 1),
+    Api(
+        32,
+        "DescribeConfigs",
+        topics.DescribeConfigsRequest,
+        topics.DescribeConfigsResponse,
+        1,
+        3,
+        pinned=(0, 4),
+        flexible_from=4,
+    ),
+    Api(
+        33,
+        "AlterConfigs",
+        topics.AlterConfigsRequest,
+        topics.AlterConfigsResponse,
+        0,
+        1,
+        pinned=(0, 2),
+        flexible_from=2,
+    ),
     Api(
         36,
         "SaslAuthenticate",
@@ -214,6 +396,8 @@ _ALL = (
         session.SaslAuthenticateResponse,
         0,
         1,
+        pinned=(0, 2),
+        flexible_from=2,
     ),
     Api(
         37,
@@ -222,8 +406,19 @@ _ALL = (
         topics.CreatePartitionsResponse,
         0,
         1,
+        pinned=(0, 3),
+        flexible_from=2,
     ),
-    Api(42, "DeleteGroups", groups.DeleteGroupsRequest, groups.DeleteGroupsResponse, 0, 1),
+    Api(
+        42,
+        "DeleteGroups",
+        groups.DeleteGroupsRequest,
+        groups.DeleteGroupsResponse,
+        0,
+        1,
+        pinned=(0, 2),
+        flexible_from=2,
+    ),
     Api(
         44,
         "IncrementalAlterConfigs",
@@ -231,6 +426,8 @@ _ALL = (
         topics.AlterConfigsResponse,
         0,
         0,
+        pinned=(0, 1),
+        flexible_from=1,
     ),
     Api(47, "OffsetDelete", groups.OffsetDeleteRequest, groups.OffsetDeleteResponse, 0, 0),
     # This is advertised at every level, and refused below its own, for the reason given below.
@@ -241,6 +438,7 @@ _ALL = (
         txn_admin.WriteTxnMarkersResponse,
         1,
         1,
+        pinned=(0, 1),
         flexible_from=1,
         levels={0: KAFKA_TRANSACTIONS},
     ),
@@ -372,6 +570,7 @@ _ALL = (
         cluster.DescribeLogDirsResponse,
         1,
         4,
+        pinned=(0, 4),
         flexible_from=2,
     ),
     Api(
@@ -426,6 +625,15 @@ _ALL = (
         cluster.DescribeClusterResponse,
         0,
         2,
+        flexible_from=0,
+    ),
+    Api(
+        75,
+        "DescribeTopicPartitions",
+        topics.DescribePartitionsRequest,
+        topics.DescribePartitionsResponse,
+        0,
+        0,
         flexible_from=0,
     ),
     Api(

@@ -74,9 +74,9 @@ def _codec_of(key: int, version: int, client: str) -> _Codec:
     A request that is not to be read has no reader. Raises: UnknownVersion.
     """
     api = APIS.get(key) or REFUSED.get(key)
-    if api is not None and key == API_VERSIONS and not 0 <= version <= api.last:
+    if api is not None and key == API_VERSIONS and version not in api.accepted:
         return api, None, writer(api.response, 0)
-    if api is None or not api.first <= version <= api.last:
+    if api is None or version not in api.accepted:
         name = f"request {key}" if api is None else api.name
         raise UnknownVersion(f"{name} version {version}", client)
     is_flexible = version >= api.flexible_from
@@ -93,7 +93,10 @@ def write_response(request: Request, body: object) -> list[Part]:
     """Encode the frame of a response as a list of parts."""
     api, version = request.api, request.version
     _, _, write = _codecs.get((api.key, version)) or _codec_of(api.key, version, request.client)
-    parts: list[Part] = [b"", NO_TAGS] if version >= api.flexible_from else [b""]
+    # The response to ApiVersions has the old header, so that a client can read it in any version.
+    parts: list[Part] = (
+        [b"", NO_TAGS] if version >= api.flexible_from and api.key != API_VERSIONS else [b""]
+    )
     write(parts, body)
     parts[0] = _CORRELATION.pack(4 + sum(map(len, parts)), request.correlation)
     return parts
@@ -113,7 +116,7 @@ def write_request(key: int, version: int, correlation: int, client: str, body: o
 def read_response(api: Api, version: int, data: memoryview) -> Any:  # noqa: ANN401  any message
     """Parse the frame of a response without its length prefix. Raises: Malformed."""
     at, is_flexible = SIZE.size, version >= api.flexible_from  # after the correlation id
-    if is_flexible:
+    if is_flexible and api.key != API_VERSIONS:
         at, _ = skip_tags(data, at)
     return reader(api.response, version, is_flexible=is_flexible)(data, at)
 

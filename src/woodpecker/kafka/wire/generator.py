@@ -5,7 +5,7 @@ including the length of the text or array that follows them, take one ``struct``
 made only from the declarations in this package, and never from anything that a client has sent.
 
 ``_read_length`` and ``_write_length`` are the only places that know how a length is encoded, and
-the two ``_message`` methods are the only ones that know where a message ends. The flexible versions
+only the two ``_message`` methods and ``_rows`` know where a message ends. The flexible versions
 differ in just these two respects: lengths are varints, and every message ends with tagged fields.
 """
 
@@ -162,12 +162,15 @@ class _Reader:
     def _message(self, message: Message) -> str:
         values = [f"{name}={self._value(one, name)}" for name, one in message.fields.items()]
         if self._is_flexible:
-            self._unpack()
-            skip = self.source.constant("skip_tags", skip_tags)
-            self.source.add(
-                f"at, elements = {skip}(data, at, elements) if data[at] else (at + 1, elements)"
-            )
+            self._skip_tags()
         return f"{self.source.constant(message.cls.__name__, message.cls)}({', '.join(values)})"
+
+    def _skip_tags(self) -> None:
+        self._unpack()
+        skip = self.source.constant("skip_tags", skip_tags)
+        self.source.add(
+            f"at, elements = {skip}(data, at, elements) if data[at] else (at + 1, elements)"
+        )
 
     def _nullable(self, message: Message, hint: str) -> str:
         """Read a message that follows one byte, which is negative if the message is absent."""
@@ -217,7 +220,7 @@ class _Reader:
         source.add(f"elements += {size}")
         with source.block(f"if elements > {ELEMENTS_MAX}:"):
             source.add(f"raise Malformed('arrays of more than {ELEMENTS_MAX} elements')")
-        if layout.stays_encoded and not self._is_flexible and _row_bytes(layout.element):
+        if layout.stays_encoded and _row_bytes(layout.element):
             self._rows(layout.element, name, size)
             return
         source.add(f"{name} = []")
@@ -230,10 +233,17 @@ class _Reader:
         assert isinstance(element, Message)
         source, row_bytes, title = self.source, _row_bytes(element), element.cls.__name__
         read = _row_reader(element).compiled(f"read {title} of {row_bytes} bytes")
+        rows, read_row = source.constant("Rows", Rows), source.constant(f"read_{title}", read)
+        if self._is_flexible:
+            source.add(f"{name} = {rows}([], {read_row})")
+            with source.block(f"for _ in range({size}):"):
+                source.add(f"{name}.encoded.append(bytes(data[at : at + {row_bytes}]))")
+                source.add(f"at += {row_bytes}")
+                self._skip_tags()
+            return
         source.add(f"begin, at = at, at + {size} * {row_bytes}")
         with source.block("if at > end:"):
             source.add(f"raise Malformed(f'{{{size}}} elements with {{end - begin}} bytes left')")
-        rows, read_row = source.constant("Rows", Rows), source.constant(f"read_{title}", read)
         source.add(f"{name} = {rows}.split(data[begin:at], {row_bytes}, {read_row})")
 
 

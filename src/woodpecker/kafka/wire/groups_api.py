@@ -63,7 +63,8 @@ class JoinGroupResponse:
     throttle_time_ms: Int32 = since(2, default=0)
     error_code: Int16 = 0
     generation_id: Int32 = -1
-    protocol_name: Text = ""
+    protocol_type: Text | None = since(7, default=None)
+    protocol_name: Text | None = ""  # None only from version 7 on
     leader: Text = ""
     member_id: Text = ""
     members: Sequence[JoinedMember] = ()
@@ -81,6 +82,8 @@ class SyncGroupRequest:
     generation_id: Int32
     member_id: Text
     group_instance_id: Text | None = since(3, default=None)
+    protocol_type: Text | None = since(5, default=None)
+    protocol_name: Text | None = since(5, default=None)
     assignments: Sequence[SyncedAssignment] = ()
 
 
@@ -88,6 +91,8 @@ class SyncGroupRequest:
 class SyncGroupResponse:
     throttle_time_ms: Int32 = since(1, default=0)
     error_code: Int16 = 0
+    protocol_type: Text | None = since(5, default=None)
+    protocol_name: Text | None = since(5, default=None)
     assignment: Blob = b""
 
 
@@ -137,6 +142,7 @@ class CommittedPartition:
     partition_index: Int32
     committed_offset: Int64
     committed_leader_epoch: Int32 = since(6, default=-1)
+    commit_timestamp: Int64 = since(1, default=-1, until=1)
     committed_metadata: Text | None = None
 
 
@@ -149,8 +155,8 @@ class CommittedTopic:
 @message
 class OffsetCommitRequest:
     group_id: Text
-    generation_id_or_member_epoch: Int32 = -1
-    member_id: Text = ""
+    generation_id_or_member_epoch: Int32 = since(1, default=-1)
+    member_id: Text = since(1, default="")
     group_instance_id: Text | None = since(7, default=None)
     retention_time_ms: Int64 = since(2, default=-1, until=4)
     topics: Sequence[CommittedTopic]

@@ -13,6 +13,7 @@ from msgspec import structs
 from woodpecker.kafka.wire.apis import APIS
 from woodpecker.kafka.wire.frames import Request, read_request
 from woodpecker.kafka.wire.tables import Malformed
+from woodpecker.kafka.wire.varints import read_varint, varint
 
 PRODUCE = 0
 KEPT_MAX_BYTES = 1 << 20
@@ -20,6 +21,7 @@ _INT16, _INT32 = struct.Struct(">h"), struct.Struct(">i")
 
 # A step says how many bytes come next, and whether to keep them.
 _Steps = Generator[tuple[int, bool], None, None]
+_Number = Generator[tuple[int, bool], None, int]
 
 
 class OversizedRequest:
@@ -29,6 +31,7 @@ class OversizedRequest:
         self._left = size
         self._problem = f"a request of {size} bytes; at most {max_bytes} are allowed"
         self._kept = bytearray()
+        self._is_flexible = False
         self._steps = self._walk()
         self._wanted, self._keeps = next(self._steps)
 
@@ -65,28 +68,47 @@ class OversizedRequest:
         return structs.replace(read_request(memoryview(self._kept)), too_large=self._problem)
 
     def _walk(self) -> _Steps:
-        """The layout of versions 3 to 8, which is the same."""
+        """Follow the layout of Produce, whose versions differ only in being flexible or not."""
         yield 8, True
         key, version, _ = struct.unpack(">hhi", self._kept)
-        if key != PRODUCE or not APIS[PRODUCE].first <= version <= APIS[PRODUCE].last:
+        if key != PRODUCE or version not in APIS[PRODUCE].accepted:
             raise Malformed(self._problem)
-        yield from self._text()  # the client id
+        yield from self._text()  # the client id, which is never flexible
+        self._is_flexible = version >= APIS[PRODUCE].flexible_from
+        yield from self._tags()
         yield from self._text()  # the transactional id
-        yield 2 + 4 + 4, True  # acks, the timeout and the number of topics
-        for _ in range(self._last(_INT32)):
+        yield 2 + 4, True  # acks and the timeout
+        for _ in range((yield from self._length(_INT32))):
             yield from self._text()
-            yield 4, True
-            for _ in range(self._last(_INT32)):
-                yield 4 + 4, True  # the partition and the size of its records
-                size = self._last(_INT32)
-                self._kept[-4:] = _INT32.pack(0)
+            for _ in range((yield from self._length(_INT32))):
+                yield 4, True  # the partition
+                begin = len(self._kept)
+                size = yield from self._length(_INT32)
+                self._kept[begin:] = varint(1) if self._is_flexible else _INT32.pack(0)
                 yield size, False
+                yield from self._tags()
+            yield from self._tags()
+        yield from self._tags()
         raise Malformed(self._problem)
 
     def _text(self) -> _Steps:
-        yield 2, True
-        yield self._last(_INT16), True
+        yield (yield from self._length(_INT16)), True
 
-    def _last(self, number: struct.Struct) -> int:
-        """The length that was just read. That of a null counts as 0."""
+    def _tags(self) -> _Steps:
+        for _ in range((yield from self._varint()) if self._is_flexible else 0):
+            yield from self._varint()
+            yield (yield from self._varint()), True
+
+    def _length(self, number: struct.Struct) -> _Number:
+        """Read a length. That of a null counts as 0."""
+        if self._is_flexible:
+            return max(0, (yield from self._varint()) - 1)
+        yield number.size, True
         return max(0, int(number.unpack(self._kept[-number.size :])[0]))
+
+    def _varint(self) -> _Number:
+        begin = len(self._kept)
+        yield 1, True
+        while self._kept[-1] >= 0x80:
+            yield 1, True
+        return read_varint(memoryview(self._kept[begin:]), 0)[0]

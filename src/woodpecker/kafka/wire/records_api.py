@@ -76,6 +76,7 @@ class FetchPartition:
     partition: Int32
     current_leader_epoch: Int32 = since(9, default=-1)
     fetch_offset: Int64
+    last_fetched_epoch: Int32 = since(12, default=-1)
     log_start_offset: Int64 = since(5, default=-1)
     partition_max_bytes: Int32
 
@@ -143,6 +144,7 @@ class ListOffsetsPartition:
     partition_index: Int32
     current_leader_epoch: Int32 = since(4, default=-1)
     timestamp: Int64
+    max_num_offsets: Int32 = since(0, default=1, until=0)
 
 
 @message
@@ -162,8 +164,9 @@ class ListOffsetsRequest:
 class ListOffsetsPartitionResponse:
     partition_index: Int32
     error_code: Int16 = 0
-    timestamp: Int64 = -1
-    offset: Int64 = -1
+    old_style_offsets: Sequence[Int64] = since(0, default=(), until=0)
+    timestamp: Int64 = since(1, default=-1)
+    offset: Int64 = since(1, default=-1)
     leader_epoch: Int32 = since(4, default=-1)
 
 
@@ -182,7 +185,7 @@ class ListOffsetsResponse:
 @message
 class LeaderEpochPartition:
     partition: Int32
-    current_leader_epoch: Int32 = -1
+    current_leader_epoch: Int32 = since(2, default=-1)
     leader_epoch: Int32
 
 
@@ -202,7 +205,7 @@ class LeaderEpochRequest:
 class EpochEndOffset:
     error_code: Int16 = 0
     partition: Int32
-    leader_epoch: Int32 = -1
+    leader_epoch: Int32 = since(1, default=-1)
     end_offset: Int64 = -1
 
 
@@ -214,7 +217,7 @@ class LeaderEpochTopicResponse:
 
 @message
 class LeaderEpochResponse:
-    throttle_time_ms: Int32 = 0
+    throttle_time_ms: Int32 = since(2, default=0)
     topics: Sequence[LeaderEpochTopicResponse]
 
 

@@ -9,7 +9,8 @@ from woodpecker.kafka.wire.tables import Blob, Int16, Int32, Int64, Text, messag
 
 @message
 class ApiVersionsRequest:
-    pass
+    client_software_name: Text = since(3, default="")
+    client_software_version: Text = since(3, default="")
 
 
 @message

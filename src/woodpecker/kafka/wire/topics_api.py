@@ -73,6 +73,54 @@ class MetadataResponse:
 
 
 @message
+class NamedTopic:
+    name: Text
+
+
+@message
+class PartitionCursor:
+    topic_name: Text
+    partition_index: Int32
+
+
+@message
+class DescribePartitionsRequest:
+    topics: Sequence[NamedTopic] = ()
+    response_partition_limit: Int32 = 2000
+    cursor: PartitionCursor | None = None
+
+
+@message
+class DescribedPartition:
+    error_code: Int16 = 0
+    partition_index: Int32
+    leader_id: Int32
+    leader_epoch: Int32 = -1
+    replica_nodes: Sequence[Int32] = ()
+    isr_nodes: Sequence[Int32] = ()
+    eligible_leader_replicas: Sequence[Int32] | None = ()
+    last_known_elr: Sequence[Int32] | None = ()
+    offline_replicas: Sequence[Int32] = ()
+
+
+@message
+class DescribedTopic:
+    error_code: Int16 = 0
+    name: Text | None
+    topic_id: Uuid = NO_UUID
+    is_internal: Bool = False
+    partitions: Sequence[DescribedPartition] = ()
+    topic_authorized_operations: Int32 = NOT_ASKED
+
+
+@message
+class DescribePartitionsResponse:
+    throttle_time_ms: Int32 = 0
+    topics: Sequence[DescribedTopic]
+    next_cursor: PartitionCursor | None = None
+
+
+@message
 class ReplicaAssignment:
     partition_index: Int32
     broker_ids: Sequence[Int32]
@@ -97,7 +145,7 @@ class NewTopic:
 class CreateTopicsRequest:
     topics: Sequence[NewTopic]
     timeout_ms: Int32 = 60000
-    validate_only: Bool = False
+    validate_only: Bool = since(1, default=False)
 
 
 @message
@@ -114,7 +162,7 @@ class NewTopicResponse:
     name: Text
     topic_id: Uuid = since(7, default=NO_UUID)
     error_code: Int16 = 0
-    error_message: Text | None = None
+    error_message: Text | None = since(1, default=None)
     num_partitions: Int32 = since(5, default=-1)
     replication_factor: Int16 = since(5, default=-1)
     configs: Sequence[NewTopicSetting] | None = since(5, default=())
@@ -122,25 +170,34 @@ class NewTopicResponse:
 
 @message
 class CreateTopicsResponse:
-    throttle_time_ms: Int32 = 0
+    throttle_time_ms: Int32 = since(2, default=0)
     topics: Sequence[NewTopicResponse]
 
 
 @message
+class TopicToDelete:
+    name: Text | None = None
+    topic_id: Uuid = NO_UUID
+
+
+@message
 class DeleteTopicsRequest:
-    topic_names: Sequence[Text]
+    topics: Sequence[TopicToDelete] = since(6, default=())
+    topic_names: Sequence[Text] = since(0, default=(), until=5)
     timeout_ms: Int32
 
 
 @message
 class DeletedTopic:
-    name: Text
+    name: Text | None  # None only from version 6 on
+    topic_id: Uuid = since(6, default=NO_UUID)
     error_code: Int16 = 0
+    error_message: Text | None = since(5, default=None)
 
 
 @message
 class DeleteTopicsResponse:
-    throttle_time_ms: Int32 = 0
+    throttle_time_ms: Int32 = since(1, default=0)
     responses: Sequence[DeletedTopic]
 
 
@@ -186,7 +243,7 @@ class AskedResource:
 @message
 class DescribeConfigsRequest:
     resources: Sequence[AskedResource]
-    include_synonyms: Bool = False
+    include_synonyms: Bool = since(1, default=False)
     include_documentation: Bool = since(3, default=False)
 
 
@@ -202,9 +259,10 @@ class SettingResponse:
     name: Text
     value: Text | None
     read_only: Bool = False
-    config_source: Int8 = -1
+    is_default: Bool = since(0, default=False, until=0)
+    config_source: Int8 = since(1, default=-1)
     is_sensitive: Bool = False
-    synonyms: Sequence[SettingSynonym] = ()
+    synonyms: Sequence[SettingSynonym] = since(1, default=())
     config_type: Int8 = since(3, default=0)
     documentation: Text | None = since(3, default=None)
 

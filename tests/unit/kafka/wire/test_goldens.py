@@ -31,7 +31,8 @@ from woodpecker.kafka.wire.tables import decode, encode, layout_of, members
 CASES = [
     (api, version, kind)
     for api in APIS.values()
-    for version in range(api.first, api.last + 1)
+    # kio lacks the versions that Kafka 4 has dropped. tests/kafka compares them with Kafka 2.8.
+    for version in range(api.first, api.accepted.stop)
     for kind in ("request", "response")
 ]
 

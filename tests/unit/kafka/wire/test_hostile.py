@@ -32,7 +32,7 @@ HEAD = struct.Struct(">hhih")
 @given(st.sampled_from(sorted(APIS)), st.integers(0, 12), st.binary(max_size=80))
 def test_any_bytes_are_a_request_or_malformed(key, step, body):
     api = APIS[key]
-    version = min(api.first + step, api.last)
+    version = min(api.accepted[0] + step, api.accepted[-1])
     with contextlib.suppress(Malformed):
         read_request(memoryview(HEAD.pack(key, version, 1, -1) + body))
 
@@ -41,7 +41,7 @@ def test_any_bytes_are_a_request_or_malformed(key, step, body):
 @pytest.mark.parametrize("api", APIS.values(), ids=lambda api: api.name)
 def test_each_generated_reader_notices_a_cut_and_survives_any_damaged_byte(api):
     rng = random.Random(api.name)
-    for version in range(api.first, api.last + 1):
+    for version in api.accepted:
         form = {"is_flexible": version >= api.flexible_from}
         for cls in api.request, api.response:
             value = example(layout_of(cls, version), rng, nulls=0.3)
@@ -112,8 +112,8 @@ def test_impossible_varints_and_tags_are_malformed(parts):
 
 
 def test_what_was_not_offered_is_named():
-    with pytest.raises(UnknownVersion, match="Fetch version 12 of client 'rdkafka'"):
-        read_request(memoryview(HEAD.pack(1, 12, 1, 7) + b"rdkafka" + random.randbytes(9)))
+    with pytest.raises(UnknownVersion, match="Fetch version 13 of client 'rdkafka'"):
+        read_request(memoryview(HEAD.pack(1, 13, 1, 7) + b"rdkafka" + random.randbytes(9)))
     with pytest.raises(UnknownVersion, match="request 99"):
         read_request(memoryview(HEAD.pack(99, 0, 1, -1)))
 
