@@ -22,10 +22,11 @@ from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Event
 from woodpecker.observability.names import Span as Operation
+from woodpecker.runtime.retry import with_retries
 from woodpecker.segments.base import SegmentRef
 from woodpecker.segments.prefetch import closing
 
-HOLD_TRIES = 3
+HOLD_TRIES = 12  # with the pauses between them, they take up to 11 s
 DROP_SEGMENTS = 256  # the most that one change of the manifest removes
 
 Ignoring = Callable[[str], bool] | None
@@ -240,7 +241,8 @@ async def _trim_held(
 
     Raises: Conflict.
     """
-    for attempt in range(1, HOLD_TRIES + 1):
+
+    async def attempt() -> Manifest:
         token = env.runtime.token()
         pending = await env.catalog.change(
             manifest.name, SetTrimPending(log_id=manifest.log_id, before=before, token=token)
@@ -248,12 +250,15 @@ async def _trim_held(
         if pending.trim_token != token:
             return pending  # the log is already trimmed that far
         target, _ = await _held(env, manifest, before, ignoring)
-        try:
-            return await _change(env, manifest, target, visible, token=token)
-        except Conflict:
-            if attempt == HOLD_TRIES:
-                raise
-    raise AssertionError("unreachable")
+        return await _change(env, manifest, target, visible, token=token)
+
+    try:
+        # Without pauses, trims that began together would displace each other again and again.
+        return await with_retries(env.runtime, attempt, Conflict, tries=HOLD_TRIES)
+    except Conflict as error:
+        raise Conflict(
+            f"log {manifest.name!r} was not trimmed, because other trims kept interfering: try again"
+        ) from error
 
 
 async def _withdraw(env: Environment, manifest: Manifest) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import pytest
 from tests.unit.client.background_kit import NAME, World, create, fill
 
+from woodpecker.app.client import connect
 from woodpecker.client.background import BackgroundWorker
 from woodpecker.client.cursor import cursors_of, find_cursor
 from woodpecker.client.deletion import delete_log
@@ -138,6 +140,18 @@ async def test_a_trim_that_holds_stops_at_the_lowest_cursor() -> None:
     assert (done.trim_point, done.held_by) == (3, "slow")
     manifest = await log._manifest()
     assert (manifest.trim_point, manifest.trim_pending, manifest.trim_token) == (3, None, "")
+
+
+async def test_trims_that_hold_succeed_beside_each_other(tmp_path: Path) -> None:
+    async def trim_often() -> None:
+        async with connect(tmp_path) as client:
+            log = await client.open_log(NAME)
+            for before in range(1, 41):
+                assert (await log.trim(before, hold=True)).trim_point >= before
+
+    async with connect(tmp_path) as client, (await client.create_log(NAME)).open_writer() as writer:
+        await writer.append_many([b"x"] * 40)
+    await asyncio.gather(trim_often(), trim_often(), trim_often())
 
 
 async def test_trims_that_cannot_be_are_refused() -> None:
