@@ -158,6 +158,7 @@ def test_only_the_simulators_command_imports_the_test_kit() -> None:
     allowed = (
         "woodpecker.testing",
         "woodpecker.cli.dev.sim",
+        "woodpecker.cli.dev.kafka",
         "woodpecker.bench.servers",
         "woodpecker.bench.company",
         "woodpecker.bench.distant.model",

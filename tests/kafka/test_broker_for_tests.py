@@ -1,15 +1,16 @@
 """What a test can do with its ``KafkaBroker``, and the Kafka port of ``Standalone`` beneath it."""
 
 import asyncio
-import gc
 import socket
 import threading
 from contextlib import suppress
 
+import psutil
 import pytest
 from aiokafka import AIOKafkaProducer
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
+from tests.kafka.test_mirror import until
 
 import woodpecker as wp
 from woodpecker.bench.first_message import VALUE, with_confluent_kafka
@@ -150,7 +151,7 @@ def test_mistakes_are_named(broker):
         broker.records("u", at_least=1, timeout_s=0)
 
 
-def test_closing_ends_the_thread_the_port_and_open_connections():
+def test_closing_ends_open_connections_and_leaves_no_thread():
     threads = set(threading.enumerate())
     broker = KafkaBroker().start()
     address = address_of(broker.bootstrap_servers)
@@ -174,6 +175,8 @@ def test_closing_beside_clients_that_keep_connecting_leaks_no_socket():
                 has_begun.set()
         has_begun.set()
 
+    KafkaBroker().start().close()
+    (host,) = [one for one in psutil.Process().children() if "kafka_host" in str(one.cmdline())]
     for _ in range(10):
         has_begun, is_over = threading.Event(), threading.Event()
         with KafkaBroker() as broker:
@@ -184,8 +187,8 @@ def test_closing_beside_clients_that_keep_connecting_leaks_no_socket():
             broker.restart()
         is_over.set()
         client.join()
-    # A leaked socket warns when it is collected, and warnings are errors.
-    gc.collect()
+    # Only the socket on which the process takes calls is left.
+    until(lambda: len(host.net_connections("tcp")) == 1)
 
 
 def test_standalone_shares_its_channels_with_kafka_clients(tmp_path):

@@ -11,6 +11,8 @@ import pytest
 from tests.docs.pages import ROOT, blocks
 from tests.tiers import size
 
+from woodpecker.host.ports import free_port
+
 ORDERS = Path(__file__).parent / "user_project" / "orders.py"
 AS_MACOS = ROOT / "tests/portable/as_macos"
 UNUSED = """
@@ -24,6 +26,52 @@ def test_the_library_keeps_its_bytecode():
     from woodpecker import errors
 
     assert type(errors.__loader__).__name__ == "SourceFileLoader"
+"""
+CONFIGURED = """
+from unittest import mock
+
+import pytest
+from confluent_kafka import Producer
+
+pytestmark = pytest.mark.woodpecker_kafka(port=0, config={"num.partitions": 3, "node.id": 7})
+
+@pytest.fixture(autouse=True)
+def nothing_works():
+    with mock.patch("subprocess.Popen"), mock.patch("time.sleep"), mock.patch("socket.socket"):
+        yield
+
+def shape(broker):
+    found = Producer({"bootstrap.servers": broker.bootstrap_servers}).list_topics("t", 60)
+    return list(found.brokers), len(found.topics["t"].partitions)
+
+def test_the_module(woodpecker_kafka):
+    assert shape(woodpecker_kafka) == ([7], 3)
+
+@pytest.mark.woodpecker_kafka(config={"KAFKA_NUM_PARTITIONS": 4})
+def test_the_closest_marker(woodpecker_kafka, woodpecker_kafka_session):
+    assert shape(woodpecker_kafka) == ([7], 4)
+    assert shape(woodpecker_kafka_session) == ([1], 2)
+"""
+UNCHANGED = """
+from confluent_kafka import Producer
+
+def test_a_topic_is_created():
+    assert Producer({"bootstrap.servers": "localhost:9092"}).list_topics("kept", 60).topics
+
+def test_it_is_kept(woodpecker_kafka_session):
+    assert woodpecker_kafka_session.records("kept") == []
+"""
+MISTAKES = """
+import pytest
+
+@pytest.mark.woodpecker_kafka(partitions=2)
+def test_a(woodpecker_kafka): ...
+
+@pytest.mark.woodpecker_kafka(config={"num.partition": 2})
+def test_b(woodpecker_kafka): ...
+
+@pytest.mark.woodpecker_kafka(port=0)
+def test_c(woodpecker_kafka_session): ...
 """
 
 
@@ -55,7 +103,24 @@ def test_the_manual_and_a_run_that_does_not_use_the_fixture(project):
     assert "2 passed" in run_pytest(project, "-W", "error")
     (project / "test_a.py").write_text("\n".join(blocks("docs/test-broker.md", "python")))
     (project / "conftest.py").write_text('pytest_plugins = ["woodpecker.testing.kafka_plugin"]')
-    assert "2 passed" in run_pytest(project, "-W", "error")
+    assert "4 passed" in run_pytest(project, "-W", "error")
+
+
+def test_the_manuals_configuration_and_markers(project):
+    (settings,), port = blocks("docs/test-broker.md", "toml"), str(free_port())
+    (project / "pyproject.toml").write_text(settings.replace("9092", port))
+    (project / "test_a.py").write_text(CONFIGURED)
+    (project / "test_b.py").write_text(UNCHANGED.replace("9092", port))
+    assert "4 passed" in run_pytest(project, "-W", "error", "--strict-markers")
+
+
+def test_wrong_markers_and_settings_are_named(project):
+    (project / "test_a.py").write_text(MISTAKES)
+    output = run_pytest(project, code=1)
+    for text in ("only the keywords port", "did you mean num.partitions", "does not apply to"):
+        assert text in output
+    for setting, text in (("port=x", "give a number"), ("users=ann", "write NAME=VALUE")):
+        assert text in run_pytest(project, "-o", f"woodpecker_kafka_{setting}", code=1)
 
 
 def test_without_the_extra_the_fixture_says_how_to_get_it(project):
@@ -80,5 +145,5 @@ def test_a_clean_installation_has_the_fixture(tmp_path):
     subprocess.run(install, check=True)
     (tmp_path / "test_a.py").write_text("\n".join(blocks("docs/test-broker.md", "python")))
     (tmp_path / "unused.py").write_text(UNUSED)
-    assert "2 passed" in run_pytest(tmp_path, "test_a.py", python=python)
+    assert "4 passed" in run_pytest(tmp_path, "test_a.py", python=python)
     assert "2 passed" in run_pytest(tmp_path, "unused.py", python=python)

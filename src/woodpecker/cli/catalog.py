@@ -129,7 +129,7 @@ SECTIONS = {
         Listed("config", "config", "Show the settings and where they come from."),
         Listed("plan", "log.plan", "Estimate the latency and monthly cost of a workload."),
         Listed("bench", _bench, "Run benchmarks."),
-        Listed("dev", "dev.cluster", "Run a trial cluster on this machine."),
+        Listed("dev", "dev.cluster", "Run a trial cluster, or a Kafka broker for tests."),
         Listed("sim", _sim, "Test Woodpecker in a deterministic simulator."),
     ),
 }

@@ -6,6 +6,7 @@ from woodpecker.core.manifest import Options
 from woodpecker.core.options import BOUNDS, Bound
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.bill import LONGEST_SPACING_MS
+from woodpecker.streaming.core.records import MOST_PARTITIONS
 from woodpecker.streaming.settings import DEFAULTS as STREAM_DEFAULTS
 
 PREFIX = "WOODPECKER_"
@@ -256,6 +257,26 @@ _STREAMING = (
         "streaming.metrics_limit",
         "how many topics, groups and subscriptions each metric names; the rest are summed, and 0 turns these metrics off",
         STREAM_DEFAULTS.metrics_limit, 0, 10_000,
+    ),
+    _number(
+        "streaming.kafka_partitions",
+        "the partitions of a topic that a Kafka client creates without giving their number (num.partitions)",
+        1, 1, MOST_PARTITIONS,
+    ),
+    _number(
+        "streaming.kafka_rebalance_delay_ms",
+        "how long an empty Kafka group waits for more members (group.initial.rebalance.delay.ms)",
+        3_000, 0, 300_000,
+    ),
+    _number(
+        "streaming.kafka_min_session_ms",
+        "the shortest session timeout that a Kafka consumer may ask for (group.min.session.timeout.ms)",
+        6_000, 1, 86_400_000,
+    ),
+    _number(
+        "streaming.kafka_max_session_ms",
+        "the longest session timeout that a Kafka consumer may ask for (group.max.session.timeout.ms)",
+        1_800_000, 1, 86_400_000,
     ),
     _number(
         "streaming.direct_port",

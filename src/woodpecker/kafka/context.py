@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import field
 from typing import Protocol
 
+from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.connection_order import ConnectionOrder
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.limit_log import LimitLog
@@ -83,10 +84,9 @@ async def _newest_level() -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestContext:
-    """Gives handlers the session of one connection, the back end's ports and a few settings.
+    """Gives handlers the session of one connection, the back end's ports and the settings.
 
-    With ``auto_create``, a missing topic is created when a client asks for it. ``feature_level``
-    returns the store's level, which may be a moment old, and never raises.
+    ``feature_level`` returns the store's level, which may be a moment old, and never raises.
     """
 
     session: KafkaConnectionState
@@ -102,7 +102,7 @@ class RequestContext:
     transactions: Transactions | None = None
     queues: Queues | None = None
     administration: Administration | None = None
-    auto_create: bool = True
+    settings: BrokerSettings = DEFAULTS
     feature_level: Callable[[], Awaitable[int]] = _newest_level
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)

@@ -9,6 +9,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 
+from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.groups import consumer
 from woodpecker.kafka.groups.consumer import Answer, Change, Consumers, Heartbeat
 from woodpecker.kafka.groups.rules import step
@@ -38,7 +39,6 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core.groups.members import MemberRecord, RemoveMember, member_records
 
-FIRST_WAIT_MS = 3000
 SWEEP_COUNT = 1000
 HEARTBEATS_PER_WRITE = 64
 UNPROVEN = frozenset(
@@ -75,15 +75,22 @@ class RunningGroup:
         consumers: The members that use the consumer protocol.
     """
 
-    def __init__(self, name: str, log: GroupLog, runtime: Runtime, first_wait_ms: int) -> None:
+    def __init__(
+        self, name: str, log: GroupLog, runtime: Runtime, settings: BrokerSettings
+    ) -> None:
         self.name = name
         self.log = log
         self._runtime = runtime
-        self._first_wait_ms = first_wait_ms
+        self._settings = settings
         known = log.groups.get(name)
         generation = None if known is None else known.generation
         self._classic = restored(generation, runtime.monotonic_ms())
-        self.consumers = consumer.restored(log.consumer_groups.get(name), runtime.monotonic_ms())
+        self.consumers = consumer.restored(
+            log.consumer_groups.get(name),
+            runtime.monotonic_ms(),
+            session_ms=settings.consumer_session_ms,
+            heartbeat_ms=settings.consumer_heartbeat_ms,
+        )
         self._shown: tuple[Consumers, LiveGroup] | None = None
         self._events: deque[Event | Heartbeat] = deque()
         self._calls: dict[int, asyncio.Future[Outcome]] = {}
@@ -261,8 +268,14 @@ class RunningGroup:
         return member_records(self.name, change)
 
     async def _take_classic(self, event: Event) -> None:
-        now_ms, wait_ms = self._runtime.monotonic_ms(), self._first_wait_ms
-        self._classic, effects = step(self._classic, event, now_ms, first_wait_ms=wait_ms)
+        now_ms, settings = self._runtime.monotonic_ms(), self._settings
+        self._classic, effects = step(
+            self._classic,
+            event,
+            now_ms,
+            first_wait_ms=settings.first_wait_ms,
+            sessions_ms=(settings.session_min_ms, settings.session_max_ms),
+        )
         for effect in effects:
             match effect:
                 case Record(generation=generation):
@@ -301,11 +314,11 @@ class GroupCoordinator:
     """Runs all consumer groups that this member coordinates. Call ``start``, then ``close``."""
 
     def __init__(
-        self, runtime: Runtime, groups: Groups, *, first_wait_ms: int = FIRST_WAIT_MS
+        self, runtime: Runtime, groups: Groups, settings: BrokerSettings = DEFAULTS
     ) -> None:
         self._runtime = runtime
         self._groups = groups
-        self._first_wait_ms = first_wait_ms
+        self._settings = settings
         self._homes: dict[GroupLog, dict[str, RunningGroup]] = {}
         self._tasks = TaskSet(runtime)
         self._sweep_at = SWEEP_COUNT
@@ -329,7 +342,7 @@ class GroupCoordinator:
         running = self._homes.setdefault(home, {})
         if name not in running or running[name].has_failed:
             self._sweep(running)
-            running[name] = RunningGroup(name, home, self._runtime, self._first_wait_ms)
+            running[name] = RunningGroup(name, home, self._runtime, self._settings)
         return running[name]
 
     def _sweep(self, running: dict[str, RunningGroup]) -> None:

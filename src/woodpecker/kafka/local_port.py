@@ -11,6 +11,7 @@ from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
+from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.server import KafkaServer, Listener
 from woodpecker.streaming.client.client import StreamingClient
@@ -27,6 +28,7 @@ class LocalPort:
     Attributes:
         port: The port that it listens on, once ``listen`` has returned.
         advertised_port: The port that clients are sent to, if a proxy stands in front of this one.
+        settings: The broker's settings, which can be replaced until ``serve`` is called.
         context: What the request handlers work with, once ``serve`` has returned.
     """
 
@@ -44,6 +46,8 @@ class LocalPort:
             raise InvalidRequest(HOW_TO_GET)
         self.port = self._wanted_port = port
         self.advertised_port: int | None = None
+        # Waiting for more group members pays off only when many machines start together.
+        self.settings = BrokerSettings(first_wait_ms=0)
         self._parts = AsyncExitStack()
 
     @property
@@ -74,13 +78,14 @@ class LocalPort:
         assert member.node is not None
         env = (await self._client.open()).environment
         brokers = BrokerList(records, env, member.node.node, _none_of_other_stores)
-        await brokers.register([("", HOST, self.advertised_port or self.port)])
+        await brokers.register(
+            [("", HOST, self.advertised_port or self.port)], self.settings.first_id
+        )
         brokers.start()
         self._parts.push_async_callback(brokers.close)
         level = KnownLevel(records, env.runtime)
         await level.load()
-        # Waiting for more group members pays off only when many machines start together.
-        context = start_backend(self._parts, member, env, records, brokers, first_wait_ms=0)
+        context = start_backend(self._parts, member, env, records, brokers, self.settings)
         self.context = replace(context, feature_level=level.get)
         await self._server.serve(self.context)
 

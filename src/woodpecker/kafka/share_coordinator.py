@@ -95,19 +95,31 @@ class RunningShareGroup:
     """Lets one request work on a share group that this member coordinates."""
 
     def __init__(
-        self, name: str, log: ShareLog, state: ShareState, queues: Queues, runtime: Runtime
+        self,
+        name: str,
+        log: ShareLog,
+        state: ShareState,
+        queues: Queues,
+        runtime: Runtime,
+        defaults: Mapping[str, str],
     ) -> None:
         self.name = name
         self.log = log
         self.state = state
         self.queues = queues
         self._runtime = runtime
+        self._defaults = defaults
         state.expire(runtime.monotonic_ms())
 
     @property
     def stored(self) -> ShareGroup:
         """The group's row as written so far."""
         return self.log.share_groups.get(self.name) or ShareGroup()
+
+    @property
+    def settings(self) -> Mapping[str, str]:
+        """The group's own settings, and the broker's defaults for others."""
+        return {**self._defaults, **self.stored.settings}
 
     def as_consumers(self) -> tuple[LiveGroup, StoredGroup]:
         """Return the group in the form in which ``GroupAccess`` judges it."""
@@ -183,7 +195,10 @@ class RunningShareGroup:
         starts = starts_of(before.partitions, partitions, start)
         # A setting that the group never had is left alone, because native workers may have set it.
         applied = _of_queues(settings)
-        changes = {key: value_of(settings, key) for key in {**before.applied, **applied}}
+        changes = {
+            key: value_of({**self._defaults, **settings}, key)
+            for key in {**before.applied, **applied}
+        }
         await self.queues.open(self.name, name, vcid, starts, changes)
         after = SharedTopic(vcid=vcid, partitions=partitions, applied=applied)
         if after != before:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.topic_settings import Effect, Setting, Type
@@ -34,7 +35,7 @@ SETTINGS = {
 }
 OF_QUEUES = (LOCK_MS, DELIVERY_LIMIT, ISOLATION)  # these are copied to the group's queues
 VALUE_MAX_CHARS = 100
-_MOST = {LOCK_MS: LOCK_MAX_MS, DELIVERY_LIMIT: DELIVERIES_MAX}
+LOCKS_MS = range(SETTINGS[LOCK_MS].least, LOCK_MAX_MS + 1)
 
 # ISO 8601, as far as Java's Duration reads it.
 _BY_DURATION = re.compile(
@@ -42,6 +43,11 @@ _BY_DURATION = re.compile(
     r"(?:t(?=.)(?:([0-9]{1,9})h)?(?:([0-9]{1,9})m)?(?:([0-9]{1,12}(?:\.[0-9]{0,9})?)s)?)?"
 )
 _UNITS_MS = (86_400_000, 3_600_000, 60_000, 1_000)
+
+
+def with_defaults(defaults: Mapping[str, str]) -> dict[str, Setting]:
+    """Return ``SETTINGS`` with the defaults that a broker has."""
+    return SETTINGS | {name: replace(SETTINGS[name], default=one) for name, one in defaults.items()}
 
 
 def value_of(settings: Mapping[str, str], name: str) -> str:
@@ -64,29 +70,39 @@ def start_of(settings: Mapping[str, str], now_ms: int) -> int:
     return max(now_ms - round(sum(float(count) * unit_ms for count, unit_ms in parts)), 0)
 
 
-def check(changes: Mapping[str, str | None], stored: Mapping[str, str]) -> None:
-    """Raise KafkaRefusal unless all changes can be applied. None restores a default."""
+def check(
+    changes: Mapping[str, str | None],
+    stored: Mapping[str, str],
+    defaults: Mapping[str, str] | None = None,
+    locks_ms: range = LOCKS_MS,
+) -> None:
+    """Raise KafkaRefusal unless all changes can be applied. None restores a default.
+
+    ``defaults`` and ``locks_ms``, the durations that a lock may have, are the broker's.
+    """
     given = {name: value for name, value in changes.items() if value is not None}
     for name, value in given.items():
         if name not in SETTINGS:
             text = f"{name[:200]} is not supported; a group has the settings {', '.join(SETTINGS)}"
             raise KafkaRefusal(Error.INVALID_CONFIG, text)
-        if expected := _expected(name, value):
+        if expected := _expected(name, value, locks_ms):
             raise KafkaRefusal(
                 Error.INVALID_CONFIG, f"{name} must be {expected}, not {value[:200]!r}"
             )
-    after = {name: value for name, value in stored.items() if name not in changes} | given
+    kept = {name: value for name, value in stored.items() if name not in changes}
+    after = {**(defaults or {}), **kept, **given}
     if number_of(after, SESSION_MS) <= number_of(after, HEARTBEAT_MS):
         raise KafkaRefusal(
             Error.INVALID_CONFIG, f"{SESSION_MS} must be greater than {HEARTBEAT_MS}"
         )
 
 
-def _expected(name: str, value: str) -> str:
+def _expected(name: str, value: str, locks_ms: range) -> str:
     if len(value) > VALUE_MAX_CHARS:
         return f"at most {VALUE_MAX_CHARS} characters long"
-    if name in _MOST and (SETTINGS[name].expected(value) or int(value.strip()) > _MOST[name]):
-        return f"a whole number from {SETTINGS[name].least} to {_MOST[name]}"
+    allowed = {LOCK_MS: locks_ms, DELIVERY_LIMIT: range(1, DELIVERIES_MAX + 1)}.get(name)
+    if allowed and (SETTINGS[name].expected(value) or int(value.strip()) not in allowed):
+        return f"a whole number from {allowed[0]} to {allowed[-1]}"
     if name != OFFSET_RESET:
         return SETTINGS[name].expected(value)
     value = value.strip().lower()

@@ -162,13 +162,19 @@ SETTINGS = {
 }
 
 
-def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = None) -> None:
+def check(
+    given: Mapping[str, str | None],
+    stored: Mapping[str, str] | None = None,
+    *,
+    is_strict: bool = False,
+) -> None:
     """Reject a setting whose intended effect would be lost. Others get at most a caveat.
 
     Args:
         given: The new values. None deletes a setting.
         stored: The topic's settings, if it exists. Values equal to these always pass, because tools
             send them back unchanged.
+        is_strict: Whether to refuse every unknown name and invalid value, as Kafka does.
 
     Raises:
         KafkaRefusal: INVALID_CONFIG, with the name of the setting.
@@ -176,7 +182,7 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
     for name, value in given.items():
         if value is None or (stored is not None and stored.get(name) == value):
             continue
-        problem = _problem(name, value)
+        problem = _problem(name, value, is_strict=is_strict)
         if not problem and name in (OWN_LOG, MODE) and stored is not None:
             problem = ONLY_AT_CREATION
         if problem:
@@ -187,15 +193,17 @@ def check(given: Mapping[str, str | None], stored: Mapping[str, str] | None = No
         raise KafkaRefusal(Error.INVALID_CONFIG, problem)
 
 
-def _problem(name: str, value: str) -> str:
+def _problem(name: str, value: str, *, is_strict: bool) -> str:
     setting = SETTINGS.get(name)
     if setting is not None:
-        expected = setting.effect is not Effect.HARMLESS and setting.expected(value)
+        expected = (is_strict or setting.effect is not Effect.HARMLESS) and setting.expected(value)
         return f"is invalid: give {expected}" if expected else ""
     # Other brokers have settings of their own, so only a near miss of one that matters is refused.
     names = [known for known, one in SETTINGS.items() if one.effect is not Effect.HARMLESS]
     meant = get_close_matches(name.lower()[:100], names, 1, TYPO_SIMILARITY)
-    return f"is not a setting of topics; did you mean {meant[0]}?" if meant else ""
+    if meant:
+        return f"is not a setting of topics; did you mean {meant[0]}?"
+    return f"is refused. Unknown topic config name: {name[:200]}" if is_strict else ""
 
 
 def caveats(settings: Mapping[str, str], active: Collection[str]) -> dict[str, str]:

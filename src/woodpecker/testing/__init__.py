@@ -1,7 +1,7 @@
 """What tests of your own programs and adapters can use. Install it with ``woodpecker-wal[testing]``.
 
 - ``kafka``, ``kafka_plugin``: a Kafka broker for tests, and its fixture ``woodpecker_kafka``. They need only
-  the extra ``kafka``.
+  the extra ``kafka``. ``kafka_host`` is the broker's process, and is not public.
 - ``pytest_plugin``: the fixture ``woodpecker_sim`` runs your code on virtual time, among faults, by seed.
 - ``conformance``: suites that show whether a store, a kind of segments or a transport keeps its contract.
 - ``checkers``: judges of a recorded history (``history``, ``recorder``): was anything lost, doubled or reordered?

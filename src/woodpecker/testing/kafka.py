@@ -1,34 +1,26 @@
-"""A Kafka broker for tests, which runs in a thread of the test's process and keeps its data in memory."""
+"""A Kafka broker for tests, which runs in a child process and keeps its data in memory."""
 
 from __future__ import annotations
 
-import asyncio
 import math
-from collections.abc import Callable, Coroutine, Iterator, Mapping
-from contextlib import AsyncExitStack, contextmanager
+import weakref
+from asyncio import get_running_loop, to_thread
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import Any, Self, TypeVar
+from os import getpid
+from typing import Any, Self
 
-from woodpecker.app.client import connect
-from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
-from woodpecker.errors import AlreadyExists, Closed, InvalidRequest, NotFound, Unavailable
-from woodpecker.kafka import topic_settings
-from woodpecker.kafka.context import RequestContext
-from woodpecker.kafka.local_port import HOST
-from woodpecker.kafka.ports import NAME_RULE, KafkaRefusal, StoredBatch, is_name
-from woodpecker.kafka.wire.errors import Error
-from woodpecker.runtime.portal import Portal
-from woodpecker.streaming.standalone import Standalone
-from woodpecker.testing.servers.relay import Relay, listen_on
+from woodpecker.errors import Closed, InvalidRequest, Unavailable
+from woodpecker.testing.kafka_host.link import Host, hang_up, new_line, shared_host
+from woodpecker.testing.kafka_host.messages import HOST, Call
 
 __all__ = ["KafkaBroker", "KafkaRecord"]
 
-START_S = 60.0
-POLL_S = 0.01
-FETCH_BYTES = 16 << 20
-FETCH_WAIT_MS = 1_000
-
-T = TypeVar("T")
+BLOCKED_LOOP = (
+    "records() blocked the event loop meanwhile, so an asyncio producer could not send: use "
+    "`await broker.wait_for_records(...)`"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,19 +42,59 @@ class KafkaRecord:
     timestamp_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class _Running:
+    host: Host
+    number: int
+    port: int
+
+    def stop(self) -> None:
+        """Stop the broker. A forked child leaves that to its parent."""
+        if getpid() == self.host.owner:
+            # The broker has ended with its process.
+            with suppress(Unavailable):
+                self.host.call(Call(self.number, "close", []))
+
+
 class KafkaBroker:
-    """An empty Kafka broker on a free port of 127.0.0.1. Use it in ``with``.
+    """An empty Kafka broker on 127.0.0.1. Use it in ``with``.
 
         with KafkaBroker() as broker:
             producer = Producer({"bootstrap.servers": broker.bootstrap_servers})
 
-    The pytest fixture ``woodpecker_kafka`` is such a broker. It has its own thread, so its methods
-    are plain calls that also work where an event loop is running. They raise ``Closed`` unless the
-    broker has started.
+    The pytest fixture ``woodpecker_kafka`` is such a broker. It runs in a child process, so mocks,
+    frozen clocks and a blocked event loop do not affect it. Its methods raise ``Closed`` unless it
+    has started, and ``Unavailable`` if that process was killed.
     """
 
-    def __init__(self) -> None:
-        self._running: tuple[Portal, _Broker] | None = None
+    def __init__(
+        self,
+        *,
+        port: int = 0,
+        config: Mapping[str, str | int] | None = None,
+        users: Mapping[str, str] | None = None,
+    ) -> None:
+        """Prepare the broker, which starts when you enter ``with``.
+
+        Args:
+            port: The port for clients, or 0 for any free one.
+            config: Broker settings by Kafka's names, such as ``{"num.partitions": 2}``, or by the
+                variables of its images, such as ``KAFKA_NUM_PARTITIONS``.
+            users: Passwords by user name. Clients must then log in with SASL. Every user may do
+                everything, unless ``config`` has ``super.users``. The others then need ACLs.
+        Raises:
+            InvalidRequest: An argument has the wrong type.
+        """
+        self._running: _Running | None = None
+        if type(port) is not int or not 0 <= port <= 65535:
+            raise InvalidRequest(
+                f"port={port!r}: give a number up to 65535, or 0 for any free port"
+            )
+        if not isinstance(users, Mapping | None) or not all(
+            isinstance(text, str) and text for pair in (users or {}).items() for text in pair
+        ):
+            raise InvalidRequest("users: give a dict of passwords by name, none of them empty")
+        self._options = [port, _as_texts(config), dict(users or {})]
 
     def __repr__(self) -> str:
         state = "not running" if self._running is None else f"at {self.bootstrap_servers}"
@@ -72,24 +104,21 @@ class KafkaBroker:
         """Start the broker, unless it is running. ``with`` calls this method.
 
         Raises:
-            InvalidRequest: The ``kafka`` extra is not installed.
+            InvalidRequest: A setting or a user's name is invalid, or the ``kafka`` extra is not
+                installed.
+            Unavailable: The port is in use.
         """
         if self._running is None:
-            portal, broker = Portal(), _Broker()
-            portal.close_on_exit(broker.close)
-            try:
-                portal.call(broker.open())
-            except BaseException:
-                portal.close()
-                raise
-            self._running = portal, broker
+            host = shared_host()
+            self._running = _Running(host, *host.call(Call(0, "start", self._options)))
+            self._stop = weakref.finalize(self, self._running.stop)
         return self
 
     def close(self) -> None:
         """Stop the broker and discard its data. The end of a ``with`` block calls this method."""
         running, self._running = self._running, None
         if running is not None:
-            running[0].close()
+            self._stop()
 
     def __enter__(self) -> Self:
         return self.start()
@@ -100,59 +129,79 @@ class KafkaBroker:
     @property
     def bootstrap_servers(self) -> str:
         """The address for clients, such as ``127.0.0.1:40213``."""
-        return f"{HOST}:{self._started()[1].relay.port}"
+        return f"{HOST}:{self._started().port}"
 
     def create_topic(
-        self, name: str, *, partitions: int = 1, config: Mapping[str, str | int] | None = None
+        self,
+        name: str,
+        *,
+        partitions: int | None = None,
+        config: Mapping[str, str | int] | None = None,
     ) -> None:
-        """Create a topic. Without this call, a topic gets one partition when it is first used.
+        """Create a topic. Without this call, a topic is created when it is first used.
 
         Args:
+            partitions: Their number. The default is the broker's ``num.partitions``, normally 1.
             config: Topic settings by Kafka's names, such as ``{"cleanup.policy": "compact"}``.
         Raises:
             AlreadyExists: The topic exists.
             InvalidRequest: The name, the number of partitions or a setting is invalid.
         """
-        if not isinstance(name, str) or not is_name(name):
-            raise InvalidRequest(f"{name!r}: {NAME_RULE}")
-        if type(partitions) is not int or partitions < 1:
+        _check_name(name)
+        if partitions is not None and (type(partitions) is not int or partitions < 1):
             raise InvalidRequest(f"partitions={partitions!r}: give a number of 1 or more")
-        if not isinstance(config, Mapping | None):
-            raise InvalidRequest(f"config={config!r}: give a dict of settings by name")
-        settings = {key: str(value) for key, value in (config or {}).items()}
-        self._call(lambda broker: broker.create_topic(name, partitions, settings))
+        self._call("create_topic", name, partitions, _as_texts(config))
 
     def records(
         self, topic: str, *, at_least: int = 0, timeout_s: float = 10.0
     ) -> list[KafkaRecord]:
         """Return a topic's records, ordered by partition and then by offset.
 
-        These are the records that a consumer with ``read_committed`` gets.
+        These are the records that a consumer with ``read_committed`` gets. In asyncio code, wait
+        with ``wait_for_records`` instead, which lets the producer run.
 
         Args:
             at_least: First wait until the topic exists and has this many records.
-            timeout_s: How long to wait for them.
+            timeout_s: How long to wait for them, in real time.
         Raises:
             NotFound: The topic does not exist, and ``at_least`` is 0.
             TimeoutError: Fewer than ``at_least`` records arrived in time.
         """
-        if not isinstance(topic, str):
-            raise InvalidRequest(f"{topic!r}: {NAME_RULE}")
-        if type(at_least) is not int:
-            raise InvalidRequest(f"at_least={at_least!r}: give a number of records")
-        _check_seconds("timeout_s", timeout_s)
-        return self._call(lambda broker: broker.records(topic, at_least, timeout_s))
+        call = self._call_for_records(topic, at_least, timeout_s)
+        try:
+            return _as_records(self._started().host.call(call, timeout_s))
+        except TimeoutError as error:
+            if not _is_in_event_loop():
+                raise
+            raise TimeoutError(f"{error}; {BLOCKED_LOOP}") from None
+
+    async def wait_for_records(
+        self, topic: str, *, at_least: int = 1, timeout_s: float = 10.0
+    ) -> list[KafkaRecord]:
+        """Do the same as ``records``, but let the event loop run meanwhile.
+
+        Raises:
+            NotFound: The topic does not exist, and ``at_least`` is 0.
+            TimeoutError: Fewer than ``at_least`` records arrived in time.
+        """
+        call = self._call_for_records(topic, at_least, timeout_s)
+        host, line = self._started().host, new_line()
+        try:
+            return _as_records(await to_thread(host.call, call, timeout_s, line))
+        finally:
+            # After a cancellation, the thread would keep the event loop from closing.
+            hang_up(line)
 
     def restart(self) -> None:
         """Stop the broker and start it again on the same port, which breaks all connections.
 
-        Topics, records, consumer groups and transactions are kept.
+        Topics, records, consumer groups, transactions, users and ACLs are kept.
         """
-        self._call(_Broker.restart)
+        self._call("restart")
 
     def drop_connections(self) -> None:
         """Break all connections and discard the responses that are delayed. Clients can reconnect."""
-        self._call(_Broker.drop_connections)
+        self._call("drop_connections")
 
     def delay_responses(self, seconds: float) -> None:
         """Hold back each response from now on for this long. With 0, later ones are not delayed.
@@ -160,160 +209,69 @@ class KafkaBroker:
         Requests are still carried out at once, so a client can time out on a write that succeeded.
         """
         _check_seconds("seconds", seconds)
-        self._started()[1].relay.to_client.delay_ms = 1000 * seconds
+        self._call("delay_responses", seconds)
 
     @contextmanager
     def outage(self) -> Iterator[None]:
         """Break all connections, and every new one until the ``with`` block ends."""
-        self._call(_Broker.begin_outage)
+        running = self._started()
+        self._call("begin_outage")
         try:
             yield
         finally:
-            if self._running is not None:
-                self._call(_Broker.end_outage)
+            if self._running is running:
+                self._call("end_outage")
 
-    def _started(self) -> tuple[Portal, _Broker]:
+    def check(self) -> None:
+        """Internal: pass the broker's log on to ``logging``, as every call does."""
+        self._call("check")
+
+    def _started(self) -> _Running:
         if self._running is None:
             raise Closed("this broker is not running: use it in `with`, or call its start()")
         return self._running
 
-    def _call(self, work: Callable[[_Broker], Coroutine[Any, Any, T]]) -> T:
-        portal, broker = self._started()
-        return portal.call(work(broker))
+    def _call(self, method: str, *arguments: object) -> None:
+        running = self._started()
+        running.host.call(Call(running.number, method, [*arguments]))
+
+    def _call_for_records(self, topic: str, at_least: int, timeout_s: float) -> Call:
+        _check_name(topic)
+        if type(at_least) is not int:
+            raise InvalidRequest(f"at_least={at_least!r}: give a number of records")
+        _check_seconds("timeout_s", timeout_s)
+        return Call(self._started().number, "records", [topic, at_least, timeout_s])
 
 
-class _Broker:
-    """A service on a store in memory, behind a relay that keeps the port and causes the faults."""
-
-    relay: Relay
-    _context: RequestContext
-
-    def __init__(self) -> None:
-        self._parts = AsyncExitStack()
-        self._service = AsyncExitStack()
-        # Another thread's call waits for a restart instead of meeting a stopped service.
-        self._turn = asyncio.Lock()
-        self._outages = 0
-
-    async def open(self) -> None:
-        self._store = await self._parts.enter_async_context(connect("memory://"))
-        self._parts.push_async_callback(self._service.aclose)
-        listener = self._parts.enter_context(listen_on(HOST))
-        self.relay = await self._parts.enter_async_context(Relay((HOST, 0), listener=listener))
-        await self._start_service()
-
-    async def close(self) -> None:
-        async with self._turn:
-            await self._parts.aclose()
-
-    async def _start_service(self) -> None:
-        service = Standalone(self._store, kafka_port=0)
-        port = service.local_port()
-        port.advertised_port = self.relay.port
-        await self._service.enter_async_context(service)
-        self.relay.target, self._context = (HOST, port.port), port.context
-        # A client that finds no leader yet would back off for much longer than this takes.
-        async with asyncio.timeout(START_S):
-            await port.until_served()
-
-    async def restart(self) -> None:
-        async with self._turn:
-            await self.begin_outage()
-            try:
-                await self._service.aclose()
-                await self._start_service()
-            finally:
-                await self.end_outage()
-
-    async def drop_connections(self) -> None:
-        await self.begin_outage()
-        await self.end_outage()
-
-    async def begin_outage(self) -> None:
-        self._outages += 1
-        await self.relay.cut()
-
-    async def end_outage(self) -> None:
-        self._outages -= 1
-        if not self._outages:
-            self.relay.reopen()
-
-    async def create_topic(self, name: str, partitions: int, settings: Mapping[str, str]) -> None:
-        async with self._turn:
-            with _as_woodpecker_error():
-                topic_settings.check(settings)
-                if await self._context.topics.find([name]):
-                    raise AlreadyExists(f"topic {name!r} exists already: choose another name")
-                await self._context.topics.create(name, partitions, settings)
-
-    async def records(self, topic: str, at_least: int, timeout_s: float) -> list[KafkaRecord]:
-        now = asyncio.get_running_loop().time
-        deadline = now() + timeout_s
-        found: dict[int, list[KafkaRecord]] = {}
-        while True:
-            async with self._turn:
-                with _as_woodpecker_error():
-                    exists = await _read_more(self._context, topic, found)
-            if not exists and at_least <= 0:
-                raise NotFound(f"there is no topic {topic!r}: pass at_least=1 to wait for it")
-            count = sum(map(len, found.values()))
-            if count >= at_least:
-                return [record for records in found.values() for record in records]
-            if now() >= deadline:
-                state = f"has {count} of {at_least} records" if exists else "does not exist"
-                raise TimeoutError(f"topic {topic!r} {state} after {timeout_s:g} s")
-            await asyncio.sleep(POLL_S)
-
-
-async def _read_more(
-    context: RequestContext, name: str, found: dict[int, list[KafkaRecord]]
-) -> bool:
-    """Add each partition's new records to ``found``, and return whether the topic exists."""
-    topics = await context.topics.find([name])
-    for index in range(len(topics[0].partitions) if topics else 0):
-        partition = await context.partitions.open(name, index)
-        records = found.setdefault(index, [])
-        offset = max(await partition.start_offset(), records[-1].offset + 1 if records else 0)
-        end = await partition.end_offset(committed=True)
-        while offset < end:
-            fetched = await partition.fetch(offset, FETCH_BYTES, FETCH_WAIT_MS, committed=True)
-            for batch in fetched.batches:
-                records += [one for one in _records_of(batch, index) if one.offset >= offset]
-                offset = batch.base_offset + batch.count
-            # A fetch from memory never waits, and clients must be served meanwhile.
-            await asyncio.sleep(0)
-    return bool(topics)
-
-
-def _records_of(batch: StoredBatch, partition: int) -> list[KafkaRecord]:
-    if read_head(batch.data).attributes & CONTROL:
-        return []
+def _as_records(rows: list[list[Any]]) -> list[KafkaRecord]:
     return [
         KafkaRecord(
-            partition=partition,
-            offset=batch.base_offset + record.offset_delta,
-            key=record.key,
-            value=record.value,
-            headers=[(name.decode(errors="replace"), value) for name, value in record.headers],
-            timestamp_ms=record.time_ms,
+            partition=partition, offset=offset, key=key, value=value,
+            headers=[(name, data) for name, data in headers], timestamp_ms=time_ms,
         )
-        for record in unpack(batch.data)
-    ]
+        for partition, offset, key, value, headers, time_ms in rows
+    ]  # fmt: skip
 
 
-@contextmanager
-def _as_woodpecker_error() -> Iterator[None]:
+def _as_texts(config: Mapping[str, str | int] | None) -> dict[str, str]:
+    if not isinstance(config, Mapping | None) or not all(
+        isinstance(one, str) for one in config or ()
+    ):
+        raise InvalidRequest(f"config={config!r}: give a dict of settings by name")
+    return {name: str(value) for name, value in (config or {}).items()}
+
+
+def _is_in_event_loop() -> bool:
     try:
-        yield
-    except KafkaRefusal as refused:
-        kind = {
-            Error.TOPIC_ALREADY_EXISTS: AlreadyExists,
-            Error.UNKNOWN_TOPIC_OR_PARTITION: NotFound,
-            Error.LEADER_NOT_AVAILABLE: Unavailable,
-            Error.NOT_LEADER_OR_FOLLOWER: Unavailable,
-            Error.REQUEST_TIMED_OUT: Unavailable,
-        }.get(refused.reason, InvalidRequest)
-        raise kind(refused.message) from None
+        get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+def _check_name(name: object) -> None:
+    if not isinstance(name, str):
+        raise InvalidRequest(f"{name!r}: give a topic's name as a string")
 
 
 def _check_seconds(name: str, seconds: object) -> None:

@@ -3,6 +3,7 @@ from __future__ import annotations
 import pytest
 from tests.unit.kafka.memory_log import MemoryLog
 
+from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.client import KafkaClient
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.coordinator import GroupCoordinator
@@ -37,7 +38,7 @@ async def address(log, authorizer):
     server = KafkaServer(runtime)
     (bound,) = await server.listen([Listener(host="127.0.0.1", port=0)])
     log.address = (bound.host, bound.port)
-    coordinator = GroupCoordinator(runtime, log, first_wait_ms=0)
+    coordinator = GroupCoordinator(runtime, log, BrokerSettings(first_wait_ms=0))
     coordinator.start()
     await server.serve(
         RequestContext(

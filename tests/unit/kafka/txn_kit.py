@@ -17,6 +17,7 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
+from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.server import KafkaServer
@@ -103,7 +104,7 @@ class Broker:
             partitions=partitions,
             queues=ShareQueues(env, groups, partitions),
             groups=groups,
-            coordinator=GroupCoordinator(runtime, groups, first_wait_ms=0),
+            coordinator=GroupCoordinator(runtime, groups, BrokerSettings(first_wait_ms=0)),
             brokers=self.cluster,
             authorizer=self.member.authorizer,
             transactions=LedTransactions(self.node, partitions),

@@ -15,6 +15,7 @@ from typing import cast
 from woodpecker.bench.distant.model import ModelBucket
 from woodpecker.kafka.backend.assembly import start_backend
 from woodpecker.kafka.backend.brokers import BrokerList
+from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.server import KafkaServer
 from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.client import TIMEOUT_S
@@ -138,10 +139,12 @@ class SimulatedCluster:
         brokers = BrokerList(records, env, name, partial(of_other_stores, far, metadata))
         await brokers.register([("", name, 9092)])
         brokers.start()
-        context = start_backend(AsyncExitStack(), member, env, records, brokers)
+        context = start_backend(
+            AsyncExitStack(), member, env, records, brokers, BrokerSettings(auto_create=False)
+        )
         level, kafka = KnownLevel(records, runtime), KafkaServer(runtime)
         await level.load()
-        await kafka.serve(replace(context, auto_create=False, feature_level=level.get))
+        await kafka.serve(replace(context, feature_level=level.get))
         return RunningMember(
             name=name,
             address=address,

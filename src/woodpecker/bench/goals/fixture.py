@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 import threading
 import time
 from collections import defaultdict
@@ -21,7 +22,16 @@ from woodpecker.testing.kafka import KafkaBroker
 
 TESTS = 100
 KAFKA_TESTS = 3  # for each client
+FIRST_RUNS = 5
 LIFE = "start and stop"
+FIRST = Goal("The first test broker of a process, with its imports, p50", 1500, " ms")
+FIRST_PROGRAM = """
+import time
+began = time.perf_counter()
+from woodpecker.testing.kafka import KafkaBroker
+KafkaBroker().start().close()
+print(time.perf_counter() - began)
+"""
 # These are the settings with which test suites usually run Kafka.
 KAFKA_SETTINGS = """auto.create.topics.enable=true
 group.initial.rebalance.delay.ms=0
@@ -35,6 +45,7 @@ async def measure(base: str, _plan: Plan, say: Say) -> list[Found]:
     say("starting Kafka")
     kafka = await _with_kafka(base)
     say("starting test brokers")
+    first = [await _first_start() for _ in range(FIRST_RUNS)]
     ours, left = await asyncio.to_thread(_with_test_brokers)
     goals = {LIFE: Goal("The test broker's start and stop, on average", 100, " ms")} | {
         name: Goal(f"A group's first message with {name}, on average", 500, " ms")
@@ -49,13 +60,32 @@ async def measure(base: str, _plan: Plan, say: Say) -> list[Found]:
             f"{1000 * median(kafka[name]):,.0f} ms",
         )
         for name, goal in goals.items()
-    ] + [Found(goal=LEFT, value=left)]
+    ] + [Found(goal=FIRST, value=1000 * median(first)), Found(goal=LEFT, value=left)]
+
+
+async def _first_start() -> float:
+    """Return the seconds that a new process needs to start and stop a broker."""
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-c", FIRST_PROGRAM, stdout=asyncio.subprocess.PIPE
+    )
+    return float((await process.communicate())[0])
 
 
 def _with_test_brokers() -> tuple[dict[str, list[float]], int]:
     """Return the seconds of each step, and the number of threads and sockets that are left."""
     process = client_library("psutil", "psutil").Process()
-    before = threading.active_count() + len(process.net_connections("all"))
+    others = set(process.children())
+    KafkaBroker().start().close()
+    processes = [process, *(set(process.children()) - others)]
+
+    def count() -> int:
+        # The child may not have closed the connection of the last call yet.
+        time.sleep(0.1)
+        sockets = sum(len(one.net_connections("all")) for one in processes)
+        threads: int = sum(one.num_threads() for one in processes[1:])
+        return threading.active_count() + threads + sockets
+
+    before = count()
     seconds = defaultdict[str, list[float]](list)
     for number in range(TESTS):
         name = list(CLIENTS)[number % len(CLIENTS)]
@@ -65,7 +95,7 @@ def _with_test_brokers() -> tuple[dict[str, list[float]], int]:
             seconds[name].append(CLIENTS[name](broker.bootstrap_servers, "orders"))
             stopping = time.perf_counter()
         seconds[LIFE].append(started - began + time.perf_counter() - stopping)
-    return seconds, threading.active_count() + len(process.net_connections("all")) - before
+    return seconds, count() - before
 
 
 async def _with_kafka(base: str) -> dict[str, list[float]]:

@@ -30,9 +30,13 @@ COMMON = (
 )  # fmt: skip
 STORE = ("store", "metadata", "buffer")
 PACING = ("streaming.linger_ms", "streaming.max_cost_per_month")
+BROKER = (
+    "streaming.kafka_auto_create", "streaming.kafka_partitions", "streaming.kafka_rebalance_delay_ms",
+    "streaming.kafka_min_session_ms", "streaming.kafka_max_session_ms",
+)  # fmt: skip
 COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
 NODE_FLAGS = (
-    *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", "streaming.kafka_auto_create",
+    *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", *BROKER,
     "streaming.direct_port", "streaming.kafka_client_certificates", "streaming.workers", *PACING,
     "streaming.metrics_limit",
 )  # fmt: skip

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.cluster.stream_serve import (
+    BROKER,
     OAUTH,
     PACING,
     STORE,
@@ -34,7 +35,7 @@ if TYPE_CHECKING:
 FLAGS = (
     *STORE, "zone", "secret_file", "tls_ca", "tls_cert", "tls_key", "streaming.http", "streaming.console",
     "streaming.http_tls", "streaming.console_hosts", "schema_registry",
-    "streaming.client_certificates", "streaming.kafka_auto_create", "streaming.direct_port",
+    "streaming.client_certificates", *BROKER, "streaming.direct_port",
     "streaming.kafka_client_certificates", "streaming.pchannels", "streaming.workers", *PACING,
     "streaming.metrics_limit", *OAUTH,
 )  # fmt: skip

@@ -106,7 +106,9 @@ RULES = (
         lambda line: line["--client-certificates"] == "on" and not line.setting("tls_ca"),
     ),
     Rule(
-        ("up", "node serve"), ("--kafka-auto-create", "--kafka-client-certificates"),
+        ("up", "node serve"),
+        ("--kafka-auto-create", "--kafka-client-certificates", "--kafka-partitions",
+         "--kafka-rebalance-delay-ms", "--kafka-min-session-ms", "--kafka-max-session-ms"),
         "Kafka clients are not served without --kafka", lambda line: not _serves_kafka(line),
     ),
     Rule(

@@ -10,6 +10,7 @@ import typer
 
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.session import Session
+from woodpecker.cli.dev.kafka import kafka
 from woodpecker.host.home import expanded
 from woodpecker.host.system import require_linux
 
@@ -49,9 +50,10 @@ FirstPort = Annotated[
 
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
-    group = CommandGroup(help="Run a trial cluster on this machine.")
+    group = CommandGroup(help="Run a trial cluster, or a Kafka broker for tests.")
     group.callback()(_group)
     group.command("cluster")(cluster)
+    group.command("kafka")(kafka)
     app.add_typer(group, name="dev")
 
 

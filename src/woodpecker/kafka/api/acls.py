@@ -10,7 +10,7 @@ from itertools import groupby
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.api.access_changes import change_rules, once_known
-from woodpecker.kafka.api.login import check, note
+from woodpecker.kafka.api.login import about_users, check, note
 from woodpecker.kafka.api.operations import OPERATION_CODES
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
@@ -57,7 +57,7 @@ def _rules_for(context: RequestContext, action: Action) -> Rules:
     """Return the rules if the client may do this to them. Raises: KafkaRefusal."""
     authorizer = context.authorizer
     if authorizer.is_open or authorizer.rules is None:
-        raise KafkaRefusal(Error.SECURITY_DISABLED, "there are no users: see `woodpecker user`")
+        raise KafkaRefusal(Error.SECURITY_DISABLED, f"there are no users: {about_users(context)}")
     check(context, action)
     return authorizer.rules
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from woodpecker.kafka.api.login import check, note, permissions_of
+from woodpecker.kafka.broker_settings import AUTO_CREATE, DEFAULTS, NUMBERS
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.described_settings import OF_BROKER, OF_CLUSTER, described
 from woodpecker.kafka.ports import KafkaRefusal
@@ -13,11 +14,10 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.streaming.core.access.permissions import Action
 
-DEFAULT_PARTITIONS = 1
 LOG_RETENTION = "log.retention.ms"
 # Tools and Kafka Connect read these to learn how the service behaves.
 OF_BROKERS = {
-    "auto.create.topics.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
+    AUTO_CREATE: Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
     "default.replication.factor": Setting(Effect.HARMLESS, Type.INT, "1"),
     "delete.topic.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
     "log.cleanup.policy": SETTINGS["cleanup.policy"],
@@ -25,7 +25,13 @@ OF_BROKERS = {
     LOG_RETENTION: SETTINGS["retention.ms"],
     "message.max.bytes": SETTINGS["max.message.bytes"],
     "min.insync.replicas": SETTINGS["min.insync.replicas"],
-    "num.partitions": Setting(Effect.APPLIED, Type.INT, str(DEFAULT_PARTITIONS)),
+    "advertised.listeners": Setting(Effect.APPLIED, Type.STRING),
+    "broker.id": Setting(Effect.APPLIED, Type.INT),
+    "node.id": Setting(Effect.APPLIED, Type.INT),
+    **{
+        name: Setting(Effect.APPLIED, Type.INT, str(getattr(DEFAULTS, row[0])))
+        for name, row in NUMBERS.items()
+    },
 }
 
 
@@ -35,16 +41,36 @@ async def default_retention(context: RequestContext) -> str | None:
     return None if found is None else str(found)
 
 
-async def broker_settings(context: RequestContext) -> list[SettingResponse]:
-    """Return the settings, which are the same for all brokers. Raises: KafkaRefusal."""
+async def broker_settings(context: RequestContext, broker: str) -> list[SettingResponse]:
+    """Return this broker's settings, with the address of the one whose id is ``broker``.
+
+    Raises: KafkaRefusal.
+    """
     check(context, Action.SEE_CLUSTER_SETTINGS)
-    given = {"auto.create.topics.enable": str(context.auto_create).lower()}
+    given = await _identity(context, broker) | {
+        name: value
+        for name, value in context.settings.by_kafkas_names().items()
+        if name == AUTO_CREATE or value != OF_BROKERS[name].default
+    }
     shown, retention_ms = described(OF_BROKERS, given, OF_BROKER), await default_retention(context)
     for one in shown:
         one.read_only = one.name != LOG_RETENTION
         if one.name == LOG_RETENTION and retention_ms is not None:
             one.value, one.config_source = retention_ms, OF_CLUSTER
     return shown
+
+
+async def _identity(context: RequestContext, broker: str) -> dict[str, str]:
+    """Return a broker's id, and its address for the listener that the client has connected to."""
+    session = context.session
+    protocol = "SSL" if session.is_private else "PLAINTEXT"
+    name = session.listener or (f"SASL_{protocol}" if session.mechanism else protocol)
+    for one in await context.brokers.all(session.listener):
+        if str(one.number) == broker:
+            host = f"[{one.host}]" if ":" in one.host else one.host
+            address = f"{name}://{host}:{one.port}"
+            return {"advertised.listeners": address, "broker.id": broker, "node.id": broker}
+    return {}
 
 
 async def configure_brokers(

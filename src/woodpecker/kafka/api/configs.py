@@ -80,10 +80,12 @@ async def _settings(
             await permitted_topic(context, Action.SEE_SETTINGS, asked.resource_name)
         )
     elif asked.resource_type == BROKER:
-        shown = await broker_settings(context)
+        shown = await broker_settings(context, asked.resource_name)
     elif asked.resource_type == GROUP:
         given = await group_settings(context, asked.resource_name, Action.SEE_GROUP_SETTINGS)
-        shown = described(share_settings.SETTINGS, given, OF_GROUP)
+        shown = described(
+            share_settings.with_defaults(context.settings.share_defaults), given, OF_GROUP
+        )
     else:
         raise _unsupported(context, asked.resource_type)
     keys = asked.configuration_keys
@@ -145,7 +147,9 @@ async def _configure(
     if resource.resource_type == GROUP:
         stored = await group_settings(context, name, Action.CONFIGURE_GROUP)
         changes = _changes(resource, stored)
-        share_settings.check(changes, stored)
+        broker = context.settings
+        locks_ms = range(broker.lock_min_ms, broker.lock_max_ms + 1)
+        share_settings.check(changes, stored, broker.share_defaults, locks_ms)
         if not validate_only:
             await configure_group(context, name, changes)
         return
@@ -157,7 +161,7 @@ async def _configure(
         raise _unsupported(context, resource.resource_type)
     topic = await permitted_topic(context, Action.CONFIGURE, name)
     changes = _changes(resource, topic.settings)
-    check(changes, topic.settings)
+    check(changes, topic.settings, is_strict=context.settings.is_for_tests)
     if MODE in topic.active and changes.get(MODE, "") is None:
         raise KafkaRefusal(Error.INVALID_CONFIG, f"{MODE} {ONLY_AT_CREATION}, and not removed")
     if not validate_only:

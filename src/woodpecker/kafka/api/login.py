@@ -1,8 +1,8 @@
 """Authenticates Kafka clients with SASL or a certificate, and checks their permissions.
 
 Users, keys and permissions are those of the streaming service. SCRAM proves a key without sending
-it. PLAIN sends the key, so it is only offered over TLS. OAUTHBEARER sends a token, and is offered
-over TLS and on loopback.
+it. PLAIN sends the key, so it is only offered over TLS and by the test broker. OAUTHBEARER sends
+a token, and is offered over TLS and on loopback.
 
 A missing permission is reported with Kafka's own error codes. A topic that the client may not see
 is reported as unknown, except to users who have only ACLs: as in Kafka, they are told that it is
@@ -56,7 +56,7 @@ _DENIED = {
 async def begin(context: RequestContext, request: SaslHandshakeRequest) -> SaslHandshakeResponse:
     """Handle SaslHandshake, which selects a mechanism and lists the supported ones."""
     session = context.session
-    offered = [*HASHES, PLAIN] if session.is_private else [*HASHES]
+    offered = [*HASHES, PLAIN] if session.is_private or context.settings.is_for_tests else [*HASHES]
     if context.authorizer.verifier and (session.is_private or is_loopback(session.host)):
         offered.append(OAUTHBEARER)
     session.mechanism = request.mechanism if request.mechanism in offered else ""
@@ -148,10 +148,17 @@ def admit_request(context: RequestContext, name: str) -> None:
         session.was_admitted = True
     elif session.principal is None:
         note(context, "connect to Kafka's port", "", refused="a request came before a login")
-        raise HangUp(f"{name} came before a login: see `woodpecker user`")
+        raise HangUp(f"{name} came before a login: {about_users(context)}")
     else:
         note(context, "connect to Kafka's port", "", refused="the token has expired")
         raise HangUp("its token has expired, and it has not logged in again")
+
+
+def about_users(context: RequestContext) -> str:
+    """Say where this broker's users come from."""
+    if context.settings.is_for_tests:
+        return "see the test broker's option `users` in `woodpecker docs test-broker`"
+    return "see `woodpecker user`"
 
 
 def within_session(context: RequestContext, wait_ms: int) -> int:

@@ -38,6 +38,7 @@ MOVE_MS, LOOK_MS = 5_000.0, 100.0
 # a lost response leaves no ghost member.
 ID_FIRST_VERSION = 4
 NULL_PROTOCOL_VERSION = 7  # of JoinGroup
+NAMED_PROTOCOL_VERSION = 5  # of SyncGroup
 OF_ONE_MEMBER = (Error.NONE, Error.UNKNOWN_MEMBER_ID, Error.FENCED_INSTANCE_ID)
 
 Answer = TypeVar("Answer", Joined, Synced, Error)
@@ -157,6 +158,7 @@ async def _ask(
 
 async def sync_group(context: RequestContext, request: SyncGroupRequest) -> SyncGroupResponse:
     """Return the member's assignment once the group's leader has sent the assignments."""
+    unnamed = "" if context.session.version >= NAMED_PROTOCOL_VERSION else None
 
     def make(call: int) -> Sync:
         return Sync(
@@ -164,8 +166,8 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
             member=request.member_id,
             instance=request.group_instance_id or "",
             generation=request.generation_id,
-            protocol_type=request.protocol_type,
-            protocol=request.protocol_name,
+            protocol_type=request.protocol_type or unnamed,
+            protocol=request.protocol_name or unnamed,
             assignments={one.member_id: one.assignment for one in request.assignments},
         )
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.api.access_changes import change_rules, once_known
-from woodpecker.kafka.api.login import check, note
+from woodpecker.kafka.api.login import about_users, check, note
 from woodpecker.kafka.connection import Last
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
@@ -23,10 +23,7 @@ from woodpecker.streaming.core.access.permissions import Action
 
 MECHANISMS = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 _CODES = {name: code for code, name in MECHANISMS.items()}
-IS_OPEN = (
-    "this service has no logins yet, and its first user would lock out all other clients: "
-    "add that user with `woodpecker user add` or `woodpecker user password`"
-)
+IS_OPEN = "this service has no logins yet, and its first user would lock out all other clients"
 
 Change = wire.PasswordDeletion | wire.PasswordUpsertion
 
@@ -101,7 +98,7 @@ async def _alter(
 
     try:
         if context.authorizer.is_open:
-            raise KafkaRefusal(Error.SECURITY_DISABLED, IS_OPEN)
+            raise KafkaRefusal(Error.SECURITY_DISABLED, f"{IS_OPEN}: {about_users(context)}")
         check(context, Action.CHANGE_ACCESS)
         await change_rules(context, decide)
     except KafkaRefusal as refused:

@@ -69,7 +69,8 @@ async def find(context: RequestContext, name: str, action: Action) -> RunningSha
     queues = await queues_for(context, name, action)
     log = context.groups.log_of(name)
     context.share_states.expire(context.runtime.monotonic_ms())
-    return RunningShareGroup(name, log, context.share_states.of(log, name), queues, context.runtime)
+    state, defaults = context.share_states.of(log, name), context.settings.share_defaults
+    return RunningShareGroup(name, log, state, queues, context.runtime, defaults)
 
 
 async def proven(
@@ -147,7 +148,7 @@ async def _heartbeat(
     epoch = next_epoch(member, request.member_epoch, assigned)
     if key in state.members:
         state.members[key] = structs.replace(member, epoch=epoch, assigned=assigned)
-    interval_ms = number_of(group.stored.settings, HEARTBEAT_MS)
+    interval_ms = number_of(group.settings, HEARTBEAT_MS)
     response = ShareHeartbeatResponse(
         member_id=key,
         member_epoch=epoch,
@@ -223,7 +224,7 @@ def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMembe
         # Queues are most likely to have been deleted while nobody was using them.
         state.openings.clear()
     state.members[member.id], state.has_had_members = member, True
-    session_ms = number_of(group.stored.settings, SESSION_MS)
+    session_ms = number_of(group.settings, SESSION_MS)
     state.session_ends_ms[member.id] = context.runtime.monotonic_ms() + session_ms
 
 

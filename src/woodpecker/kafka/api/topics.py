@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Awaitable, Collection, Sequence
 
 from woodpecker.kafka import topic_settings
-from woodpecker.kafka.api.broker_configs import DEFAULT_PARTITIONS, default_retention
+from woodpecker.kafka.api.broker_configs import default_retention
 from woodpecker.kafka.api.dry_run import DryRun
 from woodpecker.kafka.api.group_access import all_topics, topic_error
 from woodpecker.kafka.api.login import check, forbidden, permissions_of, refusal
@@ -178,7 +178,7 @@ async def _named(
             denied := topic_error(context, name, Action.SEE)
         ):
             code = denied
-        elif may_create and context.auto_create and name not in INTERNAL:
+        elif may_create and context.settings.auto_create and name not in INTERNAL:
             return await _made(context, name, placement)
         return MetadataTopicResponse(name=name, error_code=code)
 
@@ -209,7 +209,8 @@ async def _identified(
 async def _made(context: RequestContext, name: str, placement: Placement) -> MetadataTopicResponse:
     """Create a topic automatically. Another client may have created it first."""
     try:
-        return _shown(context, await context.topics.create(name, DEFAULT_PARTITIONS, {}), placement)
+        made = await context.topics.create(name, context.settings.partitions, {})
+        return _shown(context, made, placement)
     except KafkaRefusal as error:
         is_there = error.reason is Error.TOPIC_ALREADY_EXISTS
         # After LEADER_NOT_AVAILABLE the client asks again, and then finds the topic.
@@ -252,7 +253,7 @@ async def create_topics(
         if named[topic.name] == 1:
             try:
                 made = await _create(context, topic, dry_run)
-                return _created(context, made, _partitions_of(topic))
+                return _created(context, made, _partitions_of(context, topic))
             except KafkaRefusal as error:
                 refused = error
         if refused.reason is Error.UNKNOWN_TOPIC_OR_PARTITION and refusal(
@@ -266,24 +267,27 @@ async def create_topics(
         )
 
     topics = await in_waves(
-        create, request.topics, PARTITIONS_AT_ONCE, lambda topic: max(_partitions_of(topic), 1)
+        create,
+        request.topics,
+        PARTITIONS_AT_ONCE,
+        lambda topic: max(_partitions_of(context, topic), 1),
     )
     return CreateTopicsResponse(topics=topics)
 
 
-def _partitions_of(topic: NewTopic) -> int:
+def _partitions_of(context: RequestContext, topic: NewTopic) -> int:
     count = len(topic.assignments) or topic.num_partitions
-    return DEFAULT_PARTITIONS if count == -1 else count
+    return context.settings.partitions if count == -1 else count
 
 
 async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | None) -> Topic:
     if not is_name(topic.name):
         raise KafkaRefusal(Error.INVALID_TOPIC_EXCEPTION, f"{topic.name[:300]!r}: {NAME_RULE}")
-    count = _partitions_of(topic)
+    count = _partitions_of(context, topic)
     if count < 1:
         raise KafkaRefusal(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
     settings = {one.name: one.value or "" for one in topic.configs}
-    topic_settings.check(settings)
+    topic_settings.check(settings, is_strict=context.settings.is_for_tests)
     assigned = topic.assignments
     factor = bounded(len(assigned[0].broker_ids) if assigned else topic.replication_factor)
     # Scripts look for this exact text.

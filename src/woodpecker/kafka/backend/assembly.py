@@ -11,8 +11,9 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.queues import ShareQueues
 from woodpecker.kafka.backend.topics import ChannelTopics, ask_home
 from woodpecker.kafka.backend.transactions import LedTransactions
+from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.context import Brokers, RequestContext
-from woodpecker.kafka.coordinator import FIRST_WAIT_MS, GroupCoordinator
+from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
@@ -25,21 +26,19 @@ def start_backend(
     env: Environment,
     records: StreamRecords,
     brokers: Brokers,
-    *,
-    first_wait_ms: int = FIRST_WAIT_MS,
+    settings: BrokerSettings = DEFAULTS,
 ) -> RequestContext:
     """Start the group coordinator of a member that is a node, and stop it with ``parts``.
 
     Args:
         env: that of a streaming client, through which the member reaches the others.
-        first_wait_ms: how long an empty group waits for more members after the first has joined.
     """
     node = member.node
     assert node is not None
     groups = LedGroups(node, records, env.routing.owner, functools.partial(ask_home, env))
     groups.start()
     parts.push_async_callback(groups.close)
-    coordinator = GroupCoordinator(node.runtime, groups, first_wait_ms=first_wait_ms)
+    coordinator = GroupCoordinator(node.runtime, groups, settings)
     coordinator.start()
     parts.push_async_callback(coordinator.close)
     partitions = LedPartitions(node)
@@ -51,11 +50,12 @@ def start_backend(
         administration=ClusterAdministration(node, topics),
         partitions=partitions,
         transactions=LedTransactions(node, partitions),
-        queues=ShareQueues(env, groups, partitions),
+        queues=ShareQueues(env, groups, partitions, settings),
         groups=groups,
         coordinator=coordinator,
         brokers=brokers,
         authorizer=member.authorizer,
         access=member.access,
         quotas=node.quotas,
+        settings=settings,
     )

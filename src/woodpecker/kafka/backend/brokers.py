@@ -73,8 +73,10 @@ class BrokerList:
         """The cluster id, which is the same for all members and never changes."""
         return self._known.cluster
 
-    async def register(self, addresses: Sequence[tuple[str, str, int]]) -> None:
+    async def register(self, addresses: Sequence[tuple[str, str, int]], first_id: int = 1) -> None:
         """Publish this member's addresses, each as (listener, host, port).
+
+        The first broker of a store gets ``first_id``.
 
         Raises: Unavailable, OutcomeUnknown: the store is unreachable.
         """
@@ -82,7 +84,7 @@ class BrokerList:
 
         def decide(before: KafkaBrokers | None) -> KafkaBrokers:
             known = before or KafkaBrokers(cluster=token)
-            return with_broker(known, self._node, tuple(addresses))
+            return with_broker(known, self._node, tuple(addresses), first_id)
 
         self._known = (await self._records.change(KAFKA_BROKERS, decide)).record
 
@@ -193,11 +195,11 @@ async def withdraw(records: StreamRecords, node: str) -> None:
 
 
 def with_broker(
-    known: KafkaBrokers, node: str, addresses: tuple[tuple[str, str, int], ...]
+    known: KafkaBrokers, node: str, addresses: tuple[tuple[str, str, int], ...], first_id: int = 1
 ) -> KafkaBrokers:
     """Return ``known`` with the addresses of ``node``, under its old broker id or the next one."""
     numbers = {broker.node: broker.number for broker in known.brokers}
-    number = numbers.get(node, max(numbers.values(), default=0) + 1)
+    number = numbers.get(node, max(numbers.values(), default=first_id - 1) + 1)
     others = [broker for broker in known.brokers if broker.node != node]
     mine = KafkaBroker(number=number, node=node, addresses=addresses)
     return replace(known, brokers=tuple(sorted((*others, mine), key=lambda one: one.number)))

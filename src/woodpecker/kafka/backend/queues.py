@@ -12,6 +12,7 @@ from woodpecker.kafka.backend.lookup import LedPartitions
 from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.backend.shared_partition import QueueWorker
 from woodpecker.kafka.backend.topics import ANSWER_MS, ChannelTopics
+from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.ports import KafkaRefusal, QueueProgress
 from woodpecker.kafka.share_settings import (
     DELIVERY_LIMIT,
@@ -50,7 +51,14 @@ Reply = TypeVar("Reply")
 class ShareQueues:
     """Sends each request about a topic's queues to the leaders of its partitions, on one event loop."""
 
-    def __init__(self, env: Environment, groups: LedGroups, partitions: LedPartitions) -> None:
+    def __init__(
+        self,
+        env: Environment,
+        groups: LedGroups,
+        partitions: LedPartitions,
+        settings: BrokerSettings = DEFAULTS,
+    ) -> None:
+        self._defaults = settings.share_defaults
         self._env = replace(env, timeout_ms=min(env.timeout_ms, ANSWER_MS))
         self._topics = ChannelTopics(env)
         self._groups = groups
@@ -146,7 +154,7 @@ class ShareQueues:
         Native workers may have given that queue an order and a channel for dead letters, which a
         partition must not lack because a share group was the first to read it.
         """
-        found = _of_queue({name: value_of({}, name) for name in OF_QUEUES})
+        found = _of_queue({name: value_of(self._defaults, name) for name in OF_QUEUES})
 
         async def copy(channel: Channel, _index: int) -> None:
             for one in (await self._ask(ListQueues(**_place(channel, group)))).queues:

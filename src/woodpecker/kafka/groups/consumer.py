@@ -47,6 +47,7 @@ class Consumers:
         zones: Where the subscribed partitions are led. Only groups with racks track this.
         session_ends_ms: When each member is removed unless it sends a heartbeat.
         release_by_ms: When each member that must release partitions is removed unless it has.
+        session_ms, heartbeat_ms: The broker's settings for all members.
     """
 
     epoch: int = 0
@@ -55,6 +56,8 @@ class Consumers:
     zones: LeaderZones = field(default_factory=dict)
     session_ends_ms: Mapping[str, float] = field(default_factory=dict)
     release_by_ms: Mapping[str, float] = field(default_factory=dict)
+    session_ms: int = SESSION_MS
+    heartbeat_ms: int = HEARTBEAT_MS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,16 +95,24 @@ Change = GroupMember | str  # a member's new state, or the id of one that is rem
 Step = tuple[Consumers, tuple[Change, ...], Answer]
 
 
-def restored(stored: ConsumerGroup | None, now_ms: float) -> Consumers:
+def restored(
+    stored: ConsumerGroup | None,
+    now_ms: float,
+    *,
+    session_ms: int = SESSION_MS,
+    heartbeat_ms: int = HEARTBEAT_MS,
+) -> Consumers:
     """Return the state with which a new coordinator continues. All timers start again."""
     if stored is None:
-        return Consumers()
+        return Consumers(session_ms=session_ms, heartbeat_ms=heartbeat_ms)
     members = stored.members.values()
     return Consumers(
+        session_ms=session_ms,
+        heartbeat_ms=heartbeat_ms,
         epoch=stored.epoch,
         members=stored.members,
         target=assign(members),
-        session_ends_ms={one.id: now_ms + SESSION_MS for one in members},
+        session_ends_ms={one.id: now_ms + session_ms for one in members},
         release_by_ms={
             one.id: now_ms + one.rebalance_timeout_ms for one in members if one.revoking
         },
@@ -262,12 +273,12 @@ class Rules:
 
     def _answer(self, member: GroupMember, *, tells_assignment: bool) -> Answer:
         group = self.group
-        sessions = {**group.session_ends_ms, member.id: self._now_ms + SESSION_MS}
+        sessions = {**group.session_ends_ms, member.id: self._now_ms + group.session_ms}
         self.group = replace(group, session_ends_ms=sessions)
-        interval_ms = HEARTBEAT_MS
+        interval_ms = group.heartbeat_ms
         if member.assigned != group.target[member.id]:
             waiting_ms = max(WAITING_HEARTBEAT_MS, WAITING_MS_PER_MEMBER * len(group.members))
-            interval_ms = min(waiting_ms, HEARTBEAT_MS)
+            interval_ms = min(waiting_ms, interval_ms)
         assigned = member.assigned if tells_assignment else None
         return Answer(epoch=member.epoch, interval_ms=interval_ms, assigned=assigned)
 

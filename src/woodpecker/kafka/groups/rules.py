@@ -18,6 +18,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from woodpecker.kafka.groups.values import (
+    FIRST_WAIT_MS,
     MEMBERS_MAX,
     NAMES_MAX_BYTES,
     NOBODY,
@@ -48,13 +49,21 @@ from woodpecker.kafka.wire.errors import Error
 Step = tuple[LiveGroup, tuple[Effect, ...]]
 
 
-def step(group: LiveGroup, event: Event, now_ms: float, *, first_wait_ms: int = 3000) -> Step:
+def step(
+    group: LiveGroup,
+    event: Event,
+    now_ms: float,
+    *,
+    first_wait_ms: int = FIRST_WAIT_MS,
+    sessions_ms: tuple[int, int] = (SESSION_MIN_MS, SESSION_MAX_MS),
+) -> Step:
     """Return the group's next state, and the effects to carry out.
 
     Args:
         first_wait_ms: how long an empty group waits for more members after the first has joined.
+        sessions_ms: the shortest and the longest session timeout that a member may ask for.
     """
-    rules = _Rules(group, now_ms, first_wait_ms)
+    rules = _Rules(group, now_ms, first_wait_ms, sessions_ms)
     match event:
         case Join():
             rules.join(event)
@@ -90,11 +99,14 @@ def _limit_error(group: LiveGroup, event: Join) -> Error:
 class _Rules:
     """Applies one event, and leaves the result in ``group`` and ``effects``."""
 
-    def __init__(self, group: LiveGroup, now_ms: float, first_wait_ms: int) -> None:
+    def __init__(
+        self, group: LiveGroup, now_ms: float, first_wait_ms: int, sessions_ms: tuple[int, int]
+    ) -> None:
         self.group = group
         self.effects: list[Effect] = []
         self._now_ms = now_ms
         self._first_wait_ms = first_wait_ms
+        self._session_min_ms, self._session_max_ms = sessions_ms
 
     # --- small changes ---
 
@@ -137,7 +149,7 @@ class _Rules:
 
     def _join_error(self, event: Join) -> Error:
         group = self.group
-        if not SESSION_MIN_MS <= event.session_timeout_ms <= SESSION_MAX_MS:
+        if not self._session_min_ms <= event.session_timeout_ms <= self._session_max_ms:
             return Error.INVALID_SESSION_TIMEOUT
         if not event.protocol_type or not event.protocols:
             return Error.INCONSISTENT_GROUP_PROTOCOL

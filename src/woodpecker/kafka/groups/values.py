@@ -11,6 +11,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.groups import records as durable
 
 SESSION_MIN_MS, SESSION_MAX_MS = 6_000, 1_800_000
+FIRST_WAIT_MS = 3_000
 REBALANCE_MIN_MS = 1_000
 PENDING_MS = 5_000  # librdkafka sometimes asks for a second id and forgets the first
 MEMBERS_MAX = 5_000

@@ -94,12 +94,10 @@ class KafkaRole:
         await process.patiently(lambda: brokers.register(self._addresses()))
         brokers.start()
         parts.push_async_callback(brokers.close)
-        context = start_backend(parts, member, env, records, brokers)
+        context = start_backend(parts, member, env, records, brokers, settings.broker)
         level = KnownLevel(records, runtime)
         await process.patiently(level.load)
-        await server.serve(
-            replace(context, auto_create=settings.auto_create, feature_level=level.get)
-        )
+        await server.serve(replace(context, feature_level=level.get))
         self._log_start(is_open=member.authorizer.is_open)
 
         async def leave() -> None:

@@ -13,6 +13,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.machine import usable_cores
 from woodpecker.host.memory import available_bytes
+from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.server import Listener, parse_listener
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_address
@@ -36,6 +37,13 @@ STREAM = (
     "max_cost_per_month",
     "metrics_limit",
 )
+# The fields of ``BrokerSettings`` that a user can set, by the names of their settings.
+BROKER = {
+    "kafka_partitions": "partitions",
+    "kafka_rebalance_delay_ms": "first_wait_ms",
+    "kafka_min_session_ms": "session_min_ms",
+    "kafka_max_session_ms": "session_max_ms",
+}
 OFF = "off"
 DEFAULT = Listener(host="127.0.0.1", port=9092)
 
@@ -49,7 +57,7 @@ class KafkaSettings:
 
     listeners: tuple[Listener, ...] | None
     access: Access
-    auto_create: bool = True
+    broker: BrokerSettings = field(default_factory=BrokerSettings)
     asks_certificates: bool = False
     usual: Listener = DEFAULT
 
@@ -64,7 +72,14 @@ def make_kafka_settings(
 
     Raises: InvalidRequest.
     """
-    text, auto_create = values.get("kafka"), is_on(values, "kafka_auto_create")
+    text = values.get("kafka")
+    numbers = {one: values[name] for name, one in BROKER.items() if name in values}
+    broker = BrokerSettings(auto_create=is_on(values, "kafka_auto_create"), **numbers)
+    if broker.session_min_ms > broker.session_max_ms:
+        raise InvalidRequest(
+            f"kafka_min_session_ms {broker.session_min_ms} is above kafka_max_session_ms "
+            f"{broker.session_max_ms}: change one of them"
+        )
     asks_certificates = "kafka_client_certificates" in values and is_on(
         values, "kafka_client_certificates"
     )
@@ -77,7 +92,7 @@ def make_kafka_settings(
     return KafkaSettings(
         listeners=None if text is None else tuple(map(parse_listener, text.split(","))),
         access=access,
-        auto_create=auto_create,
+        broker=broker,
         asks_certificates=asks_certificates,
     )
 

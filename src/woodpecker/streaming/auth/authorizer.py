@@ -139,6 +139,8 @@ class Authorizer:
         topics: maps a vcid to the topic of which that channel is a partition, or to "". It holds
             what grants and quotas have needed so far.
         verifier: verifies OAuth tokens. Like a configured secret, it closes the service to strangers.
+        super_users: the users who may do everything, whatever the rules say. Only the test broker
+            has any, and it names them before they connect.
     """
 
     def __init__(
@@ -150,6 +152,7 @@ class Authorizer:
     ) -> None:
         self.rules = rules
         self.verifier = verifier
+        self.super_users: frozenset[str] = frozenset()
         if verifier is not None:
             verifier.on_withdrawal = self.tell
         self._noted_ms: dict[tuple[str, str], float] = {}  # logins with tokens, by user and host
@@ -224,7 +227,8 @@ class Authorizer:
         if key not in self._permissions:
             if len(self._permissions) >= _KNOWN_CALLERS:
                 self._permissions.clear()
-            self._permissions[key] = Permissions(self.rules or _CLOSED, *key)
+            who = MEMBER if principal.who.user in self.super_users else principal.who
+            self._permissions[key] = Permissions(self.rules or _CLOSED, who, principal.host)
         return self._permissions[key]
 
     def refusal(

@@ -212,6 +212,10 @@ def listen_on(address: str, port: int = 0) -> socket.socket:
     """A socket for a relay to accept on, in the namespace of the calling thread."""
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    listener.bind((address, port))
+    try:
+        listener.bind((address, port))
+    except OSError:
+        listener.close()
+        raise
     listener.settimeout(0)
     return listener

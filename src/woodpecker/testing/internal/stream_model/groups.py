@@ -104,13 +104,13 @@ class Rules:
 RULES = Rules()
 
 
-def answers_first(group: LiveGroup, event: Event, now_ms: float, **more: int) -> Any:
+def answers_first(group: LiveGroup, event: Event, now_ms: float, **more: Any) -> Any:
     """Mutant: clients hear of a generation before it is durable."""
     group, effects = step(group, event, now_ms, **more)
     return group, sorted(effects, key=lambda effect: isinstance(effect, Record))
 
 
-def leaves_unseen(group: LiveGroup, event: Event, now_ms: float, **more: int) -> Any:
+def leaves_unseen(group: LiveGroup, event: Event, now_ms: float, **more: Any) -> Any:
     """Mutant: nobody looks whether a join is complete when a member leaves."""
     after, effects = step(group, event, now_ms, **more)
     if isinstance(event, Leave) and group.phase is Phase.JOINING and event.member in group.members:

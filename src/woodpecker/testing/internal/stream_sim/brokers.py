@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from woodpecker import Client
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.kafka.backend.assembly import start_backend
+from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.context import BrokerAddress, RequestContext
 from woodpecker.kafka.ports import Groups, Partitions
 from woodpecker.kafka.server import KafkaServer
@@ -63,10 +64,12 @@ async def broker(
             await runtime.sleep_ms(AGAIN_MS)
     async with client, AsyncExitStack() as parts:
         env = client._env  # noqa: SLF001  as the broker has it
-        context: RequestContext = start_backend(parts, member, env, records, SlotBrokers(brokers))
+        context: RequestContext = start_backend(
+            parts, member, env, records, SlotBrokers(brokers), BrokerSettings(auto_create=False)
+        )
         server = KafkaServer(runtime)
         parts.push_async_callback(server.close)
-        await server.serve(replace(context, auto_create=False, feature_level=level.get))
+        await server.serve(replace(context, feature_level=level.get))
         yield Side(
             member=member, server=server, partitions=context.partitions, groups=context.groups
         )

@@ -1,0 +1,134 @@
+"""Turns the arguments of ``KafkaBroker``, with Kafka's names for its settings, into options. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from difflib import get_close_matches
+
+from woodpecker.errors import InvalidRequest
+from woodpecker.kafka.broker_settings import AUTO_CREATE, INT_MAX, NUMBERS, BrokerSettings
+from woodpecker.streaming.core.access.acls import check_user_name
+from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX
+
+IDS = ("node.id", "broker.id")
+RETENTION = "log.retention.ms"
+SUPER_USERS = "super.users"
+AUTHORIZER = "authorizer.class.name"
+APPLIED = (*IDS, AUTO_CREATE, RETENTION, SUPER_USERS, AUTHORIZER, *NUMBERS)
+# A container needs these to run as a single node or to allow short timeouts. This broker does anyway.
+NEEDLESS = (
+    "controller.listener.names",
+    "controller.quorum.voters",
+    "default.replication.factor",
+    "group.consumer.min.heartbeat.interval.ms",
+    "group.consumer.min.session.timeout.ms",
+    "group.share.min.heartbeat.interval.ms",
+    "group.share.min.session.timeout.ms",
+    "inter.broker.listener.name",
+    "log.dirs",
+    "min.insync.replicas",
+    "offsets.topic.num.partitions",
+    "offsets.topic.replication.factor",
+    "process.roles",
+    "share.coordinator.state.topic.min.isr",
+    "share.coordinator.state.topic.replication.factor",
+    "transaction.state.log.min.isr",
+    "transaction.state.log.num.partitions",
+    "transaction.state.log.replication.factor",
+    "zookeeper.connect",
+)
+_ONE_LISTENER = "it has one listener on 127.0.0.1, so give only a port"
+_INSTEAD = {
+    "listeners": _ONE_LISTENER,
+    "advertised.listeners": _ONE_LISTENER,
+    "listener.security.protocol.map": _ONE_LISTENER,
+    "port": "give the port as an option of its own",
+    "sasl.enabled.mechanisms": "give it users, who can log in with PLAIN and SCRAM",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """Describes one test broker. ``users`` maps names to passwords."""
+
+    port: int
+    settings: BrokerSettings
+    retention_ms: int | None
+    users: Mapping[str, str]
+    super_users: frozenset[str]
+
+
+def parse_options(port: int, config: Mapping[str, str], users: Mapping[str, str]) -> Options:
+    """Validate the arguments. Raises: InvalidRequest, which names the setting or the user."""
+    given = _by_kafkas_names(config)
+    numbers = {
+        attribute: _number(given, name, low, high)
+        for name, (attribute, low, high) in NUMBERS.items()
+        if name in given
+    }
+    ids = {_number(given, name, 0, INT_MAX) for name in IDS if name in given}
+    if len(ids) > 1:
+        raise InvalidRequest("node.id and broker.id differ: give only one of them")
+    auto_create = given.get(AUTO_CREATE, "true").lower()
+    if auto_create not in ("true", "false"):
+        raise InvalidRequest(f"{AUTO_CREATE}={given[AUTO_CREATE]!r}: give true or false")
+    # Waiting for more group members pays off only when many machines start together.
+    usual = BrokerSettings(is_for_tests=True, first_wait_ms=0, first_id=min(ids, default=1))
+    settings = replace(usual, auto_create=auto_create == "true", **numbers)  # type: ignore[arg-type]
+    settings.check()
+    for name in users:
+        check_user_name(name)
+    return Options(
+        port=port,
+        settings=settings,
+        retention_ms=_number(given, RETENTION, -1, LONG_MAX) if RETENTION in given else None,
+        users=users,
+        super_users=_super_users(given, users),
+    )
+
+
+def _by_kafkas_names(config: Mapping[str, str]) -> dict[str, str]:
+    """Also accept the variables of Kafka's images, such as ``KAFKA_NUM_PARTITIONS``."""
+    given = {}
+    for spelled, value in config.items():
+        variable = re.fullmatch(r"KAFKA_(?:CFG_)?([A-Z_]+)", spelled)
+        name = variable[1].lower().replace("_", ".") if variable else spelled
+        if name not in APPLIED and name not in NEEDLESS:
+            meant = get_close_matches(name.lower()[:100], [*APPLIED, *NEEDLESS], 1, 0.85)
+            advice = _INSTEAD.get(name) or (
+                f"did you mean {meant[0]}?"
+                if meant
+                else "leave it out; `woodpecker docs test-broker` lists its settings"
+            )
+            raise InvalidRequest(f"the test broker has no setting {spelled!r}: {advice}")
+        # A later value wins, so that a marker overrides the configuration in either spelling.
+        given[name] = value.strip()
+    return given
+
+
+def _number(given: Mapping[str, str], name: str, low: int, high: int) -> int:
+    text = given[name]
+    if not re.fullmatch(r"[+-]?[0-9]{1,19}", text) or not low <= int(text) <= high:
+        raise InvalidRequest(f"{name}={text!r}: give a whole number from {low} to {high}")
+    return int(text)
+
+
+def _super_users(given: Mapping[str, str], users: Mapping[str, str]) -> frozenset[str]:
+    """As in a Kafka without an authorizer, all users may do everything unless ACLs are asked for."""
+    if SUPER_USERS not in given and not given.get(AUTHORIZER):
+        return frozenset(users)
+    if not users:
+        raise InvalidRequest(
+            f"{SUPER_USERS} and {AUTHORIZER} need users, because ACLs apply only to clients that "
+            "log in: give the test broker some"
+        )
+    principals = [one.strip() for one in given.get(SUPER_USERS, "").split(";") if one.strip()]
+    names = {f"User:{name}": name for name in users}
+    for principal in principals:
+        if principal not in names:
+            raise InvalidRequest(
+                f"{SUPER_USERS} names {principal!r}: give some of {';'.join(names)}"
+            )
+    return frozenset(names[principal] for principal in principals)
