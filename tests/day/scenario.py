@@ -40,6 +40,7 @@ def live(day):
         back_up_and_restore,
         send_dead_letters_back,
         delete,
+        bring_the_topic_back,
         return_to_the_original,
     ):
         began = time.monotonic()
@@ -131,7 +132,8 @@ def restart(day):
 
 def back_up_and_restore(day):
     """The original keeps running, and the day continues on the restored copy."""
-    backup = day.backups.back_up(day)
+    backup = day.backup = day.backups.back_up(day)
+    day.at_backup = day.fork()
     day.original = day.fork()
     day.original.produce(TOPIC, count=len(KEYS))
 
@@ -175,6 +177,20 @@ def delete(day):
     day.check_messages_and_lags()
     with refused(Reason.DENIED):
         lake.run_sink(day)
+
+
+def bring_the_topic_back(day):
+    """It replaces its namesake in the running copy, with its subscription, group and queue."""
+    with refused(Reason.EXISTS):
+        day.shell.run("restore", day.backup, "--channel", TOPIC)
+    day.client.delete(TOPIC)
+    day.shell.run("restore", day.backup, "--channel", TOPIC)
+    day.sent[TOPIC], day.positions = day.at_backup.sent[TOPIC], day.at_backup.positions
+    day.check_messages_and_lags()
+    day.produce(TOPIC, count=len(KEYS))
+    day.read(len(KEYS))
+    with refused(Reason.DENIED):
+        day.client.delete(TOPIC)
     day.service.stop()
 
 

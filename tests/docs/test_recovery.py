@@ -11,7 +11,7 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-SCRATCH, BRING_BACK, RESCUE = blocks("docs/recovery.md", "sh")
+BRING_BACK, RESCUE = blocks("docs/recovery.md", "sh")
 
 
 def test_lost_metadata(shell: Shell) -> None:
@@ -35,7 +35,7 @@ def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:
         lines = shell.run("woodpecker consume orders --format jsonl").splitlines()
         return sorted((m["partition"], m["offset"], m["payload"]) for m in map(json.loads, lines))
 
-    for port in (7300, 7500, 9092, 9192):
+    for port in (7300, 9092):
         shell.move_ports(port, 1)
     shell.env["WOODPECKER_STORE"] = shell.text("/tmp/woodpecker-service")
     shell.serve("woodpecker up --workers 1 --port 7300 --kafka 127.0.0.1:9092", is_ready)
@@ -43,22 +43,22 @@ def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:
         woodpecker channel create orders --partitions 2
         seq 5 | woodpecker produce orders:0
         seq 3 | woodpecker produce orders:1
+        woodpecker log create audit
+        echo checked | woodpecker append audit
     """)
     options = {"bootstrap.servers": shell.text("127.0.0.1:9092"), "group.id": "billing"}
     with Consumer(options) as group:
         group.commit(offsets=[TopicPartition("orders", 0, 4)], asynchronous=False)
     before = messages()
-    shell.run("woodpecker backup /tmp/woodpecker-monday && woodpecker channel delete orders")
-
-    restore, serve = SCRATCH.strip().splitlines()
-    shell.run(restore)
-    shell.serve(f"{serve} --workers 1", is_ready)
+    shell.run("woodpecker backup file:///tmp/woodpecker-backups")
+    shell.run("woodpecker channel delete orders")
     shell.run(f"exec 2>&1\n{BRING_BACK}")
     shell.run("echo 4 | woodpecker produce orders:1")
     assert messages() == [*before, (1, 3, "4")]
     with Consumer(options) as group:
         assert group.committed([TopicPartition("orders", 0)], timeout=30)[0].offset == 4
-    assert "is protected" in shell.run("woodpecker channel delete orders", code=3)
+    assert len(shell.run("woodpecker consume orders-monday").splitlines()) == len(before)
+    assert shell.run("woodpecker read audit-monday") == "checked\n"
 
 
 def is_ready(line: str) -> bool:

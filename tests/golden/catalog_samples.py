@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from woodpecker.codec.records import RestoreRecord
+from woodpecker.streaming.core.backup.adoption import RestoredLog, Stage
 from woodpecker.streaming.core.backup.cut import CutRecord, CutState
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     Life,
     PchannelRecord,
-    RestoreRecord,
     TopicDefaults,
     VchannelRecord,
 )
@@ -33,3 +34,7 @@ CUT = CutRecord(
     earlier={"stream/vc/new": None, "stream/counters": b"{}"},
 )
 RESTORE = RestoreRecord(is_finished=False)
+# This one belongs to feature level 7.
+RESTORED_LOG = RestoredLog(
+    channel="orders", vcid=9, log_id="b" * 32, term=4, started_ms=1_000, stage=Stage.ADOPTED
+)

@@ -29,6 +29,7 @@ from tests.golden.catalog_samples import (
     CUT,
     PINNED_PCHANNEL,
     RESTORE,
+    RESTORED_LOG,
     TOPIC_DEFAULTS,
 )
 
@@ -579,6 +580,11 @@ JSON = [
         file="stream-restore.v1.json",
         make=lambda: stream_records.encode(RESTORE, nonce="5" * 32),
         value=RESTORE,
+    ),
+    Golden(
+        file="stream-restored-log.v1.json",
+        make=lambda: stream_records.encode(RESTORED_LOG, nonce="5" * 32),
+        value=RESTORED_LOG,
     ),
     Golden(
         file="heartbeats.v1.json",

@@ -24,19 +24,20 @@ from tests.golden.stream_samples import decode_columns
 
 from woodpecker.codec import endmark, records, sealed
 from woodpecker.codec.block import Block, parse_header
+from woodpecker.codec.records import RestoreRecord
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.needs import decode_needs
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
     PchannelRecord,
-    RestoreRecord,
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord
 
@@ -62,6 +63,9 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     ),
     "stream-cut.v1.json": partial(stream_records.decode, type_=CutRecord, where="golden"),
     "stream-restore.v1.json": partial(stream_records.decode, type_=RestoreRecord, where="golden"),
+    "stream-restored-log.v1.json": partial(
+        stream_records.decode, type_=RestoredLog, where="golden"
+    ),
     "stream-needs.v1.json": decode_needs,
     "stream-fork.v1.json": decode_fork,
     "journal.v1": read_journal,

@@ -341,3 +341,35 @@ class Restore(Step):
         trial.old_handle, trial.reference = handle, copy.deepcopy(reference)
         await trial.kafka.init_producer(TRANSACTIONAL_ID)
         trial.reference.end_transaction(ABORTED, trial.now_s)
+
+
+class BringBack(Recreate):
+    """Deletes the channel, and restores it alone from the newest backup, perhaps beside a crash."""
+
+    weight = 0
+
+    partitions: int = 1
+    crash_after_ms: int = one_of(0, 0, 20, 40, 60, 80, 120)
+
+    async def run(self, trial):
+        if trial.backup is None:
+            await BackUp().run(trial)
+        await super().run(trial)
+
+    async def create(self, trial):
+        directory, reference = trial.backup
+        restoring = asyncio.create_task(trial.cluster.bring_back(directory, NAME, trial.client))
+        if self.crash_after_ms:
+            await asyncio.sleep(self.crash_after_ms / 1000)
+            await Restart().run(trial)
+        await restoring
+        trial.old_handle, trial.reference = await trial.handle(), copy.deepcopy(reference)
+        trial.reference.end_transaction(ABORTED, trial.now_s, has_markers=False)
+
+
+def with_single_restores(kinds, rng):
+    """Return the kinds of steps with one or two restores of the channel among them."""
+    found = list(kinds)
+    for _ in range(rng.choice((1, 2))):
+        found.insert(rng.randrange(3, len(found) + 1), BringBack)
+    return found

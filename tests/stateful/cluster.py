@@ -171,6 +171,24 @@ class Cluster:
         async with self._new_machine("restore").client(background=False) as store:
             await backup.restore(store, directory, lambda *_: None)
 
+    async def bring_back(self, directory, name, client):
+        """Restore one channel into this cluster."""
+        # ``known_faults.py`` uses releases that do not have these modules.
+        from woodpecker.app.backup.parts import Parts, restore_parts
+        from woodpecker.app.backup.restoring import Choices
+        from woodpecker.app.backup.sources import DirectorySource
+
+        source, parts = DirectorySource(directory), Parts(channels={name: name})
+        async with self._new_machine("restore").client(background=False) as store:
+            await restore_parts(
+                store,
+                client.environment,
+                source,
+                parts,
+                lambda *_: None,
+                Choices(keeps_expired=False),
+            )
+
     async def close(self):
         await self._console.close()
         await self.kill()

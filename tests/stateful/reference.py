@@ -217,12 +217,13 @@ class Channel:
             entry.confirmed_s = now_s
         partition.entries += entries
 
-    def end_transaction(self, state, now_s):
+    def end_transaction(self, state, now_s, *, has_markers=True):
         for partition in self.partitions:
             if entries := [one for one in partition.entries if one.state == OPEN]:
                 for entry in entries:
                     entry.state, entry.confirmed_s = state, now_s
-                self.append(partition, [Entry(state=MARKER, sent_s=now_s)], now_s)
+                if has_markers:
+                    self.append(partition, [Entry(state=MARKER, sent_s=now_s)], now_s)
 
     def cut(self, partition, offset, cause):
         """Remove the entries below an offset, by "trim" or by "DeleteRecords"."""

@@ -83,6 +83,24 @@ def test_a_channel_keeps_its_mode_through_a_split_a_crash_and_a_restore(mode):
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize(
+    "steps",
+    [
+        (
+            "Setup(members=2, partitions=2, eager_archive=True); Send(count=6); Take(); "
+            "Take(name='queue'); Wait(); KafkaTransaction(); Split(); Send(); Poll(); BringBack(); "
+            "Take(); Take(name='queue'); Poll(); Send(); Split(); BackUp(); BringBack(); Restore()"
+        ),
+        "Setup(members=2, mode='quorum'); Send(); BringBack(crash_after_ms=60); AddPartition(); Send()",
+        "Setup(); Mirror(); Copy(); CopyOffset(); BringBack(); Copy(); CopyOffset(); Promote(); Send()",
+    ],
+    ids=["split", "mode", "mirror"],
+)
+def test_a_channel_keeps_its_state_when_it_is_restored_alone(steps):
+    assert run(parse(f"{steps}; Read()")) is None
+
+
+@pytest.mark.deep
 @pytest.mark.parametrize("split", ["before", "during"])
 def test_a_backup_under_load_is_one_moment(split):
     changes = "send see broadcast finish commit alter"

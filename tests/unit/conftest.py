@@ -34,11 +34,13 @@ def logs_in_turn(monkeypatch, without_a_cut):
 
     The logs then disagree as much as they can, and a restore must still cope with that.
     """
-    copy = backup.copying._copy_pchannel
+    copy = backup.copying._Copier._copy_pchannel
 
-    async def copy_to_tail(client, log, path, plan):
-        later = await plan_alone(client.environment, log)
-        with patch.object(plan, "copies", {log.name: later}):
-            return await copy(client, log, path, plan)
+    async def copy_to_tail(copier, name, target):
+        plan = copier._plan
+        later = await plan_alone(copier._env, copier._log_of(plan.copies[name].snapshot.manifest))
+        copier._needs[name] = await copier._fold(later)
+        with patch.object(plan, "copies", {name: later}):
+            return await copy(copier, name, target)
 
-    monkeypatch.setattr(backup.copying, "_copy_pchannel", copy_to_tail)
+    monkeypatch.setattr(backup.copying._Copier, "_copy_pchannel", copy_to_tail)

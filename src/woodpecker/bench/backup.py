@@ -1,6 +1,6 @@
-"""``bench backup``: a full and an incremental backup and a restore, beside a plain copy.
+"""``bench backup``: a full and an incremental backup and two restores, beside a plain copy.
 
-Each of the four runs in a process of its own (``backup_steps.py``), which reports its peak memory.
+Each of them runs in a process of its own (``backup_steps.py``), which reports its peak memory.
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ from woodpecker.streaming.transport.memory import MemoryNetwork
 
 SIZE, AT_ONCE = 16_384, 64
 LOGS = CHANNELS = 4
+# One more channel has this share of the volume, and is restored alone.
+SMALL, SMALL_SHARE = "small", 100
 QUIET_S, SETTLE_S = 8, 600
 # The same background work as by default, but without the minutes that it waits.
 SETTINGS = replace(
@@ -82,7 +84,7 @@ async def _measure(
         "sent_percent": 100 * later["sent_bytes"] / full["sent_bytes"],
         "read_percent": 100 * later["read_bytes"] / full["sent_bytes"],
     }
-    return [
+    rows = [
         Row(
             name=f"full backup, {name}",
             figures=_speed(full),
@@ -95,6 +97,16 @@ async def _measure(
         ),
         Row(name=f"restore, {name}", figures=_speed(restore)),
     ]
+    if fill is _fill_channels:
+        part = await _step("channel", place, restored)
+        figures = {
+            "size_mb": part["bytes"] / 1e6,
+            "read_percent": 100 * part["read_bytes"] / later["bytes"],
+            "took_s": part["seconds"],
+            "peak_rss_mb": part["peak_rss_mb"],
+        }
+        rows.append(Row(name=f"restore of one channel, {name}", figures=figures))
+    return rows
 
 
 def _speed(step: dict[str, float]) -> dict[str, float]:
@@ -141,9 +153,15 @@ async def _fill_channels(client: Client, volume_bytes: int) -> None:
 
     async def send(user: StreamingClient, number: int) -> None:
         channel = await user.create_channel(f"channel{number}", exist_ok=True)
-        async with channel.producer() as producer:
+        small = await user.create_channel(SMALL, partitions=CHANNELS, exist_ok=True)
+        sent = 0
+        async with channel.producer() as producer, small.partition(number).producer() as few:
             for count in _batches(volume_bytes // CHANNELS):
                 await producer.send_many(payloads.take(count))
+                # Its messages lie between the others', so they are spread over all objects.
+                if (sent + count) // SMALL_SHARE > sent // SMALL_SHARE:
+                    await few.send_many(payloads.take(1))
+                sent += count
 
     try:
         await member.start()

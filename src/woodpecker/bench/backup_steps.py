@@ -9,15 +9,22 @@ import sys
 from collections.abc import AsyncIterator
 
 from woodpecker.app import backup
+from woodpecker.app.backup.channels import RestoredChannel
+from woodpecker.app.backup.parts import Parts, Restored, restore_parts
+from woodpecker.app.backup.sources import open_backup
 from woodpecker.app.client import connect, open_objects
+from woodpecker.bench.backup import SMALL
 from woodpecker.client.export import ExportReport
+from woodpecker.errors import Corrupt
 from woodpecker.host.machine import now, peak_rss_mb
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.waves import in_pool
 from woodpecker.storage.base import Buffer, ObjectInfo
 from woodpecker.storage.cloud_stream import PART_BYTES
+from woodpecker.storage.instrumented import InstrumentedStore
 from woodpecker.storage.names import is_record
+from woodpecker.streaming import Standalone
 
 COPIES_AT_ONCE = 8
 
@@ -74,6 +81,30 @@ async def restore(place_url: str, store_url: str) -> dict[str, float]:
     return _totals(reports)
 
 
+async def restore_channel(place_url: str, store_url: str) -> dict[str, float]:
+    """Do what ``woodpecker restore URL --channel small=copy`` does, with the service in this process."""
+    reads, results = _Reads(), list[Restored]()
+    async with (
+        connect(store_url, background=False) as client,
+        Standalone(client) as service,
+        service.connect() as user,
+        backup.open_place(place_url) as place,
+    ):
+        place.objects = InstrumentedStore(place.objects, reads, place.runtime)
+        source, parts = (
+            await open_backup(place, await place.find(None)),
+            Parts(channels={"copy": SMALL}),
+        )
+        await restore_parts(
+            client, user.environment, source, parts, lambda _, __, one: results.append(one)
+        )
+        (restored,) = results
+        assert isinstance(restored, RestoredChannel)
+        if restored.messages != (await (await user.open_channel(SMALL)).count()).messages:
+            raise Corrupt("the restored channel differs from the backup", where=place_url)
+    return {"bytes": restored.bytes, "read_bytes": reads.read_bytes}
+
+
 def _totals(reports: dict[str, ExportReport]) -> dict[str, float]:
     return {
         "bytes": sum(one.bytes for one in reports.values()),
@@ -82,9 +113,10 @@ def _totals(reports: dict[str, ExportReport]) -> dict[str, float]:
 
 
 def main(step: str) -> None:
-    """Run ``copy``, ``backup`` or ``restore`` from ``BENCH_SOURCE`` to ``BENCH_TARGET``."""
-    work, begin = {"copy": copy, "backup": back_up, "restore": restore}[step], now()
-    figures = asyncio.run(work(os.environ["BENCH_SOURCE"], os.environ["BENCH_TARGET"]))
+    """Run one step from ``BENCH_SOURCE`` to ``BENCH_TARGET``."""
+    steps = {"copy": copy, "backup": back_up, "restore": restore, "channel": restore_channel}
+    begin = now()
+    figures = asyncio.run(steps[step](os.environ["BENCH_SOURCE"], os.environ["BENCH_TARGET"]))
     print(json.dumps({**figures, "seconds": now() - begin, "peak_rss_mb": peak_rss_mb()}))
 
 

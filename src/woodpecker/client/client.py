@@ -87,6 +87,7 @@ class Client:
         defaults = Options(mode=env.places.default_kind, sealing=env.default_sealing)
         wanted = make_options(defaults, options)
         env.places.check_kind(wanted.mode, "")
+        await env.require_whole()
         command = CreateLog(
             name=name,
             log_id=env.runtime.token(),

@@ -1,4 +1,4 @@
-"""Creates a log whose seqs continue those of another, for a service that splits its logs."""
+"""Creates a log whose seqs continue those of another, for a split or a restored channel."""
 
 from __future__ import annotations
 
@@ -8,7 +8,9 @@ from woodpecker.core.commands import ImportLog
 from woodpecker.core.manifest import Anchor, Manifest
 
 
-async def create_continuation(env: Environment, name: str, parent: Manifest, seq: int) -> Log:
+async def create_continuation(
+    env: Environment, name: str, parent: Manifest, seq: int, *, log_id: str = ""
+) -> Log:
     """Create an empty log that begins at ``seq``, with the options and storages of ``parent``.
 
     It looks like a log that was trimmed up to there, and does not refer to the parent.
@@ -17,7 +19,7 @@ async def create_continuation(env: Environment, name: str, parent: Manifest, seq
     """
     manifest = Manifest(
         name=name,
-        log_id=env.runtime.token(),
+        log_id=log_id or env.runtime.token(),
         created_at_ms=env.runtime.now_us() // 1000,
         epoch=1,
         options=parent.options,

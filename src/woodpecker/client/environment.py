@@ -17,6 +17,7 @@ from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.catalog import Catalog
 from woodpecker.metadata.history import History
+from woodpecker.metadata.restores import refuse_unfinished_restore
 from woodpecker.observability.base import Observer
 from woodpecker.observability.levels import Levels
 from woodpecker.runtime.runtime import Runtime
@@ -98,6 +99,7 @@ class Environment:
     has_storage_class: Callable[[str], bool] = lambda _: False
     default_sealing: str = "auto"  # "rewrite" while older versions may be using the store [L36]
     is_closed: bool = False
+    is_known_whole: bool = False
     hub: Hub = field(default_factory=Hub)
     written: WrittenIndexes = field(default_factory=WrittenIndexes)
     levels: Levels = field(init=False)
@@ -108,6 +110,12 @@ class Environment:
         self.levels = Levels(self.observer)
         self.senders = Senders(self.runtime)
         self.standby_calls = CallListener(self.catalog, self.runtime)
+
+    async def require_whole(self) -> None:
+        """Refuse to write to a store whose restore has not finished [C229]. Raises: InvalidRequest."""
+        if not self.is_known_whole:
+            await refuse_unfinished_restore(self.catalog.store)
+            self.is_known_whole = True
 
     def history(self, manifest: Manifest) -> History:
         """Return access to a log's pages and registers, which are in its first storage."""

@@ -17,10 +17,12 @@ from woodpecker.client.environment import Environment
 from woodpecker.client.export_output import Earlier, FileOutput, Output
 from woodpecker.client.holds import holding
 from woodpecker.client.kept import on_kept
-from woodpecker.client.reader_start import acknowledged_tail
+from woodpecker.client.objects import LogObjects
+from woodpecker.client.reader_start import find_acknowledged_tail
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
 from woodpecker.codec.block import Block, Buffer
+from woodpecker.codec.checksum import Checksum
 from woodpecker.core import snapshots
 from woodpecker.core.ids import ZERO_DIGEST, State
 from woodpecker.core.manifest import Anchor, Manifest, Segment
@@ -67,26 +69,50 @@ class ExportReport:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Snapshot:
-    """The parts of a log that change in place, and its tail after they were read."""
+class Start:
+    """The parts of a log that change in place."""
 
     manifest: Manifest
     cursors: list[StoredCursor]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot(Start):
+    """The same with a tail that was read afterwards, so that no cursor stands beyond it.
+
+    ``is_certain`` is False if entries beyond the tail may have been acknowledged [C222].
+    """
+
     tail: int
+    is_certain: bool = True
+
+
+async def read_start(env: Environment, name: str, log_id: str) -> Start:
+    """Read a log's manifest and cursors. Raises: NotFound, Corrupt, Unavailable."""
+    manifest = await env.catalog.read(name, log_id=log_id)
+    return Start(manifest=manifest, cursors=await ordinary_cursors(env, log_id))
+
+
+async def with_tail(env: Environment, start: Start) -> Snapshot:
+    """Add the present tail to what was read earlier. Raises: as ``read_start``."""
+    manifest = start.manifest
+    tail, is_certain = await find_acknowledged_tail(env, manifest.name, manifest.log_id)
+    return Snapshot(manifest=manifest, cursors=start.cursors, tail=tail, is_certain=is_certain)
 
 
 async def take_snapshot(env: Environment, name: str, log_id: str) -> Snapshot:
-    """Read what ``export_until`` needs of the log as it is now. Raises: NotFound, Unavailable."""
-    return await _Export(env, name, log_id, None).take_snapshot()
+    """Read what ``export_until`` needs of the log as it is now. Raises: as ``read_start``."""
+    return await with_tail(env, await read_start(env, name, log_id))
 
 
 async def export_until(
-    env: Environment, snapshot: Snapshot, end: int, output: Output
+    env: Environment, snapshot: Snapshot, end: int | None, output: Output
 ) -> ExportReport:
     """Export a log as it was earlier. The caller should have held it since before the snapshot.
 
     Args:
         end: where the export ends. It is the end of a block, at or after the snapshot's tail.
+            With None, it ends anywhere from that tail on.
 
     Raises: as ``export_log``.
     """
@@ -95,9 +121,10 @@ async def export_until(
     # The newer manifest knows where the segments are now, but a later trim must not be exported.
     if manifest.trim_point != snapshot.manifest.trim_point:
         manifest = snapshot.manifest
-    export = _Export(env, name, log_id, None, is_end_exact=True)
+    export = _Export(env, name, log_id, None, is_end_exact=end is not None)
+    tail = snapshot.tail if end is None else end
     async with output:
-        report = await export.write(output, replace(snapshot, manifest=manifest, tail=end))
+        report = await export.write(output, replace(snapshot, manifest=manifest, tail=tail))
         await output.finish()
     return report
 
@@ -121,17 +148,12 @@ async def export_log(
     Cancellation: nothing is left behind. Only a killed process leaves ``<path>.part``.
     """
     output = FileOutput(local_path(path, "an export"))
-    return await export_to(env, name, log_id, output, progress=progress)
-
-
-async def export_to(
-    env: Environment, name: str, log_id: str, output: Output, *, progress: Progress | None = None
-) -> ExportReport:
-    """Like ``export_log``, but to any output."""
     export = _Export(env, name, log_id, progress)
     async with output, holding(env, name, log_id):
-        report = await export.write(output, await export.take_snapshot())
+        report = await export.write(output, await take_snapshot(env, name, log_id))
         await output.finish()
+    for damage in output.damage:
+        _log.warning("%s, and so does its copy", damage)
     return report
 
 
@@ -172,20 +194,14 @@ class _Export:
         self._first_seq = self._next_seq = self._next_segment = self._until = 0
         self._entries = self._blocks = self._segments = 0
         self._scan: ChainScan | None = None  # of the segment being written
-        self._object_names: set[str] = set()
-
-    async def take_snapshot(self) -> Snapshot:
-        manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
-        # Cursors are read before the tail, so that none stands beyond the end of the file.
-        stored = await self._read_cursors()
-        tail = await acknowledged_tail(self._env, self._name, self._log_id)
-        return Snapshot(manifest=manifest, cursors=stored, tail=tail)
 
     async def write(self, output: Output, snapshot: Snapshot) -> ExportReport:
         self._until = snapshot.tail
         manifest, anchor = await self._write_head(output, snapshot.manifest)
         if output.earlier is not None:
-            await self._reuse(output, manifest, output.earlier)
+            segment = await self._compare(output, manifest, snapshot, output.earlier)
+            if segment is not None and output.earlier.is_reusable:
+                await self._reuse(output, segment, output.earlier)
         await self._write_segments(output, manifest)
         objects = await self._write_objects(output)
         await self._check_replicas(output, snapshot.cursors)
@@ -218,21 +234,30 @@ class _Export:
             seq, digest, number = first.base_seq, first.prev_digest, first.id
         return manifest, Anchor(first_segment=number, seq=seq, digest=digest)
 
-    async def _reuse(self, output: Output, manifest: Manifest, earlier: Earlier) -> None:
-        """Take over the blocks of an earlier export, and continue where it ends.
+    async def _compare(
+        self, output: Output, manifest: Manifest, snapshot: Snapshot, earlier: Earlier
+    ) -> Segment | None:
+        """Return the segment with the last block of an earlier export, if the log still has that.
 
-        Each block holds the digest of the one before, so if the log still has the last of them, it
-        has them all.
+        Each block holds the digest of the one before, so the log then has them all.
         """
+        last, segment = earlier.segments[-1], None
+        assert last.end is not None
+        if earlier.log_id != self._log_id or last.id < self._next_segment:
+            return None
+        if last.end.seq <= self._until:
+            segment = await on_kept(self._env, manifest, partial(self._continuation, last))
+        output.has_diverged = segment is None and snapshot.is_certain
+        return segment
+
+    async def _reuse(self, output: Output, segment: Segment, earlier: Earlier) -> None:
+        """Take over the blocks of an earlier export, and continue in ``segment`` where it ends."""
         kept = [one for one in earlier.segments if one.id >= self._next_segment]
-        if not kept or (kept[0].base_seq, kept[0].prev_digest) != (self._next_seq, self._digest):
-            return
         last = kept[-1]
         assert last.end is not None
-        if last.end.seq > self._until or (self._is_end_exact and last.base_seq >= self._until):
+        if (kept[0].base_seq, kept[0].prev_digest) != (self._next_seq, self._digest):
             return
-        segment = await on_kept(self._env, manifest, partial(self._continuation, last))
-        if segment is None:
+        if self._is_end_exact and last.base_seq >= self._until:
             return
         for known in kept:
             assert known.end is not None
@@ -368,7 +393,6 @@ class _Export:
         async for page in objects.list(prefix):
             new = [one for one in page if not output.reuse_object(one.key[len(prefix) :], one)]
             count += len(page) - len(new)
-            self._object_names.update(one.key[len(prefix) :] for one in page)
             loads = (
                 PrefetchLoad(size_bytes=info.size, start=partial(_load_object, objects, info))
                 for info in new
@@ -379,16 +403,16 @@ class _Export:
             async with closing(loaded):
                 async for info, data in loaded:
                     if data is not None:
+                        output.check_object(info.key[len(prefix) :], data)
                         await output.add_object(info.key[len(prefix) :], info, data)
                         count += 1
-                    else:
-                        self._object_names.discard(info.key[len(prefix) :])
         return count
 
     async def _check_replicas(self, output: Output, cursors: list[StoredCursor]) -> None:
-        """Raise Unavailable if a replica could start from the log, but not from its copy [C254].
+        """Note the replicas that could not start from the copy, for lack of an intact snapshot.
 
-        That happens if the export has no hold, and newer snapshots replace those that it lists.
+        Raises: Unavailable if one could start from the log [C254]. That happens if the export has
+            no hold, and newer snapshots replace those that it lists.
         """
         for stored in cursors:
             replica = stored.name.removeprefix(snapshots.CURSOR_PREFIX)
@@ -398,7 +422,8 @@ class _Export:
                 kept = records.decode_snapshots(stored.cursor.data)
             except (Corrupt, InvalidRequest):  # an ordinary cursor, or one of a newer version
                 continue
-            if snapshots.can_restore(kept, replica, self._object_names, output.earliest):
+            intact = tuple([one for one in kept if await self._is_intact(output, replica, one)])
+            if snapshots.can_restore(intact, replica, output.digests, output.earliest):
                 continue
             now = (await cursors_of(self._env).load(self._log_id, stored.name)).cursor
             if now is not None and now.data != stored.cursor.data:
@@ -406,14 +431,29 @@ class _Export:
                     f"log {self._name!r}: the snapshots of replica {replica!r} were replaced faster "
                     "than they could be exported; try again, with a client that is not read-only"
                 )
-            _log.warning(
-                "log %s has no complete snapshot of replica %s that covers its trimmed entries, "
-                "so its copy has none either",
-                self._name, replica,
-            )  # fmt: skip
+            text = (
+                f"log {self._name!r} lacks an intact snapshot of replica {replica!r} that covers "
+                "its trimmed entries"
+            )
+            output.damage.append(Corrupt(text, where=self._name))
 
-    async def _read_cursors(self) -> list[StoredCursor]:
-        return await ordinary_cursors(self._env, self._log_id)
+    async def _is_intact(self, output: Output, replica: str, one: snapshots.Snapshot) -> bool:
+        """Check the copy of a snapshot. Its digest spans all parts, so they are read once more."""
+        names, digest = snapshots.part_names(replica, one), Checksum()
+        if all(output.checked.get(name) for name in names):
+            return True
+        objects = LogObjects(self._env, self._name, self._log_id)
+        for name in names:
+            try:
+                data = await objects.get(name)
+            except NotFound:
+                return False
+            if records.digest_of(data) != output.digests.get(name):
+                return False
+            digest.update(data)
+        if digest.hex == one.digest:
+            output.checked.update(dict.fromkeys(names, (0,)))
+        return digest.hex == one.digest
 
     async def _write_cursors(self, output: Output, cursors: list[StoredCursor]) -> int:
         for stored in cursors:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import BinaryIO, Self, TypeVar
 
@@ -15,7 +15,7 @@ from woodpecker.codec.block import Buffer
 from woodpecker.codec.checksum import Checksum
 from woodpecker.core.manifest import Segment
 from woodpecker.core.register import Register
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
@@ -28,13 +28,22 @@ T = TypeVar("T")
 Advance = Callable[[int], None]
 """A callback that receives the number of bytes that were done since its last call."""
 
+Checks = Mapping[int, Callable[[Buffer], object]]
+"""By the position of each part of an object, a function of all its data that may raise Corrupt."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Earlier:
-    """An earlier export of the same log: its segments, and the register at its end."""
+    """An earlier export of a log with the same name: its segments, and the register at its end."""
 
+    log_id: str
     segments: tuple[Segment, ...]
     register: Register
+    is_reusable: bool
+
+
+class CannotWrite(InvalidRequest):
+    """The file of an export cannot be written. The log itself is not at fault."""
 
 
 class Output(ABC):
@@ -45,7 +54,11 @@ class Output(ABC):
         size_bytes: the size of the frames so far, including reused ones.
         earliest: the first seq that can be read from the export.
         digests: by name, the digest of each object so far.
-        earlier: an export whose blocks this output can reuse.
+        earlier: an export whose blocks this output may be able to reuse.
+        has_diverged: whether the log has turned out not to continue ``earlier``.
+        checks_of: returns the checks for the object with a name.
+        checked: by the name of an object, the positions of the parts that have passed them.
+        damage: what is wrong with objects that were copied all the same, or are missing.
     """
 
     def __init__(self, advance: Advance | None) -> None:
@@ -54,6 +67,10 @@ class Output(ABC):
         self.earliest = 0
         self.digests: dict[str, str] = {}
         self.earlier: Earlier | None = None
+        self.has_diverged = False
+        self.checks_of: Callable[[str], Checks] = lambda _: {}
+        self.checked: dict[str, tuple[int, ...]] = {}
+        self.damage: list[Corrupt] = []
         self._advance = advance
 
     @abstractmethod
@@ -73,6 +90,18 @@ class Output(ABC):
     @abstractmethod
     async def finish(self) -> None:
         """Complete the export."""
+
+    def check_object(self, name: str, data: Buffer) -> None:
+        """Run the checks of an object, and note their results."""
+        passed = []
+        for at, check in self.checks_of(name).items():
+            try:
+                check(data)
+            except Corrupt as error:
+                self.damage.append(error)
+            else:
+                passed.append(at)
+        self.checked[name] = tuple(passed)
 
     def reuse_blocks(self, segment_id: int) -> None:
         """Append the blocks that ``earlier`` has of this segment."""
@@ -128,7 +157,7 @@ class FileOutput(Output):
 
     def _create(self) -> BinaryIO:
         if self._target.exists() and not self._target.is_file():
-            raise InvalidRequest(f"{self._target} cannot be written: it is not a regular file")
+            raise CannotWrite(f"{self._target} cannot be written: it is not a regular file")
         return self._part.open("wb")
 
     async def _write(self, data: Buffer) -> None:
@@ -158,4 +187,4 @@ async def _in_thread(path: Path, work: Callable[[], T]) -> T:
     try:
         return await asyncio.to_thread(work)
     except OSError as error:
-        raise InvalidRequest(f"{path} cannot be written: {error.strerror or error}") from error
+        raise CannotWrite(f"{path} cannot be written: {error.strerror or error}") from error

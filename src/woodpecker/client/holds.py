@@ -25,8 +25,14 @@ _log = logging.getLogger("woodpecker.backup")
 
 async def is_held(env: Environment, log_id: str) -> bool:
     """Whether somebody holds the log now. Raises: Unavailable."""
+    return await held_from(env, log_id) is not None
+
+
+async def held_from(env: Environment, log_id: str) -> int | None:
+    """Return the seq from which somebody holds the log now, or None. Raises: Unavailable."""
     stored = await cursors_of(env).load(log_id, holds.CURSOR)
-    return bool(holds.active(holders_of(stored.name, stored.cursor) or {}, _now_ms(env)))
+    is_active = holds.active(holders_of(stored.name, stored.cursor) or {}, _now_ms(env))
+    return stored.cursor.position if is_active and stored.cursor else None
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ import contextlib
 import logging
 import os
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
@@ -78,13 +78,18 @@ async def import_log(
 
 
 async def import_frames(
-    env: Environment, name: str, frames: Frames, *, progress: Progress | None = None
+    env: Environment,
+    name: str,
+    frames: Frames,
+    *,
+    progress: Progress | None = None,
+    adjust: Callable[[Options, Sequence[Segment]], Options] = lambda options, _: options,
 ) -> ExportReport:
-    """Like ``import_log``, but from any source of frames."""
+    """Like ``import_log``, but from any source of frames. ``adjust`` may change the log's options."""
     check_name(name)
     log_id = env.runtime.token()
     plan = await _Plan(frames, log_id, progress).make()
-    options = _fitting(env, plan.head.options)
+    options = adjust(_fitting(env, plan.head.options), plan.segments)
     new = _bare(plan, name, log_id, options, env.runtime.now_us() // 1000)
     reserved = replace(new, deleting=True, epoch=0, next_seq=0, trim_point=0, anchor=Anchor())
     await env.catalog.change(name, ImportLog(log_id=log_id, manifest=reserved))

@@ -104,6 +104,7 @@ class Log:
                 "pass only one of them"
             )
         wanted = None if claim is None else Claim(number=claim[0], holder=claim[1])
+        await self._env.require_whole()
         take_over = partial(self._take_over, producer, wanted)
         if standby:
             return await open_when_free(self._env, self.name, self.log_id, take_over)

@@ -11,6 +11,7 @@ from woodpecker.client.checkpoints import register_after
 from woodpecker.client.collect import file_store
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
+from woodpecker.client.holds import held_from
 from woodpecker.client.kept import on_kept
 from woodpecker.client.reader_start import tail
 from woodpecker.codec.holds import holders_of
@@ -137,6 +138,10 @@ async def drop_trimmed(env: Environment, name: str, *, log_id: str | None = None
         manifest = await env.catalog.read(name, log_id=log_id)
         doomed, anchor = await on_kept(env, manifest, partial(_doomed, env))
         if anchor is None:
+            return count
+        # A trim may pass a hold, but the copy still needs the segments [L33].
+        held = await held_from(env, manifest.log_id)
+        if held is not None and held < anchor.seq:
             return count
         await env.catalog.change(name, DropSegments(log_id=manifest.log_id, anchor=anchor))
         env.hub.moved(manifest.log_id)

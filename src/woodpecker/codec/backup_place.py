@@ -20,6 +20,7 @@ the frames of the log's export (``codec/export_file.py``), with these difference
 from __future__ import annotations
 
 import re
+from datetime import UTC, datetime
 
 import msgspec
 from msgspec.json import Decoder
@@ -30,11 +31,15 @@ from woodpecker.core.backup_catalog import Catalog, Chunk
 from woodpecker.lazy_dataclasses import dataclass
 
 MARKER, CATALOG, DATA = "woodpecker-backups.json", "catalog/", "data/"
-# A verification marks a damaged chunk with an empty object here, so that no backup shares it again.
+# An empty object here marks a damaged chunk, and with it the backups that need the chunk.
 DAMAGED = "damaged/"
 CHUNK_BYTES = 8 << 20
 MAX_BYTES = 1 << 30
+MARK_BYTES = 1 << 20
+# Older versions would drop what a backup lacks and which history it has, and then prune wrongly.
+VERDICT_FORMAT = 2
 
+_LABEL = "%Y%m%d-%H%M%S"
 _VERSION = re.compile(r"catalog/([0-9]{12})")
 _CHUNK = re.compile(r"data/([0-9]{8}-[0-9]{6}-[0-9]+)/([0-9]{8,})")
 
@@ -48,18 +53,41 @@ class Version:
 
 
 class Frame(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A frame in a recipe. An object also has its etag in the store, and the digest of its data."""
+    """A frame in a recipe.
+
+    Attributes:
+        etag, digest: an object's etag in the store, and the digest of its data.
+        checked: the positions of those parts of an object that matched the store's own checksums.
+        marks: for some blocks of a segment, their first seq and their position in its chunks.
+    """
 
     kind: str
     payload: bytes
     chunks: tuple[Chunk, ...] = ()
     etag: str = ""
     digest: str = ""
+    checked: tuple[int, ...] = ()
+    marks: tuple[tuple[int, int], ...] = ()
+
+    def changed(self, **fields: object) -> Frame:
+        """Return a copy with other values in these fields."""
+        return msgspec.structs.replace(self, **fields)
 
 
 _MARKER_DECODER = Decoder(dict[str, object])
 _VERSION_DECODER = Decoder(Version)
 _RECIPE_DECODER = Decoder(list[Frame])
+
+
+def label_of(now_ms: int) -> str:
+    """Return the date and time with which the name of a backup begins."""
+    return datetime.fromtimestamp(now_ms / 1000, UTC).strftime(_LABEL)
+
+
+def started_ms_of(name: str) -> int:
+    """Return the time in the name of a backup."""
+    started = datetime.strptime(name.rpartition("-")[0], _LABEL).replace(tzinfo=UTC)
+    return int(started.timestamp()) * 1000
 
 
 def version_key(number: int) -> str:
@@ -76,6 +104,16 @@ def parse_version_key(key: str) -> int | None:
 def chunk_key(chunk: Chunk) -> str:
     """The key of a chunk."""
     return f"{DATA}{chunk.backup}/{chunk.number:08d}"
+
+
+def mark_key(chunk: Chunk) -> str:
+    """The key that marks a chunk as damaged."""
+    return DAMAGED + chunk_key(chunk).removeprefix(DATA)
+
+
+def parse_mark_key(key: str) -> tuple[str, int] | None:
+    """Return the backup and number of the chunk that ``key`` marks, or None for any other key."""
+    return parse_chunk_key(DATA + key.removeprefix(DAMAGED))
 
 
 def parse_chunk_key(key: str) -> tuple[str, int] | None:
@@ -96,12 +134,16 @@ def check_marker(data: Buffer, *, where: str) -> None:
 
 def encode_version(version: Version) -> bytes:
     """Encode a version of the catalog."""
-    return envelope.encode("backupcatalog", version, MAX_BYTES)
+    is_plain = not any(one.lacks or one.history for one in version.catalog.finished)
+    number = 1 if is_plain else VERDICT_FORMAT
+    return envelope.encode("backupcatalog", version, MAX_BYTES, format_number=number)
 
 
 def decode_version(data: Buffer, *, where: str) -> Version:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
-    return envelope.decode("backupcatalog", data, _VERSION_DECODER, MAX_BYTES, where)
+    return envelope.decode(
+        "backupcatalog", data, _VERSION_DECODER, MAX_BYTES, where, newest=VERDICT_FORMAT
+    )
 
 
 def encode_recipe(frames: list[Frame]) -> bytes:

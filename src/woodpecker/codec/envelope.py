@@ -52,13 +52,7 @@ def decode(
     """
     if len(data) > limit_bytes:
         raise Corrupt(f"{where}: {len(data)} bytes are too many for a {kind} record", where=where)
-    data = bytes(data)
-    front = _FRONT.match(data)
-    if front is None or not data.endswith(_BACK):
-        raise Corrupt(f"{where}: this is not a complete {kind} record", where=where)
-    value = data[front.end() : -len(_BACK)]
-    if xxh3_128_hexdigest(data[: front.start(3)] + value) != front[3].decode():
-        raise Corrupt(f"{where}: the {kind} record fails its checksum", where=where)
+    front, value = unwrap(kind, bytes(data), where)
     if front[1] != kind.encode():
         raise Corrupt(f"{where}: a {front[1].decode()} record where a {kind} belongs", where=where)
     if int(front[2]) > newest:
@@ -71,6 +65,20 @@ def decode(
     except (ValueError, RecursionError) as error:
         # Raised by msgspec, including its base64 decoding.
         raise invalid_contents(where, error) from error
+
+
+def unwrap(kind: str, data: bytes, where: str) -> tuple[re.Match[bytes], bytes]:
+    """Verify the checksum, and return the front and the value. ``kind`` is only for messages.
+
+    Raises: Corrupt.
+    """
+    front = _FRONT.match(data)
+    if front is None or not data.endswith(_BACK):
+        raise Corrupt(f"{where}: this is not a complete {kind} record", where=where)
+    value = data[front.end() : -len(_BACK)]
+    if xxh3_128_hexdigest(data[: front.start(3)] + value) != front[3].decode():
+        raise Corrupt(f"{where}: the {kind} record fails its checksum", where=where)
+    return front, value
 
 
 def convert(plain: object, decoder: Decoder[T], where: str) -> T:

@@ -49,6 +49,7 @@ STANDBY_CALL = "meta/standby"
 NODES = "meta/nodes/"
 ALIVE = "!"
 PROOFS = "meta/proofs/"
+RESTORE = "meta/restore"
 LAST_BACKUP = "meta/backup"
 
 _HEX = re.compile(r"[0-9a-f]{32}\Z")

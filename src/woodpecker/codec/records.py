@@ -85,7 +85,10 @@ class StoreMarker:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LastBackup:
-    """A store's last successful backup. Its age counts from its start, as that of its data does."""
+    """A store's last good backup. Its age counts from its start, as that of its data does.
+
+    ``started_ms`` is 0 if damage has left no good one.
+    """
 
     started_ms: int
 
@@ -94,6 +97,27 @@ class LastBackup:
         return max(0.0, now_us / 1e6 - self.started_ms / 1e3)
 
 
+class RestoreRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Exists in a store that was restored from a backup, or is being restored [C229].
+
+    Attributes:
+        backup: identifies the backup, if ``lacks`` is not empty.
+        lacks: what could not be restored. Everything else was.
+    """
+
+    is_finished: bool
+    backup: str = ""
+    lacks: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Restore:
+    """The streaming service's codec writes the record, and wraps it like all of its own."""
+
+    record: RestoreRecord
+
+
+_RESTORE = Decoder(_Restore)
 _OBJECT = Decoder(dict[str, Any])
 _ARRAY = Decoder(list[Any])
 _MANIFEST = Decoder(Manifest)
@@ -254,6 +278,11 @@ def encode_tokens(value: Tokens) -> bytes:
 def decode_tokens(data: Buffer, *, where: str = "proof") -> Tokens:
     """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
     return _decode("proof", data, _TOKENS, MAX_RECORD_BYTES, where)
+
+
+def decode_restore(data: Buffer, *, where: str = "restore") -> RestoreRecord:
+    """Raises: Corrupt, or InvalidRequest if a newer version of Woodpecker wrote it."""
+    return decode("srestore", data, _RESTORE, MAX_RECORD_BYTES, where).record
 
 
 def encode_last_backup(value: LastBackup) -> bytes:

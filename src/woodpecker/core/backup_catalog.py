@@ -10,13 +10,17 @@ the catalog still lists it as running.
 [C242] A pruning first removes backups from the catalog. It then deletes an object only if, in a
 catalog that it has read, the backup that wrote the object has ended, and neither a finished backup
 nor the base of a running one uses it. No later backup can come to use such an object.
+[C243] A backup is removed for its age only if enough newer ones of its store have a verdict that is
+at least as good. Before that, the pruning reads all that the oldest of them does not share with it.
+So if the removed backup could have been restored, that one can.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from dataclasses import replace
+from enum import StrEnum
 from typing import NamedTuple
 
 from woodpecker.lazy_dataclasses import dataclass
@@ -35,15 +39,33 @@ class Chunk(NamedTuple):
     digest: str
 
 
+class Verdict(StrEnum):
+    """Whether a backup can stand in for its store."""
+
+    GOOD = "good"
+    # Versions up to 0.2.0 did not check archives and snapshots, or notice what they had missed.
+    UNCHECKED = "unchecked"
+    INCOMPLETE = "incomplete"  # it has lacked something from the start
+    DAMAGED = "damaged"  # the place has lost something of it
+
+    @property
+    def rank(self) -> int:
+        """Higher for a better verdict, and 0 if the backup is known to lack something."""
+        return {Verdict.GOOD: 2, Verdict.UNCHECKED: 1}.get(self, 0)
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finished:
-    """A backup that can be restored.
+    """A backup whose objects were all stored.
 
     Attributes:
         store_id, source: the id and URL of the store that was copied.
         bytes: its size, including what it shares with other backups.
         sent_bytes: what it has added to the place.
         caveat: why it is not one moment of the service. It is empty if the backup is.
+        history: the first backup after the store has last lost what an earlier one had, or "".
+        lacks: what is missing from it, or was damaged in the store.
+        is_checked: whether its data was checked against the store's own checksums.
     """
 
     name: str
@@ -56,6 +78,14 @@ class Finished:
     sent_bytes: int
     caveat: str
     index: Chunk
+    history: str = ""
+    lacks: tuple[str, ...] = ()
+    is_checked: bool = False
+
+    @property
+    def store(self) -> tuple[str, str, str]:
+        """Tells its store from all others. A copy of a store has the same id."""
+        return self.store_id, self.source, self.history
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,13 +112,27 @@ def number_of(name: str) -> int:
     return int(name.rpartition("-")[2])
 
 
+def verdict_of(backup: Finished, damaged: Container[str]) -> Verdict:
+    """Judge a backup, given the names of those that need an object that is known to be damaged."""
+    if backup.name in damaged:
+        return Verdict.DAMAGED
+    if backup.lacks:
+        return Verdict.INCOMPLETE
+    return Verdict.GOOD if backup.is_checked else Verdict.UNCHECKED
+
+
+def newest_usable(backups: Iterable[Finished], damaged: Container[str]) -> Finished | None:
+    """Return the last of these backups that is not known to lack anything."""
+    return next((one for one in reversed([*backups]) if verdict_of(one, damaged).rank), None)
+
+
 def begin(
-    catalog: Catalog, *, token: str, label: str, store_id: str, now_ms: int, is_full: bool
+    catalog: Catalog, *, token: str, label: str, store_id: str, source: str, now_ms: int
 ) -> Catalog:
     """Add a running backup, whose base is the newest finished one of the same store [C241]."""
     if any(one.token == token for one in catalog.running):
         return catalog
-    bases = [one for one in catalog.finished if one.store_id == store_id and not is_full]
+    bases = [one for one in catalog.finished if (one.store_id, one.source) == (store_id, source)]
     new = Running(
         name=f"{label}-{catalog.next_number}",
         token=token,
@@ -120,25 +164,35 @@ def give_up(catalog: Catalog, name: str) -> Catalog:
 
 
 def remove(catalog: Catalog, names: Container[str], now_ms: int) -> Catalog:
-    """Remove these finished backups, and give up the running ones that have stopped responding."""
+    """Remove these backups, and give up the running ones without a recent heartbeat.
+
+    One from the far future is that of a wrong clock, and would never grow old.
+    """
+    alive = (one for one in catalog.running if abs(now_ms - one.renewed_ms) < LASTS_MS)
     return replace(
         catalog,
-        running=tuple(one for one in catalog.running if now_ms - one.renewed_ms < LASTS_MS),
+        running=tuple(one for one in alive if one.name not in names),
         finished=tuple(one for one in catalog.finished if one.name not in names),
     )
 
 
-def beyond(catalog: Catalog, keep: int) -> list[str]:
-    """Name the backups that are not among the newest ``keep`` of their store.
+def beyond(catalog: Catalog, keep: int, damaged: Container[str]) -> dict[Finished, Finished]:
+    """Return the backups to remove, oldest first, each with the one that replaces it [C243].
 
     Stores count separately, so that backups of a new, empty store never displace a lost store's.
     """
-    seen, names = Counter[str](), []
+    counts = Counter[tuple[object, int]]()
+    oldest_kept: dict[tuple[object, int], Finished] = {}
+    removed = {}
     for one in reversed(catalog.finished):
-        seen[one.store_id] += 1
-        if seen[one.store_id] > keep:
-            names.append(one.name)
-    return names[::-1]
+        rank = verdict_of(one, damaged).rank
+        if counts[one.store, rank] >= keep:
+            removed[one] = oldest_kept[one.store, rank]
+            continue
+        for covered in range(rank + 1):
+            counts[one.store, covered] += 1
+            oldest_kept[one.store, covered] = one
+    return dict(reversed(removed.items()))
 
 
 def is_running(catalog: Catalog, name: str) -> bool:

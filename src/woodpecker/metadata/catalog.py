@@ -83,14 +83,25 @@ class Catalog:
             raise NotFound(f"log {name!r} was deleted and created again: open it again")
         return manifest, seen.version
 
-    async def names(self, prefix: str = "", *, dead: bool = False) -> list[str]:
-        """Names of living logs beginning with ``prefix``, sorted; with ``dead`` tombstones instead."""
+    async def names(
+        self, prefix: str = "", *, dead: bool = False, damaged: bool = False
+    ) -> list[str]:
+        """Names of living logs beginning with ``prefix``, sorted; with ``dead`` tombstones instead.
+
+        With ``damaged``, a log whose manifest is damaged is listed instead of raising Corrupt.
+        """
         found: list[str] = []
         start_after = ""
         while True:
             page = await self.store.list(keys.LOGS + prefix, start_after=start_after)
             for record in page:
-                manifest = records.decode_manifest(record.value, where=record.key)
+                try:
+                    manifest = records.decode_manifest(record.value, where=record.key)
+                except Corrupt:
+                    if not damaged:
+                        raise
+                    found.append(record.key.removeprefix(keys.LOGS))
+                    continue
                 if (manifest.is_tombstone or manifest.deleting) is dead:
                     found.append(manifest.name)
             if not page:

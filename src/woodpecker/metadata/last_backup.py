@@ -1,6 +1,8 @@
-"""The record of a store's last successful backup. Backups do not copy it."""
+"""The record of a store's last good backup. Backups do not copy it."""
 
 from __future__ import annotations
+
+from collections.abc import Container
 
 from woodpecker.codec import keys
 from woodpecker.codec.records import LastBackup, decode_last_backup, encode_last_backup
@@ -28,6 +30,19 @@ async def note_backup(store: MetadataStore, runtime: Runtime, backup: LastBackup
             return
         value = encode_last_backup(backup)
         await store.put(keys.LAST_BACKUP, value, expect=None if record is None else record.version)
+
+    await with_retries(runtime, put, Conflict, OutcomeUnknown, tries=TRIES)
+
+
+async def withdraw_backup(
+    store: MetadataStore, runtime: Runtime, damaged_ms: Container[int], instead: LastBackup
+) -> None:
+    """Replace the record if it is that of a damaged backup. Raises: as ``note_backup``."""
+
+    async def put() -> None:
+        record = await store.get(keys.LAST_BACKUP)
+        if record and (known := _decoded(record)) and known.started_ms in damaged_ms:
+            await store.put(keys.LAST_BACKUP, encode_last_backup(instead), expect=record.version)
 
     await with_retries(runtime, put, Conflict, OutcomeUnknown, tries=TRIES)
 

@@ -4,7 +4,7 @@ Layout below the root: an object is the plain file at its key; a record (key und
 ``stream/``) is a directory of numbered versions (``local_records.py``). Only records can be replaced.
 
 Durability: what a call returned is on disk, data and directory entry; what a read shows is, too.
-Directories are made as needed and never removed: a name made inside one must not vanish with it.
+Directories are made as needed, and removed only when nothing below the first part of a key is left.
 """
 
 from __future__ import annotations
@@ -110,14 +110,14 @@ class LocalObjectStore:
     async def list(
         self, prefix: str, *, start_after: str = ""
     ) -> AsyncIterator[Sequence[ObjectInfo]]:
-        pages = self._pages(prefix, start_after)
+        with_temps = set[str]()
+        pages = self._pages(prefix, start_after, with_temps)
         while page := await self._read(prefix, lambda: next(pages, None)):
             yield page
         if not self._read_only:
             _, now_ms = self._stamp()
-            await self._read(
-                prefix, lambda: files.sweep_temps(self._paths.directory_of(prefix), now_ms)
-            )
+            for directory in {self._paths.directory_of(prefix), *with_temps}:
+                await self._read(prefix, partial(files.sweep_temps, directory, now_ms))
 
     async def write_stream(self, key: str, parts: AsyncIterable[Buffer]) -> int:
         path = await self._write(key, lambda: self._paths.of(key))
@@ -195,10 +195,11 @@ class LocalObjectStore:
 
     def _temp_file(self, path: str, token: str) -> files.TempFile:
         directory = os.path.dirname(path)
-        self._directories.ensure(directory)
         try:
+            self._directories.ensure(directory)
             return files.TempFile(directory, token)
-        except FileNotFoundError:  # somebody removed the directory
+        except FileNotFoundError:
+            # A deletion has removed the directory, or one above it.
             self._directories.forget()
             self._directories.ensure(directory)
             return files.TempFile(directory, token)
@@ -236,10 +237,12 @@ class LocalObjectStore:
             files.settle(path)
         return _info(key, facts)
 
-    def _pages(self, prefix: str, start_after: str) -> Iterator[Sequence[ObjectInfo]]:
+    def _pages(
+        self, prefix: str, start_after: str, with_temps: set[str]
+    ) -> Iterator[Sequence[ObjectInfo]]:
         page: builtins.list[ObjectInfo] = []
         start = self._paths.directory_of(prefix)
-        for key, path in files.walk(start, prefix, start_after, RECORD_SUFFIX):
+        for key, path in files.walk(start, prefix, start_after, RECORD_SUFFIX, with_temps):
             info = self._info(key, path)
             if info is not None:
                 page.append(info)

@@ -60,6 +60,11 @@ def facts_of(stat: os.stat_result) -> FileFacts:
     )
 
 
+def is_disk_full(error: BaseException) -> bool:
+    """Whether a local store has raised this error because its disk has no room."""
+    return isinstance(error.__cause__, OSError) and error.__cause__.errno in _DISK_FULL
+
+
 def translate(error: OSError, what: str) -> WoodpeckerError:
     """The error to raise for ``error``; only for work that certainly changed nothing."""
     if isinstance(error, NoFullSync):
@@ -255,35 +260,38 @@ def settle(path: str) -> None:
 
 
 def walk(
-    start: str, prefix: str, start_after: str, record_suffix: str
+    start: str, prefix: str, start_after: str, record_suffix: str, with_temps: set[str]
 ) -> Iterator[tuple[str, str]]:
     """(key, path) of files under ``prefix`` with keys after ``start_after``, sorted by key.
 
     ``start`` is the directory of the prefix. A directory with ``record_suffix`` is a record: one key, the directory as its path.
+    The directories in which it meets temporary files are added to ``with_temps``.
     """
+
+    def below(path: str, base: str) -> Iterator[tuple[str, str]]:
+        for key, child, is_directory in _sorted_children(path, base, record_suffix, with_temps):
+            if is_directory:
+                inside = key.startswith(prefix) or prefix.startswith(key)
+                if inside and (key > start_after or start_after.startswith(key)):
+                    yield from below(child, key)
+            elif key.startswith(prefix) and key > start_after:
+                yield key, child
+
     head = prefix.rpartition("/")[0]
-    yield from _walk_directory(start, head and head + "/", prefix, start_after, record_suffix)
+    yield from below(start, head and head + "/")
 
 
-def _walk_directory(
-    path: str, base: str, prefix: str, start_after: str, record_suffix: str
-) -> Iterator[tuple[str, str]]:
-    for key, child, is_directory in _sorted_children(path, base, record_suffix):
-        if is_directory:
-            inside = key.startswith(prefix) or prefix.startswith(key)
-            if inside and (key > start_after or start_after.startswith(key)):
-                yield from _walk_directory(child, key, prefix, start_after, record_suffix)
-        elif key.startswith(prefix) and key > start_after:
-            yield key, child
-
-
-def _sorted_children(path: str, base: str, record_suffix: str) -> list[tuple[str, str, bool]]:
+def _sorted_children(
+    path: str, base: str, record_suffix: str, with_temps: set[str]
+) -> list[tuple[str, str, bool]]:
     """(key, path, is a directory of keys) of each child; a directory's key ends with ``/``."""
     children = set()
     try:
         with os.scandir(path) as entries:
             for entry in entries:
                 if entry.name.startswith(NOT_KEYS):
+                    if entry.name.startswith(TEMP_PREFIX):
+                        with_temps.add(path)
                     continue
                 key = base + unmark_case(entry.name.removesuffix(record_suffix))
                 if entry.name.endswith(record_suffix):

@@ -11,6 +11,7 @@ from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.proofs import ProofDesk
+from woodpecker.metadata.restores import refuse_unfinished_restore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
@@ -28,7 +29,6 @@ from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.metadata.restores import refuse_unfinished_restore
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
 from woodpecker.streaming.node.service import StreamingNode
@@ -192,7 +192,7 @@ class Member:
             Conflict: this is a standalone service, and another one is running.
             InvalidRequest: a restore into this store has not finished.
         """
-        await refuse_unfinished_restore(self._records)
+        await refuse_unfinished_restore(self._records.store)
         await self.access.start(self.authorizer.follow)
         if self.node is not None and self._sole is not None:
             await self._sole.claim(self.node.register)

@@ -166,6 +166,8 @@ MANAGER_REQUESTS: Sequence[type[Request[Any]]] = (
     mirror_requests.RevertPartitions,
     split_requests.SplitLog,
     backup_requests.PauseLog,
+    backup_requests.RestoreGroup,
+    backup_requests.RestoreShareGroup,
 )
 ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     requests.Locate,
@@ -185,6 +187,8 @@ ASSIGNMENT_REQUESTS: Sequence[type[Request[Any]]] = (
     retention_requests.GetDefaultRetention,
     retention_requests.SetDefaultRetention,
     mode_requests.CheckMode,
+    backup_requests.BeginRestore,
+    backup_requests.FinishRestore,
     requests.Broadcast,
     requests.GetBroadcast,
     requests.ListBroadcasts,

@@ -40,10 +40,10 @@ from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.streaming.core.values import Start, StartForm
+from woodpecker.streaming.requests import backup as backup_requests
 from woodpecker.streaming.requests import mirror as mirror_requests
 from woodpecker.streaming.requests import retention as retention_requests
 from woodpecker.streaming.requests import splits as split_requests
-from woodpecker.streaming.requests.backup import PauseLog
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.transport.grpc_frames import STREAMS, UNARY
@@ -54,6 +54,12 @@ ANY_GRANT = READ | WRITE | MANAGE
 ANY_USER = ANY_GRANT | OPERATE | {"nobody"}
 ANYONE = ANY_USER | {None}
 NO_USER = set()  # it takes the cluster's secret, or several grants
+RESTORE_SHARE_GROUP = backup_requests.RestoreShareGroup(
+    pchannel="p0", group="restored", topic="pay.new", first_vcid=1_000_000
+)
+FINISH_RESTORE = backup_requests.FinishRestore(
+    name="pay.new", request="restore", vcid=1_000_000, pchannel="p40000", partitions=1
+)
 
 NODE = "standalone"
 TXN_ID = "pay.producer"  # a transactional id that fits a grant
@@ -362,7 +368,11 @@ GRPC = {
         NO_USER,
         fixed(ConfigureShareGroup(pchannel="p0", group="g")),
     ),
-    "PauseLog": (NO_USER, fixed(PauseLog(pchannel="p0"))),
+    "PauseLog": (NO_USER, fixed(backup_requests.PauseLog(pchannel="p0"))),
+    "BeginRestore": (NO_USER, fixed(backup_requests.BeginRestore(name="pay.new", partitions=1))),
+    "RestoreGroup": (NO_USER, fixed(backup_requests.RestoreGroup(pchannel="p0", group="g"))),
+    "RestoreShareGroup": (NO_USER, fixed(RESTORE_SHARE_GROUP)),
+    "FinishRestore": (NO_USER, fixed(FINISH_RESTORE)),
     "ListEnds": (NO_USER, fixed(ListEnds(pchannel="p0"))),
     "Reach": (NO_USER, fixed(requests.Reach())),
 }

@@ -39,6 +39,18 @@ def test_trim_and_delete_make_room(small_disk, tmp_path):
     assert cli.ok("read", "trimmed") == b"againand again"
 
 
+def test_pruning_makes_room_in_a_full_place(small_disk, tmp_path):
+    cli, place = Cli(str(tmp_path / "store")), (small_disk / "place").as_uri()
+    cli.ok("log", "create", "log")
+    cli.append("log", bytes(BIG // 2), tmp_path, "--format", "raw")
+    names = [cli.json("backup", place, "--full")["backup"]["name"] for _ in range(3)]
+    fill(small_disk)
+    assert Cli(None).json("backups", "delete", place, names[0])["bytes"] > BIG // 2
+    fill(small_disk)
+    assert Cli(None).json("backups", "prune", place, "--keep", "1")["removed"] == names[1:2]
+    assert cli.json("backup", place)["backup"]["verdict"] == "good"
+
+
 async def test_writers_and_services_that_run_go_on_by_themselves(small_disk):
     cli = Cli(str(small_disk / "store"))
     async with (

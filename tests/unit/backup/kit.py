@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import asynccontextmanager
+import json
+from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
@@ -16,17 +17,27 @@ from woodpecker.streaming.transport.memory import MemoryNetwork
 
 async def back_up(store, directory, meanwhile=None, *, after=None):
     """Back up a store. ``meanwhile`` runs once the log ``after``, or the first one, is copied."""
-    copy, pending = backup.copying._copy_pchannel, [meanwhile] if meanwhile else []
+    copy, pending = backup.copying._Copier._copy_pchannel, [meanwhile] if meanwhile else []
 
-    async def slowly(client, log, *args):
-        result = await copy(client, log, *args)
-        if pending and after in (None, log.name):
+    async def slowly(copier, name, target):
+        result = await copy(copier, name, target)
+        if pending and after in (None, name):
             await pending.pop()()
         return result
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(backup.copying, "_copy_pchannel", slowly)
+        patch.setattr(backup.copying._Copier, "_copy_pchannel", slowly)
         await backup.back_up(store, directory, lambda *_: None)
+
+
+@contextmanager
+def older_index(directory):
+    """Let a test change the index of a backup, and store it as versions without a digest did."""
+    path = directory / "backup.json"
+    index = json.loads(path.read_text())
+    del index["digest"], index["is_checked"]
+    yield index
+    path.write_text(json.dumps(index))
 
 
 @asynccontextmanager

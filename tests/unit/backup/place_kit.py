@@ -7,11 +7,14 @@ import random
 from contextlib import asynccontextmanager
 
 from woodpecker.app import backup, client
-from woodpecker.app.backup.place import BackupRepository
+from woodpecker.app.backup import place as places
 from woodpecker.observability.base import SILENT
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.faulty import Faults, FaultyObjectStore
 from woodpecker.testing.virtual import VirtualRuntime
+
+# The histories of tests/property also run on release 0.2.0, which has only the second name.
+BackupRepository = getattr(places, "BackupRepository", None) or places.Place
 
 
 class Watched(FaultyObjectStore):

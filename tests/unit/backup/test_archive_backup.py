@@ -17,6 +17,7 @@ from tests.unit.streaming.node.test_freeing import (
 )
 
 import woodpecker as wp
+from woodpecker.app.backup.index import read_index
 from woodpecker.client import export
 from woodpecker.streaming.core.batch_meta import Delete
 from woodpecker.testing.virtual import on_virtual_time
@@ -58,12 +59,12 @@ async def test_a_backup_that_lacks_a_slice_fails(tmp_path, monkeypatch):
     async with shared_log() as (cluster, member, producing):
         await archived(cluster, producing)
         await cluster.log.objects.delete(min(named_by(member)))
-        with pytest.raises(wp.Unavailable, match="archive"):
+        with pytest.raises(wp.Corrupt, match=r"incomplete.*archive"):
             await back_up(cluster, tmp_path)
-        assert not (tmp_path / "backup.json").exists()
+        assert read_index(tmp_path / "backup.json").backup.lacks
 
         # Older programs make no such check, so the restore makes it too.
-        monkeypatch.setattr("woodpecker.app.backup.copying.missing_objects", lambda *_: [])
+        monkeypatch.setattr("woodpecker.app.backup.copying.own_objects", lambda *_: [])
         await back_up(cluster, tmp_path / "unchecked")
     with pytest.raises(wp.Corrupt, match="lacks 1 objects of its archive"):
         async with restored(tmp_path / "unchecked"):

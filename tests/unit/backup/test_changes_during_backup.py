@@ -1,10 +1,9 @@
 """After a restore, each channel does what its description says [C132], and no job is lost [C133]."""
 
 import asyncio
-import json
 
 import pytest
-from tests.unit.backup.kit import back_up, read, restored, send, take
+from tests.unit.backup.kit import back_up, older_index, read, restored, send, take
 from tests.unit.kafka.service_kit import a_store, service_on
 
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -149,9 +148,8 @@ async def test_a_channel_that_grew_while_its_records_were_listed_keeps_its_messa
             await send(await service.native.create_channel("t", partitions=2), range(6))
             await service.native.alter_channel("t", partitions=4)
             await back_up(store, tmp_path)
-        index = json.loads((tmp_path / "backup.json").read_text())
-        del index["records"][VCHANNELS.key("t:2").path]
-        (tmp_path / "backup.json").write_text(json.dumps(index))
+        with older_index(tmp_path) as index:
+            del index["records"][VCHANNELS.key("t:2").path]
         async with restored(store, tmp_path) as copy, service_on(copy) as service:
             await asyncio.sleep(10)
             assert sorted(in_logs(service)) == ["t", "t:1"]

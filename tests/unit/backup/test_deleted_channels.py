@@ -71,14 +71,14 @@ async def test_a_creation_that_comes_too_late_frees_its_name(monkeypatch, delaye
 async def test_a_restore_notices_a_deletion_that_the_log_has_forgotten(
     tmp_path, monkeypatch, no_threads
 ):
-    copy_log = backup.copying._copy_pchannel
+    copy_log = backup.copying._Copier._copy_pchannel
 
     async def recreate_and_copy(*arguments):
         await client.delete_channel("old")
         await client.create_channel("old")
         return await copy_log(*arguments)
 
-    monkeypatch.setattr(backup.copying, "_copy_pchannel", recreate_and_copy)
+    monkeypatch.setattr(backup.copying._Copier, "_copy_pchannel", recreate_and_copy)
     async with a_store() as store:
         async with service_on(store) as service:
             client = service.native

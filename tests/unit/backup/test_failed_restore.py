@@ -19,9 +19,8 @@ async def test_a_store_whose_restore_has_failed_is_not_served(tmp_path):
         await back_up(store, tmp_path)
     max((tmp_path / "logs").iterdir()).write_bytes(b"damaged")
     async with a_store() as copy:
-        with pytest.raises((wp.Corrupt, wp.InvalidRequest), match="delete the new store"):
+        with pytest.raises(wp.Corrupt, match=r"these partitions are empty: t.*--accept-loss"):
             await backup.restore(copy, tmp_path, lambda *_: None)
-        assert await copy.list_logs() == ["stream.p0"]
         with pytest.raises(wp.InvalidRequest, match="restore into this store has not finished"):
             async with service_on(copy):
                 pass

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
+from tests.unit.backup.kit import older_index
 from tests.unit.streaming.node.kit import LOG, VCID, Cluster, P, a_cluster, one_node, produce
 
 import woodpecker as wp
@@ -130,8 +131,8 @@ async def test_a_read_only_backup_succeeds_if_a_checkpoint_lasts(tmp_path):
 async def test_an_older_backup_whose_index_names_no_checkpoint_is_rescued(tmp_path):
     async with busy_service() as (cluster, _, _):
         await back_up(cluster, tmp_path)
-    index = json.loads((tmp_path / "backup.json").read_text())
-    (tmp_path / "backup.json").write_text(json.dumps({**index, "checkpoints": {}}))
+    with older_index(tmp_path) as index:
+        index["checkpoints"] = {}
     async with restored(tmp_path) as (_, member):
         assert VCID + 1 in member.leader.sequencer.fold.vchannels
 
@@ -202,7 +203,9 @@ async def test_a_subscription_is_not_restored_beyond_the_end(
             write_cursors = export._Export._write_cursors
 
             async def read_them_last(self, output, _):
-                return await write_cursors(self, output, await self._read_cursors())
+                return await write_cursors(
+                    self, output, await export.ordinary_cursors(self._env, self._log_id)
+                )
 
             monkeypatch.setattr(export._Export, "_write_cursors", read_them_last)
         await back_up(cluster, tmp_path)
@@ -214,7 +217,7 @@ async def test_a_subscription_is_not_restored_beyond_the_end(
 
 
 @pytest.mark.parametrize("moment", ["before", "after"])
-@pytest.mark.parametrize("step", ["_read_cursors", "_write_segments"])
+@pytest.mark.parametrize("step", ["ordinary_cursors", "_write_segments"])
 @on_virtual_time
 async def test_a_subscription_that_migrates_during_a_backup_is_restored(
     tmp_path, monkeypatch, step, moment
@@ -230,7 +233,12 @@ async def test_a_subscription_that_migrates_during_a_backup_is_restored(
             await asyncio.sleep(100)
             assert await cluster.log.cursors() == []
 
-        during(monkeypatch, export._Export, step, **{moment: migrate})
+        during(
+            monkeypatch,
+            export._Export if step.startswith("_") else export,
+            step,
+            **{moment: migrate},
+        )
         await back_up(cluster, tmp_path)
     async with restored(tmp_path) as (_, member):
         look = requests.OpenCursor(**named, start=start, attach=False)

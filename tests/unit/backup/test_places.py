@@ -219,9 +219,6 @@ async def test_the_loss_of_any_other_object_loses_no_backup():
                 await here.back_up()
                 await backup.prune(here.place(), keep=2)
                 await here.check_all()
-        here.bucket.objects = {k: v for k, v in whole.items() if not k.startswith("catalog/")}
-        with pytest.raises(wp.Corrupt, match="catalog/ is missing"):
-            await backup.prune(here.place())
 
 
 @on_virtual_time
@@ -326,7 +323,7 @@ async def test_both_kinds_keep_their_caveat_and_report_their_progress(tmp_path, 
         assert meter.done > 400_000
 
 
-@pytest.mark.parametrize(("level", "number"), [(4, 1), (5, 2), (6, 3)])
+@pytest.mark.parametrize(("level", "number"), [(4, 1), (5, 2), (6, 3), (7, 4)])
 def test_the_format_of_an_index_follows_the_feature_level(level, number):
     empty = Backup(logs=(), records={}, checkpoints={}, tails={})
     records = {FEATURES.path: encoded(Features(level=level))}

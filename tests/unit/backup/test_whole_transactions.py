@@ -16,6 +16,8 @@ from tests.unit.kafka.txn_kit import Cluster, a_cluster, a_producer, name_at, st
 
 import woodpecker as wp
 from woodpecker.app import backup
+from woodpecker.app.backup.index import read_index
+from woodpecker.client.retention import drop_trimmed
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.core.backup.ends import Stage, Step, extended
 from woodpecker.streaming.node.txn import participant
@@ -127,6 +129,7 @@ async def test_an_overtaken_copy_ends_later_unless_that_could_split_a_transactio
         async with asyncio.timeout(120):
             while await log.earliest() <= tail:
                 await asyncio.sleep(1)
+        assert await drop_trimmed(cluster.head.site.client.environment, log.name)
 
     monkeypatch.setattr(txn_kit, "SETTINGS", replace(txn_kit.SETTINGS, **FREEING_SOON))
     async with a_cluster() as cluster:
@@ -138,7 +141,7 @@ async def test_an_overtaken_copy_ends_later_unless_that_could_split_a_transactio
         if has_transactions:
             with pytest.raises(wp.Unavailable, match="only if it may write to the store"):
                 await back_up(site.client, tmp_path, write_until_trimmed)
-            assert not (tmp_path / "backup.json").exists()
+            assert "stream.p1" not in read_index(tmp_path / "backup.json").backup.logs
             return
         await back_up(site.client, tmp_path, write_until_trimmed)
     assert await restored_state(tmp_path) == ([b"plain"], [], -1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import os
 from pathlib import Path
 
 import pytest
@@ -44,12 +45,19 @@ def test_the_life_of_a_place(cli, tmp_path):
         assert new.json("status")["last_backup_at_ms"] is None
     assert cli.json("backup", place, "--keep", "2")["pruned"]["removed"] == [first]
     assert anybody.json("backups", "delete", place, listed[1]["name"])["objects"] > 0
-    assert anybody.json("backups", "prune", place) == {"removed": [], "objects": 0, "bytes": 0}
+    assert anybody.json("backups", "prune", place) == {
+        "removed": [],
+        "objects": 0,
+        "bytes": 0,
+        "damage": [],
+    }
     assert anybody.json("backups", "verify", place)["damage"] == []
     lost = tmp_path / "place" / "data" / first / "00000000"
     lost.unlink()
     assert str(lost) in anybody.fails(14, "backups", "verify", place)
-    assert str(lost) in Cli(str(tmp_path / "last")).fails(14, "restore", place)
+    last, (only,) = Cli(str(tmp_path / "last")), anybody.json("backups", "list", place)
+    assert "no good backup" in last.fails(14, "restore", place)
+    assert str(lost) in last.fails(14, "restore", place, "--name", only["name"])
 
 
 def test_damage_that_was_found_is_not_shared_again(cli, tmp_path):
@@ -175,3 +183,74 @@ def test_the_bar_shows_the_total_and_leaves_stdout_to_the_results(capsys, monkey
         progress.print("log a")
     assert "1.0/4.0 MB" in terminal.getvalue()
     assert capsys.readouterr().out == "log a\n"
+
+
+@pytest.mark.deep
+def test_an_incomplete_backup_is_listed_with_what_it_lacks_and_ends_with_an_error(cli, tmp_path):
+    place = (tmp_path / "place").as_uri()
+    good = cli.json("backup", place)["backup"]
+    cli.ok("log", "create", "debug")
+    cli.ok("append", "debug", "--entry", "x" * 50_000)
+    cli.ok("log", "gc")
+    damaged = max(
+        (one for one in (tmp_path / "store/objects").rglob("*") if one.is_file()),
+        key=lambda one: one.stat().st_size,
+    )
+    damaged.write_bytes(damaged.read_bytes().replace(b"xxxx", b"yyyy", 1))
+    assert "log 'debug' is missing" in cli.fails(14, "backup", place, "--keep", "1")
+    listed = Cli(None).json("backups", "list", place)
+    assert [one["verdict"] for one in listed] == ["good", "incomplete"]
+    assert b"log 'debug' is missing" in Cli(None).ok("backups", "list", place)
+    assert "is incomplete" in cli.fails(14, "backups", "verify", place)
+    assert cli.json("status")["last_backup_at_ms"] == good["started_at_ms"]
+    (tmp_path / "place/data" / good["name"] / "00000000").unlink()
+    assert "--store" not in cli.fails(14, "backups", "verify", place)
+    assert b"No good backup is left" in cli.ok("status")
+
+
+def test_a_log_comes_back_under_any_name_from_the_backup_that_has_it(cli, tmp_path):
+    place = (tmp_path / "place").as_uri()
+    name = cli.json("backup", place)["backup"]["name"]
+    cli.ok("log", "delete", "log", "--force")
+    cli.ok("backup", place)
+    assert f"--name {name}" in cli.fails(4, "restore", place, "--log", "log")
+    for wrong in ("=new", "log=", "log=a b"):
+        assert wrong.strip("log=") in cli.fails(3, "restore", place, "--name", name, "--log", wrong)
+    command = "restore", place, "--name", name, "--log", "log", "--log", "log=copy"
+    assert cli.json(*command)["logs"]["copy"]["entries"] == 1
+    assert cli.ok("read", "log") == cli.ok("read", "copy") == b"one\n"
+    assert b"already restored" in cli.ok(*command)
+
+
+def test_a_single_backup_is_refused_inside_the_store(cli, tmp_path):
+    for inside in ("store/monday", "store/objects/tuesday"):
+        assert "keep backups apart" in cli.fails(3, "backup", inside)
+        assert not (tmp_path / inside).exists()
+
+
+def test_a_change_of_the_index_of_a_single_backup_is_noticed(cli, tmp_path):
+    cli.ok("backup", "saved")
+    index = tmp_path / "saved/backup.json"
+    index.write_text(index.read_text().replace('["log"]', "[]"))
+    assert "fails its checksum" in Cli(str(tmp_path / "new")).fails(14, "restore", "saved")
+
+
+def test_a_directory_place_can_be_emptied_and_filled_again_and_loses_old_temporary_files(
+    cli, tmp_path
+):
+    async def work():
+        async with (
+            wp.connect(cli.store) as store,
+            backup.open_place((tmp_path / "place").as_uri(), creates=True) as place,
+        ):
+            for _ in range(2):
+                made = await backup.back_up_to(store, place, lambda *_: None)
+                await backup.prune(place, names=[made.name])
+            left.parent.mkdir(parents=True)
+            left.write_bytes(b"half")
+            os.utime(left, (0, 0))
+            await backup.prune(place)
+
+    left = tmp_path / "place/data/20200101-000000-1/.wp-tmp-1"
+    asyncio.run(work())
+    assert not left.exists()

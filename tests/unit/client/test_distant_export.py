@@ -133,14 +133,14 @@ def test_an_open_segment_that_is_sealed_meanwhile_is_exported_whole(tmp_path, mo
 def test_a_segment_that_is_opened_as_the_export_begins_is_exported(tmp_path, monkeypatch):
     async def work(bucket):
         async with bucket.connect(background=False) as client:
-            log, tail = await client.create_log("log"), export.acknowledged_tail
+            log, tail = await client.create_log("log"), export.find_acknowledged_tail
 
             async def after_an_append(*args):
                 async with await log.open_writer() as writer:
                     await writer.append(b"new")
                 return await tail(*args)
 
-            monkeypatch.setattr(export, "acknowledged_tail", after_an_append)
+            monkeypatch.setattr(export, "find_acknowledged_tail", after_an_append)
             assert (await log.export(str(tmp_path / "file"))).entries == 1
             assert (await client.import_log("copy", str(tmp_path / "file"))).entries == 1
             await check_copy(client, [b"new"])
@@ -155,14 +155,14 @@ def test_a_takeover_as_the_export_begins_loses_nothing(tmp_path, monkeypatch, be
             old = await (await one.create_log("log")).open_writer()
             for _ in range(before):
                 await old.append(b"old")
-            log, tail = await two.open_log("log"), export.acknowledged_tail
+            log, tail = await two.open_log("log"), export.find_acknowledged_tail
 
             async def after_a_takeover(*args):
                 async with await log.open_writer() as writer:
                     await writer.append(b"new")
                 return await tail(*args)
 
-            monkeypatch.setattr(export, "acknowledged_tail", after_a_takeover)
+            monkeypatch.setattr(export, "find_acknowledged_tail", after_a_takeover)
             await log.export(str(tmp_path / "file"))
             await two.import_log("copy", str(tmp_path / "file"))
             await check_copy(two, [b"old"] * before + [b"new"])

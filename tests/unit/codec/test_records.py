@@ -23,6 +23,7 @@ from tests.golden.samples import (
 from tests.unit.codec.forging import record
 
 from woodpecker.codec import records
+from woodpecker.codec.records import RestoreRecord
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
@@ -35,7 +36,6 @@ from woodpecker.streaming.core.records import (
     CatalogPage,
     CheckpointsRecord,
     PchannelRecord,
-    RestoreRecord,
     TopicDefaults,
 )
 from woodpecker.streaming.core.splits.layout import LayoutRecord

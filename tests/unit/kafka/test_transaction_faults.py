@@ -278,11 +278,11 @@ async def test_a_busy_producer_pays_for_no_proof_and_no_write_of_its_own_for_com
 
 async def restored(cluster, tmp_path, monkeypatch, after, step):
     """Backs the cluster up, runs ``step`` after one log is copied, and restores it elsewhere."""
-    copy = backup.copying._copy_pchannel
+    copy = backup.copying._Copier._copy_pchannel
 
-    async def copying(client, log, *rest):
-        result = await copy(client, log, *rest)
-        if log.name == f"stream.{after}":
+    async def copying(copier, name, target):
+        result = await copy(copier, name, target)
+        if name == f"stream.{after}":
             await step()
         return result
 
@@ -292,7 +292,7 @@ async def restored(cluster, tmp_path, monkeypatch, after, step):
         return done
 
     monkeypatch.setattr(VirtualLoop, "run_in_executor", without_thread)
-    monkeypatch.setattr(backup.copying, "_copy_pchannel", copying)
+    monkeypatch.setattr(backup.copying._Copier, "_copy_pchannel", copying)
     await backup.back_up(cluster.head.site.client, tmp_path / "backup", lambda *_: None)
     new = Cluster(2)
     async with new.site().client as client:

@@ -1,4 +1,4 @@
-"""Backs up a running store to a directory or a place, and restores it as a new store."""
+"""Backs up a running store to a directory or a place, and restores all or a part of it."""
 
 from woodpecker.app.backup.copying import back_up
 from woodpecker.app.backup.incremental import back_up_to

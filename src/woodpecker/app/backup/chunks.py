@@ -14,6 +14,7 @@ from woodpecker.codec import backup_place, records
 from woodpecker.codec import export_file as form
 from woodpecker.codec.backup_place import Frame
 from woodpecker.codec.checksum import Checksum
+from woodpecker.codec.header import parse_header
 from woodpecker.core.backup_catalog import Chunk
 from woodpecker.core.manifest import Segment
 from woodpecker.errors import Corrupt, OutcomeUnknown, Unavailable
@@ -93,6 +94,7 @@ class ChunkOutput(Output):
         base: the recipe of the same log in the backup's base, if there is one.
         is_stored: whether a chunk of the base is still in the place.
         finished: receives the chunk with the new recipe.
+        is_full: share nothing with the base, and only compare the log with it.
     """
 
     def __init__(
@@ -102,6 +104,8 @@ class ChunkOutput(Output):
         is_stored: Callable[[Chunk], bool],
         finished: Callable[[Chunk], None],
         advance: Advance | None,
+        *,
+        is_full: bool,
     ) -> None:
         super().__init__(advance)
         self._uploads = uploads
@@ -113,13 +117,20 @@ class ChunkOutput(Output):
         self._objects = {
             frame.payload: frame
             for frame in _of_kind(base, form.OBJECT)
-            if all(map(is_stored, frame.chunks))
+            if not is_full and all(map(is_stored, frame.chunks))
         }
-        segments = {_segment(frame): frame.chunks for frame in _of_kind(base, form.SEGMENT)}
-        self._blocks = {segment.id: chunks for segment, chunks in segments.items()}
-        if segments and all(is_stored(one) for chunks in segments.values() for one in chunks):
-            register = records.decode_register(_of_kind(base, form.LAST)[0].payload)
-            self.earlier = Earlier(segments=tuple(segments), register=register)
+        self._marks: list[tuple[int, int]] = []  # of the segment that comes next
+        self._segment_bytes = 0
+        segments = {_segment(frame): frame for frame in _of_kind(base, form.SEGMENT)}
+        self._blocks = {segment.id: frame for segment, frame in segments.items()}
+        if segments:
+            chunks = (chunk for frame in segments.values() for chunk in frame.chunks)
+            self.earlier = Earlier(
+                log_id=records.decode_manifest(base[0].payload).log_id,
+                segments=tuple(segments),
+                register=records.decode_register(_of_kind(base, form.LAST)[0].payload),
+                is_reusable=not is_full and all(map(is_stored, chunks)),
+            )
 
     async def __aenter__(self) -> Self:
         return self
@@ -129,22 +140,35 @@ class ChunkOutput(Output):
 
     async def frame(self, kind: bytes, payload: Buffer) -> None:
         if kind == form.BLOCK:
+            marked = self._marks[-1][1] if self._marks else 0
+            if self._segment_bytes - marked >= backup_place.MARK_BYTES:
+                self._marks.append((parse_header(payload).base_seq, self._segment_bytes))
+            self._segment_bytes += form.FRAME_BYTES + len(payload)
             await self._write(form.frame(kind, len(payload)))
             await self._write(payload)
         else:
-            self._append(Frame(kind.decode(), bytes(payload), await self._take_chunks()))
+            marks, self._marks, self._segment_bytes = tuple(self._marks), [], 0
+            chunks = await self._take_chunks()
+            self._append(Frame(kind.decode(), bytes(payload), chunks, marks=marks))
 
     async def add_object(self, name: str, info: ObjectInfo, data: Buffer) -> None:
         # This raises if the object is too large for an import.
         form.frame(form.OBJECT, len(form.pack_named(name, b"")) + len(data))
         self.digests[name] = digest = records.digest_of(data)
-        await self._write(data)
-        chunks = await self._take_chunks()
+        known = self._objects.get(name.encode())
+        if known is not None and known.digest == digest:
+            chunks = known.chunks
+            self._count(len(data))
+        else:
+            await self._write(data)
+            chunks = await self._take_chunks()
         self._append(Frame(form.OBJECT.decode(), name.encode(), chunks, info.etag, digest))
 
     def reuse_blocks(self, segment_id: int) -> None:
-        self._chunks += self._blocks[segment_id]
-        self._count(_size(self._blocks[segment_id]))
+        frame = self._blocks[segment_id]
+        self._chunks, self._marks = list(frame.chunks), list(frame.marks)
+        self._segment_bytes = _size(frame.chunks)
+        self._count(self._segment_bytes)
 
     def reuse_object(self, name: str, info: ObjectInfo) -> bool:
         # An object never changes, but it may have been deleted and written again.
@@ -153,15 +177,23 @@ class ChunkOutput(Output):
             frame is None
             or not info.etag
             or (frame.etag, _size(frame.chunks)) != (info.etag, info.size)
+            or not self.checks_of(name).keys() <= set(frame.checked)
         ):
             return False
+        self.checked[name] = frame.checked
         self.digests[name] = frame.digest
         self._count(info.size)
         self._append(frame)
         return True
 
     async def finish(self) -> None:
-        self._finished(await self._uploads.add(backup_place.encode_recipe(self._frames)))
+        frames = [
+            one.changed(checked=self.checked[one.payload.decode()])
+            if one.kind == form.OBJECT.decode()
+            else one
+            for one in self._frames
+        ]
+        self._finished(await self._uploads.add(backup_place.encode_recipe(frames)))
 
     def _append(self, frame: Frame) -> None:
         self._frames.append(frame)
@@ -228,7 +260,7 @@ class ChunkFrames(Frames):
     async def _walk(self, recipe: Sequence[Frame]) -> AsyncGenerator[tuple[bytes, Buffer]]:
         chunks = (chunk for frame in recipe for chunk in frame.chunks)
         async with closing(self._place.read_ahead(chunks)) as loaded:
-            stream = _Stream(loaded)
+            stream = ByteStream(loaded)
             for frame in recipe:
                 kind, left = frame.kind.encode(), _size(frame.chunks)
                 while left and kind == form.SEGMENT:
@@ -250,7 +282,7 @@ class ChunkFrames(Frames):
                     yield kind, frame.payload
 
 
-class _Stream:
+class ByteStream:
     """Reads consecutive chunks as one run of bytes."""
 
     def __init__(self, chunks: AsyncIterator[Buffer]) -> None:

@@ -6,41 +6,39 @@
 ``planning.py`` chooses where the pchannels' logs end, and the logs are then copied one after another
 while others write.
 
-The log of a pchannel is held until it is copied [L33], and the copy is then checked for a
-checkpoint [C45] and for the objects of the archive [C61]. A log that was split from another also
-needs parts of that one's copy [C217].
+Each log is held until it is copied [L33]. The copy of a pchannel's log is checked for a checkpoint
+[C45] and for the objects of the archive [C61]. A log that was split from another also needs parts
+of that one's copy [C217].
+
+[C244] A backup is good only if its store was whole, it has all that was acknowledged before it
+began, and all its data matched the store's own checksums. Any other keeps what could be copied,
+lists what it lacks, and ends with an error.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from woodpecker.app.backup.checking import ObjectChecks
 from woodpecker.app.backup.ends import CopyPlan, fold_at, overtaken
-from woodpecker.app.backup.index import (
-    INDEX,
-    LOGS,
-    Backup,
-    Meter,
-    Told,
-    make_empty,
-    write_index,
-)
+from woodpecker.app.backup.index import INDEX, LOGS, Backup, Meter, Told, make_empty, write_index
+from woodpecker.app.backup.locating import refuse_inside_store
 from woodpecker.app.backup.planning import Plan, planning
-from woodpecker.app.backup.records import (
-    all_of,
-    layout_of,
-)
+from woodpecker.app.backup.problems import as_one, texts_of
+from woodpecker.app.backup.records import layout_of
 from woodpecker.client.client import Client
-from woodpecker.client.export import ExportReport, export_to, export_until
-from woodpecker.client.export_output import FileOutput, Output
+from woodpecker.client.export import ExportReport, Snapshot, export_until, take_snapshot, with_tail
+from woodpecker.client.export_output import CannotWrite, FileOutput, Output
 from woodpecker.client.holds import PATIENCE_S, holding
 from woodpecker.client.log import Log
 from woodpecker.codec.records import LastBackup
-from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
+from woodpecker.core.manifest import Manifest
+from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.file_names import new_file_for
 from woodpecker.host.local_paths import local_path
 from woodpecker.lazy_dataclasses import dataclass
@@ -53,14 +51,11 @@ from woodpecker.streaming.core.backup.restoring import (
     borrowed_by,
     can_open,
     missing_in_ancestors,
-    missing_objects,
+    own_objects,
 )
 from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.records import (
-    CheckpointRef,
-    CheckpointsRecord,
-)
-from woodpecker.streaming.core.splits.layout import LayoutRecord, log_of
+from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
+from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata.store import StreamRecords
 
 COPY_RETRIES = 3
@@ -74,12 +69,23 @@ _log = logging.getLogger("woodpecker.backup")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class _Needs:
+    """What the fold at the end of a copy names: objects of its own log, and parts of its ancestors."""
+
+    objects: Sequence[str]
+    borrowed: Borrowed
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class _Copy:
     """The copy of a pchannel's log. ``checkpoints`` are those in it, newest first."""
 
+    report: ExportReport
     checkpoints: tuple[CheckpointRef, ...]
     contents: Contents
     borrowed: Borrowed
+    problems: Sequence[WoodpeckerError]
+    is_overtaken: bool
 
 
 async def back_up(
@@ -88,8 +94,9 @@ async def back_up(
     """Write all logs and channels of a store into a new directory, while they are in use.
 
     Raises:
-        InvalidRequest: the directory is not empty, or cannot be written.
-        Unavailable: the copy would not be restorable. Other errors are those of ``log.export``.
+        InvalidRequest: the directory is not empty, lies in a store, or cannot be written.
+        Corrupt, NotFound, Unavailable: the backup lacks something. What it has can be restored,
+            unless it has no log at all.
 
     Cancellation: leaves a directory without ``backup.json``, which is never taken for a backup.
     """
@@ -98,55 +105,69 @@ async def back_up(
         path = new_file_for(directory / LOGS, name, ".wal")
         return partial(FileOutput, path, None if meter is None else meter.advance)
 
-    make_empty(local_path(directory, "this kind of backup") / LOGS)
-    started_ms = client.environment.runtime.now_us() // 1000
-    backup = await copy_store(client, file_of, told, meter)
+    env = client.environment
+    await refuse_inside_store(local_path(directory, "this kind of backup"), env.runtime)
+    await env.require_whole()
+    make_empty(directory / LOGS)
+    started_ms = env.runtime.now_us() // 1000
+    backup, problems = await copy_store(client, file_of, told, meter)
     write_index(directory / INDEX, backup)
+    if problems:
+        raise as_one(f"the backup in {directory} is incomplete", problems)
     await note_success(client, started_ms)
     return backup
 
 
 async def copy_store(
     client: Client, target_of: Callable[[str], Awaitable[Target]], told: Told, meter: Meter | None
-) -> Backup:
-    """Export each log to its target, check the copies, and return what their index must hold."""
-    logs: list[str] = []
-    copies: dict[str, _Copy] = {}
+) -> tuple[Backup, list[WoodpeckerError]]:
+    """Export each log to its target, and return the index and what keeps the backup from being good.
+
+    Raises: the errors of the logs, if none could be copied; those of the store and the targets.
+    """
     async with planning(client) as plan:
-        of_service = plan.pchannels
         if meter is not None:
             meter.expect(sum(await in_pool(partial(_size, client), plan.logs, SIZES_AT_ONCE)))
+        copier, logs = _Copier(client, plan), []
+        await copier.fold_all()
         for name in plan.logs:
             target = await target_of(name)
             try:
-                log = await client.open_log(name)
-                if name in plan.copies:
-                    report, copies[of_service[name]] = await _copy_pchannel(
-                        client, log, target, plan
-                    )
-                    await plan.release(name)
-                else:
-                    report = await export_to(client.environment, name, log.log_id, target())
-            except NotFound:
-                if await client.log_exists(name):
-                    raise
-                continue  # The log was deleted in the meantime.
-            told(name, report)
-            logs.append(name)
+                report = await copier.copy(name, target)
+            except CannotWrite:
+                raise
+            except WoodpeckerError as error:
+                await plan.lose(name, error)
+            else:
+                told(name, report)
+                logs.append(name)
+            finally:
+                await plan.release(name)
         records = await plan.records()
-    for record in all_of(records, codec.PCHANNELS):
-        if record.name not in copies:
-            raise NotFound(
-                f"log {record.log!r} has channels but is gone: this backup is incomplete"
-            )
-    _check_ancestors(layout_of(records), copies)
-    checkpoints = {
-        log: copies[name].checkpoints for log, name in of_service.items() if name in copies
-    }
-    tails = {name: one.snapshot.tail for name, one in plan.copies.items()}
-    return Backup(
-        logs=tuple(logs), records=records, checkpoints=checkpoints, tails=tails, caveat=plan.caveat
+    problems = [_missing(name, error) for name, error in sorted(plan.lost.items())]
+    if problems and not logs:
+        raise as_one("nothing could be backed up", problems)
+    problems += plan.damage + copier.problems
+    contents = {plan.pchannels[name]: copy.contents for name, copy in copier.copies.items()}
+    for name, copy in copier.copies.items():
+        pchannel = plan.pchannels[name]
+        if missing := missing_in_ancestors(layout_of(records), pchannel, copy.borrowed, contents):
+            problems.append(overtaken(log_of(pchannel), f"lacks {missing}"))
+    backup = Backup(
+        logs=tuple(logs),
+        records=records,
+        checkpoints={name: copy.checkpoints for name, copy in copier.copies.items()},
+        tails={name: one.snapshot.tail for name, one in plan.copies.items()},
+        caveat=plan.caveat,
+        lacks=texts_of(problems),
+        short_logs=tuple(copier.short_logs),
+        is_checked=True,
     )
+    return backup, problems
+
+
+def _missing(name: str, error: WoodpeckerError) -> WoodpeckerError:
+    return as_one(f"log {name!r} is missing", [error])
 
 
 async def note_success(client: Client, started_ms: int) -> None:
@@ -167,63 +188,145 @@ async def _size(client: Client, name: str) -> int:
     try:
         manifest = await client.environment.catalog.read(name)
         objects = await (await client.open_log(name)).objects.list()
-    except NotFound:
+    except (NotFound, Corrupt):
         return 0
     segments = sum(one.bytes for one in manifest.pages) + sum(s.bytes for s in manifest.segments)
     return segments + sum(one.size for one in objects)
 
 
-def _check_ancestors(layout: LayoutRecord, copies: Mapping[str, _Copy]) -> None:
-    """Raise Unavailable if a child needs something that its ancestors' copies lack [C217]."""
-    contents = {pchannel: copy.contents for pchannel, copy in copies.items()}
-    for pchannel, copy in copies.items():
-        if missing := missing_in_ancestors(layout, pchannel, copy.borrowed, contents):
-            raise overtaken(log_of(pchannel), f"lacks {missing}")
+class _Copier:
+    """Copies the logs of a plan, and checks the copies.
+
+    Attributes:
+        copies: those of the pchannels, by the name of the log.
+        problems: what is wrong with the logs that were copied.
+        short_logs: as in ``Backup``. A restore of one channel finds damage in an archive by itself.
+    """
+
+    def __init__(self, client: Client, plan: Plan) -> None:
+        self.copies: dict[str, _Copy] = {}
+        self.problems: list[WoodpeckerError] = []
+        self.short_logs: list[str] = []
+        self._env = client.environment
+        self._records = StreamRecords(self._env.catalog.store, self._env.runtime)
+        self._plan = plan
+        self._checks = ObjectChecks()
+        self._needs: dict[str, _Needs | None] = {}
+
+    async def fold_all(self) -> None:
+        """Find out what the pchannels need. A parent may be copied before its child."""
+        for name, plan in self._plan.copies.items():
+            # The copy meets the same error, or else notices that this has failed.
+            with suppress(WoodpeckerError):
+                self._needs[name] = await self._fold(plan)
+
+    async def copy(self, name: str, target: Target) -> ExportReport:
+        """Export one log. Raises: whatever leaves no usable copy."""
+        if name not in self._plan.copies:
+            return await self._copy_plain(name, target)
+        copy = self.copies[name] = await self._copy_pchannel(name, target)
+        self.problems += copy.problems
+        if self._plan.damage or not self._plan.copies[name].snapshot.is_certain:
+            self.short_logs.append(name)
+        return copy.report
+
+    async def _copy_plain(self, name: str, target: Target) -> ExportReport:
+        start, output = self._plan.starts[name], target()
+        log, snapshot = self._log_of(start.manifest), await with_tail(self._env, start)
+        try:
+            report = await export_until(self._env, snapshot, None, output)
+        except Unavailable:
+            if await log.earliest() == start.manifest.trim_point:
+                raise
+            output, snapshot = target(), await take_snapshot(self._env, name, log.log_id)
+            report = await export_until(self._env, snapshot, None, output)
+        problems = _problems_of(snapshot, output)
+        if output.earliest > _earliest(start.manifest):
+            problems.append(overtaken(name, TRIMMED))
+        self.problems += problems
+        self.short_logs += [name] if problems else []
+        return report
+
+    async def _copy_pchannel(self, name: str, target: Target) -> _Copy:
+        """Export a pchannel's log as planned, or up to a later tail if retention has overtaken that."""
+        plan = self._plan.copies[name]
+        log = self._log_of(plan.snapshot.manifest)
+        outcome = await self._try_copy(target, plan, self._needs.pop(name, None))
+        for _ in range(COPY_RETRIES):
+            if isinstance(outcome, _Copy) and not outcome.is_overtaken:
+                break
+            async with holding(self._env, name, log.log_id):
+                if later := await self._plan.later(log):
+                    outcome = await self._try_copy(target, later, await self._fold(later))
+        if isinstance(outcome, str):
+            raise overtaken(name, outcome)
+        return outcome
+
+    async def _try_copy(self, target: Target, plan: CopyPlan, needs: _Needs | None) -> _Copy | str:
+        """Export a log, and check that a leader could open the copy. If not, return what is wrong."""
+        manifest, output = plan.snapshot.manifest, target()
+        log = self._log_of(manifest)
+        output.checks_of = partial(self._checks.of, self._plan.pchannels[log.name])
+        try:
+            report = await export_until(self._env, plan.snapshot, plan.end, output)
+        except Unavailable:
+            if await log.earliest() == manifest.trim_point:
+                raise
+            return TRIMMED
+        if (output.earliest, report.next_seq) != (_earliest(manifest), plan.end):
+            return TRIMMED
+        last = await self._checkpoints_of(log)
+        named = {ref.object: ref for ref in (*plan.checkpoints, *last.checkpoints)}
+        copied = [ref for ref in named.values() if output.digests.get(ref.object) == ref.digest]
+        copied.sort(key=lambda ref: ref.seq, reverse=True)
+        if not can_open((ref.seq for ref in copied), earliest=output.earliest, tail=plan.end):
+            return "contains no usable checkpoint"
+        if needs is None:
+            return "cannot be checked against its checkpoints"
+        problems, is_overtaken = _problems_of(plan.snapshot, output), False
+        if missing := [name for name in needs.objects if name not in output.digests]:
+            lacks = f"lacks {len(missing)} objects of its archive, such as {missing[0]}"
+            is_overtaken = not await log.is_held()
+            lost = Corrupt(f"log {log.name!r} {lacks}", where=log.name)
+            problems.append(overtaken(log.name, lacks) if is_overtaken else lost)
+        return _Copy(
+            report=report,
+            checkpoints=tuple(copied),
+            contents=Contents(earliest=output.earliest, objects=output.digests),
+            borrowed=needs.borrowed,
+            problems=problems,
+            is_overtaken=is_overtaken,
+        )
+
+    async def _fold(self, plan: CopyPlan) -> _Needs | None:
+        """Note the slices that the copy must have, or return None if the log cannot be folded."""
+        log, refs = self._log_of(plan.snapshot.manifest), plan.checkpoints
+        # After a restore, ``has_archive`` is missing until the log gets a leader.
+        has_slices = (await self._checkpoints_of(log)).has_archive or any(r.copied for r in refs)
+        fold = await fold_at(log, plan.end, refs, self._env.runtime) if has_slices else Fold()
+        if fold is None:
+            return None
+        self._checks.add(self._plan.pchannels[log.name], fold)
+        return _Needs(objects=own_objects(fold), borrowed=borrowed_by(fold))
+
+    async def _checkpoints_of(self, log: Log) -> CheckpointsRecord:
+        stored = await self._records.load(codec.CHECKPOINTS.key(log.log_id))
+        return stored.record or CheckpointsRecord()
+
+    def _log_of(self, manifest: Manifest) -> Log:
+        return Log(self._env, manifest.name, manifest.log_id)
 
 
-async def _copy_pchannel(
-    client: Client, log: Log, target: Target, plan: Plan
-) -> tuple[ExportReport, _Copy]:
-    """Export a pchannel's log as planned, or up to a later tail if retention has overtaken that."""
-    outcome = await _try_copy(client, log, target, plan.copies[log.name])
-    for _ in range(COPY_RETRIES):
-        if not isinstance(outcome, str):
-            break
-        async with holding(client.environment, log.name, log.log_id):
-            if later := await plan.later(log):
-                outcome = await _try_copy(client, log, target, later)
-    if isinstance(outcome, str):
-        raise overtaken(log.name, outcome)
-    return outcome
+def _earliest(manifest: Manifest) -> int:
+    return max(manifest.trim_point, manifest.anchor.seq)
 
 
-async def _try_copy(
-    client: Client, log: Log, target: Target, plan: CopyPlan
-) -> tuple[ExportReport, _Copy] | str:
-    """Export a log, and check that a leader could open the copy. If not, return what is wrong."""
-    env, manifest = client.environment, plan.snapshot.manifest
-    records, key = StreamRecords(env.catalog.store, env.runtime), codec.CHECKPOINTS.key(log.log_id)
-    planned = max(manifest.trim_point, manifest.anchor.seq), plan.end
-    output = target()
-    try:
-        report = await export_until(env, plan.snapshot, plan.end, output)
-    except Unavailable:
-        if await log.earliest() == manifest.trim_point:
-            raise
-        return TRIMMED
-    last = (await records.load(key)).record or CheckpointsRecord()
-    named = {ref.object: ref for ref in (*plan.checkpoints, *last.checkpoints)}
-    earliest, digests = output.earliest, output.digests
-    if (earliest, report.next_seq) != planned:
-        return TRIMMED
-    copied = [ref for ref in named.values() if digests.get(ref.object) == ref.digest]
-    copied.sort(key=lambda ref: ref.seq, reverse=True)
-    if not can_open((ref.seq for ref in copied), earliest=earliest, tail=plan.end):
-        return "contains no usable checkpoint"
-    # After a restore, ``has_archive`` is missing until the log gets a leader.
-    may_name_objects = last.has_archive or any(ref.copied for ref in copied)
-    fold = await fold_at(log, plan.end, copied, env.runtime) if may_name_objects else Fold()
-    if fold is None or missing_objects(fold, digests):
-        return "may lack objects of its archive"
-    contents = Contents(earliest=earliest, objects=digests)
-    return report, _Copy(checkpoints=tuple(copied), contents=contents, borrowed=borrowed_by(fold))
+def _problems_of(snapshot: Snapshot, output: Output) -> list[WoodpeckerError]:
+    if snapshot.is_certain:
+        return [*output.damage]
+    text = (
+        f"log {snapshot.manifest.name!r} has lost its writer or too many replicas, so acknowledged "
+        f"entries from seq {snapshot.tail} on may be missing: start its members or run "
+        "`woodpecker log recover`, and back up again"
+    )
+    return [Unavailable(text), *output.damage]

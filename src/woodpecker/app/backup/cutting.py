@@ -61,7 +61,7 @@ async def find_cut(env: Environment, before: Values, first: Mapping[str, CopyPla
             return Cut({name: plan.end for name, plan in first.items()}, after)
     _check_possible(env, before)
     cut = await _ask_coordinator(env, records, before)
-    if cut.ends.keys() != first.keys():
+    if cut.ends.keys() != {one.log for one in all_of(before, codec.PCHANNELS)}:
         raise NoCut("logs were being added")
     return cut
 

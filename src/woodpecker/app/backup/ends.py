@@ -148,7 +148,7 @@ async def fold_at(
 def overtaken(log: str, fault: str) -> Unavailable:
     """Return the error for a copy that needs something which has been deleted meanwhile."""
     return Unavailable(
-        f"the copy of log {log!r} {fault}, so this backup could not be restored. A backup can keep the data it "
+        f"the copy of log {log!r} {fault}. A backup can keep the data it "
         "needs from being deleted only if it may write to the store and every member is upgraded. Check both and "
         "back up again, or back up when there are fewer writes"
     )

@@ -4,26 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from datetime import UTC, datetime
+from dataclasses import asdict, replace
 from functools import partial
 
 from woodpecker.app.backup.chunks import ChunkOutput, UploadFailed, Uploads
 from woodpecker.app.backup.copying import Target, copy_store, note_success
-from woodpecker.app.backup.index import Meter, Told, encode_index
-from woodpecker.app.backup.place import BackupRepository
+from woodpecker.app.backup.index import Backup, Index, Meter, Origin, Told, encode_index
+from woodpecker.app.backup.place import CHUNKS_AT_ONCE, UNREADABLE, BackupRepository
+from woodpecker.app.backup.problems import as_one, texts_of
 from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.client import Client
+from woodpecker.client.deletion import GRAVE_MS
+from woodpecker.client.environment import Environment
 from woodpecker.client.export import ExportReport
 from woodpecker.codec import backup_place as form
+from woodpecker.codec import keys
 from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Chunk, Finished, Running
 from woodpecker.errors import Corrupt, Unavailable, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.codec.records import BROADCAST_KEYS, BROADCASTS, is_content
 
 PATIENCE_S = 10.0
+DAY_MS = 86_400_000
+DIVERGED = (
+    "the store lacks data that backup %s has of it, so it may be an older copy. Its backups now "
+    "count as those of another store, and the earlier ones stay until you delete them"
+)
 
 _log = logging.getLogger("woodpecker.backup")
 
@@ -35,15 +45,17 @@ async def back_up_to(
     *,
     is_full: bool = False,
     meter: Meter | None = None,
+    on_listed: Callable[[Finished], None] = lambda _: None,
 ) -> Finished:
     """Add a backup of all logs and channels to a place, while they are in use.
 
     Args:
         is_full: copy everything, and share nothing with earlier backups.
+        on_listed: receives the backup once the place lists it, even if it lacks something.
 
     Raises:
         InvalidRequest: the place holds something else, or cannot be written.
-        Unavailable: the copy would not be restorable. Other errors are those of ``log.export``.
+        Corrupt, NotFound, Unavailable: the backup lacks something, or has failed.
 
     Cancellation: harms no finished backup. A pruning removes what was written.
     """
@@ -53,26 +65,35 @@ async def back_up_to(
         sizes.append(report.bytes)
         told(name, report)
 
-    store_id = await store_id_in(env.catalog.store)
-    await place.prepare()
+    await env.require_whole()
     started_ms = env.runtime.now_us() // 1000
-    async with _running(place, store_id, started_ms, is_full=is_full) as (running, uploads):
-        copies = _Copies(place, uploads, meter)
+    origin = Origin(
+        store_id=await store_id_in(env.catalog.store), source=env.url, started_ms=started_ms
+    )
+    await place.prepare()
+    async with _running(place, origin) as (running, uploads):
+        copies = _Copies(place, uploads, meter, is_full=is_full)
         await copies.load_base(running.base)
-        backup = await copy_store(client, copies.target, tell, meter)
-        index = await uploads.add(encode_index(backup, copies.recipes))
+        backup, problems = await copy_store(client, copies.target, tell, meter)
+        vanished = await _vanished(env, running.base, copies.base, backup)
+        history = "" if running.base is None else running.base.history
+        if running.base is not None and (copies.has_diverged or vanished):
+            _log.warning(DIVERGED, running.base.name)
+            history = running.name
+        backup = replace(backup, lacks=texts_of(problems := problems + vanished))
+        origin = replace(origin, history=history, bytes=sum(sizes))
+        index = await uploads.add(encode_index(backup, copies.recipes, origin))
         await uploads.drain()
         finished = Finished(
             name=running.name,
-            store_id=store_id,
-            source=env.url,
-            started_ms=started_ms,
             finished_ms=env.runtime.now_us() // 1000,
             logs=len(backup.logs),
-            bytes=sum(sizes),
             sent_bytes=uploads.sent_bytes,
             caveat=backup.caveat,
+            lacks=backup.lacks,
+            is_checked=True,
             index=index,
+            **asdict(origin),
         )
         catalog = await place.change(partial(rules.finish, backup=finished))
     if finished not in catalog.finished:
@@ -80,19 +101,48 @@ async def back_up_to(
             f"a pruning has removed backup {finished.name} from {place.url}. It does that if newer backups "
             "have finished first, or if a backup sent no heartbeat for an hour, so check the clocks. Back up again"
         )
+    on_listed(finished)
+    if problems:
+        raise as_one(f"backup {finished.name} is incomplete, and replaces no good one", problems)
     await note_success(client, started_ms)
     return finished
 
 
+async def _vanished(
+    env: Environment, base: Finished | None, index: Index | None, backup: Backup
+) -> list[WoodpeckerError]:
+    """Report the records of the base that the store lacks, although a deletion leaves a tombstone."""
+    if base is None or index is None:
+        return []
+    absent = {
+        key: key
+        for key in index.backup.records.keys() - backup.records.keys()
+        if is_content(key) and not key.startswith((BROADCASTS.prefix, BROADCAST_KEYS.prefix))
+    }
+    if env.runtime.now_us() // 1000 - base.started_ms < GRAVE_MS - DAY_MS:
+        gone = set(index.backup.logs).difference(backup.logs)
+        absent |= {keys.manifest(name): f"log {name!r}" for name in gone}
+    found = await in_pool(env.catalog.store.get, sorted(absent), CHUNKS_AT_ONCE)
+    return [
+        Corrupt(f"{absent[key]} is in backup {base.name}, and has since vanished", where=key)
+        for key, record in zip(sorted(absent), found, strict=True)
+        if record is None
+    ]
+
+
 @asynccontextmanager
 async def _running(
-    place: BackupRepository, store_id: str, now_ms: int, *, is_full: bool
+    place: BackupRepository, origin: Origin
 ) -> AsyncIterator[tuple[Running, Uploads]]:
     """Keep a new backup in the catalog as running, and give it up if the block fails."""
     token = place.runtime.token()
-    label = f"{datetime.fromtimestamp(now_ms / 1000, UTC):%Y%m%d-%H%M%S}"
     begin = partial(
-        rules.begin, token=token, label=label, store_id=store_id, now_ms=now_ms, is_full=is_full
+        rules.begin,
+        token=token,
+        label=form.label_of(origin.started_ms),
+        store_id=origin.store_id,
+        source=origin.source,
+        now_ms=origin.started_ms,
     )
     (running,) = (one for one in (await place.change(begin)).running if one.token == token)
     uploads = Uploads(place, running.name)
@@ -124,46 +174,60 @@ async def _keep_renewing(place: BackupRepository, name: str) -> None:
 
 
 class _Copies:
-    """Makes the output for each log of one backup, and collects their recipes."""
+    """Makes the output for each log of one backup, and collects their recipes.
 
-    def __init__(self, place: BackupRepository, uploads: Uploads, meter: Meter | None) -> None:
+    Attributes:
+        base: the index of the base.
+        has_diverged: whether a log lacks entries that the base has of it.
+    """
+
+    def __init__(
+        self, place: BackupRepository, uploads: Uploads, meter: Meter | None, *, is_full: bool
+    ) -> None:
         self.recipes: dict[str, Chunk] = {}
+        self.base: Index | None = None
+        self.has_diverged = False
         self._place = place
         self._uploads = uploads
         self._advance = None if meter is None else meter.advance
-        self._base: Mapping[str, Chunk] = {}
-        self._sizes: defaultdict[str, dict[int, int]] = defaultdict(dict)  # by backup and number
+        self._is_full = is_full
+        self._sizes: dict[str, dict[int, int]] = {}  # by backup and number
 
     async def load_base(self, base: Finished | None) -> None:
         """Read the index of the base, and list the chunks, so that no lost or damaged one is reused."""
         if base is None:
             return
         try:
-            self._base = (await self._place.index(base)).recipes
-        except Corrupt as error:
+            self.base = await self._place.index(base)
+        except UNREADABLE as error:
             _log.warning("%s, so all logs are copied in full", error)
             return
-        async for page in self._place.objects.list(form.DATA):
-            for info in page:
-                if found := form.parse_chunk_key(info.key):
-                    self._sizes[found[0]][found[1]] = info.size
-        async for page in self._place.objects.list(form.DAMAGED):
-            for info in page:
-                if found := form.parse_chunk_key(form.DATA + info.key.removeprefix(form.DAMAGED)):
-                    self._sizes[found[0]].pop(found[1], None)
+        self._sizes = await self._place.chunk_sizes()
+        for name, number in await self._place.marks():
+            self._sizes.get(name, {}).pop(number, None)
 
     async def target(self, name: str) -> Target:
         base: list[form.Frame] = []
-        if name in self._base:
+        if self.base is not None and name in self.base.recipes:
             try:
-                base = await self._place.recipe(self._base[name])
-            except Corrupt as error:
+                base = await self._place.recipe(self.base.recipes[name])
+            except UNREADABLE as error:
                 _log.warning("%s, so log %s is copied in full", error, name)
-        finished: Callable[[Chunk], None] = partial(self.recipes.__setitem__, name)
-        return partial(ChunkOutput, self._uploads, base, self._is_stored, finished, self._advance)
+
+        def make() -> ChunkOutput:
+            def finished(recipe: Chunk) -> None:
+                self.recipes[name] = recipe
+                self.has_diverged |= output.has_diverged
+
+            output = ChunkOutput(
+                self._uploads, base, self._is_stored, finished, self._advance, is_full=self._is_full
+            )
+            return output
+
+        return make
 
     def _is_stored(self, chunk: Chunk) -> bool:
-        is_stored = self._sizes[chunk.backup].get(chunk.number) == chunk.size
+        is_stored = self._sizes.get(chunk.backup, {}).get(chunk.number) == chunk.size
         if not is_stored:
             where = self._place.where(chunk)
             _log.warning("%s is missing or damaged, so its data is copied again", where)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Callable, Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -15,19 +16,20 @@ from woodpecker.app.backup.records import (
 )
 from woodpecker.client.export import ExportReport
 from woodpecker.codec.backup_place import MARKER
+from woodpecker.codec.records import digest_of
 from woodpecker.core.backup_catalog import Chunk
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.codec import records as codec
-from woodpecker.streaming.core.features import SPLITS
+from woodpecker.streaming.core.features import PARTIAL_RESTORES, SPLITS
 from woodpecker.streaming.core.records import (
     CheckpointRef,
     CheckpointsRecord,
 )
 
-FORMAT = 3
+FORMAT = 4
 INDEX, LOGS = "backup.json", "logs"
 
 Told = Callable[[str, ExportReport], None]
@@ -50,6 +52,9 @@ class Backup:
     ``checkpoints`` maps the name of a log to the checkpoints that may be in its file.
     ``tails`` maps it to the log's tail before any log was copied [C133].
     ``caveat`` says why the backup is not one moment of the service. It is empty if the backup is.
+    ``lacks`` says what is missing or was damaged in the store. It is empty for a good backup.
+    ``short_logs`` names those of its logs that may lack acknowledged entries, or a snapshot.
+    ``is_checked`` is False for a backup of a version that did not check archives.
     """
 
     logs: tuple[str, ...]
@@ -57,6 +62,30 @@ class Backup:
     checkpoints: Mapping[str, tuple[CheckpointRef, ...]]
     tails: Mapping[str, int]
     caveat: str = ""
+    lacks: tuple[str, ...] = ()
+    short_logs: tuple[str, ...] = ()
+    is_checked: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Origin:
+    """What the index of a backup in a place repeats of the catalog, so that it can replace it."""
+
+    store_id: str = ""
+    source: str = ""
+    history: str = ""
+    started_ms: int = 0
+    bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Index:
+    """What a backup holds. In a place, it also has the chunk with the recipe of each log."""
+
+    backup: Backup
+    recipes: Mapping[str, Chunk]
+    origin: Origin
+    digest: str
 
 
 def make_empty(directory: Path) -> None:
@@ -73,12 +102,15 @@ def make_empty(directory: Path) -> None:
 def _format_of(backup: Backup) -> int:
     """Make older versions, which do not check the level, refuse before they import any log."""
     features = one_of(backup.records, codec.FEATURES)
-    if features is None or features.level < SPLITS:
-        return 1
-    return 2 if features.level == SPLITS else FORMAT
+    level = 1 if features is None else features.level
+    if backup.lacks or level >= PARTIAL_RESTORES:
+        return FORMAT
+    return 1 if level < SPLITS else 2 if level == SPLITS else 3
 
 
-def encode_index(backup: Backup, recipes: Mapping[str, Chunk] | None = None) -> bytes:
+def encode_index(
+    backup: Backup, recipes: Mapping[str, Chunk] | None = None, origin: Origin | None = None
+) -> bytes:
     """Encode an index. That of a backup in a place also refers to the recipe of each log."""
     document: dict[str, object] = {
         "woodpecker": "backup",
@@ -91,14 +123,24 @@ def encode_index(backup: Backup, recipes: Mapping[str, Chunk] | None = None) -> 
             for name, refs in backup.checkpoints.items()
         },
         "caveat": backup.caveat,
+        "lacks": backup.lacks,
+        "short_logs": backup.short_logs,
+        "is_checked": backup.is_checked,
     }
     if recipes is not None:
         document["recipes"] = {name: recipes[name] for name in backup.logs}
-    return json.dumps(document).encode()
+    if origin is not None:
+        document["origin"] = asdict(origin)
+    return json.dumps(document | {"digest": digest_of(json.dumps(document).encode())}).encode()
 
 
-def parse_index(data: bytes, where: str) -> tuple[Backup, dict[str, Chunk]]:
-    """Return a backup and its recipes. Raises: Corrupt, or InvalidRequest for a newer format."""
+def is_index(data: bytes) -> bool:
+    """Whether data begins as an index does."""
+    return data.startswith(b'{"woodpecker": "backup",')
+
+
+def parse_index(data: bytes, where: str) -> Index:
+    """Decode an index. Raises: Corrupt, or InvalidRequest for a newer format."""
     try:
         document: dict[str, Any] = json.loads(data)
         if document["woodpecker"] != "backup":
@@ -107,6 +149,11 @@ def parse_index(data: bytes, where: str) -> tuple[Backup, dict[str, Chunk]]:
             raise InvalidRequest(
                 f"{where} was written by a newer version of Woodpecker: upgrade, then restore it"
             )
+        stated = document.pop("digest", None)
+        digest = digest_of(json.dumps(document).encode())
+        # Versions up to 0.2.0 wrote no digest.
+        if stated != digest and (stated is not None or "is_checked" in document):
+            raise Corrupt(f"{where} is damaged: it fails its checksum", where=where)
         checkpoints = {
             name: codec.decode(base64.b64decode(value), CheckpointsRecord, where=f"{where}#{name}")
             for name, value in document["checkpoints"].items()
@@ -117,8 +164,13 @@ def parse_index(data: bytes, where: str) -> tuple[Backup, dict[str, Chunk]]:
             records={key: base64.b64decode(v) for key, v in document["records"].items()},
             checkpoints={name: record.checkpoints for name, record in checkpoints.items()},
             caveat=str(document.get("caveat", "")),
+            lacks=tuple(document.get("lacks", ())),
+            short_logs=tuple(document.get("short_logs", ())),
+            is_checked=bool(document.get("is_checked")),
         )
-        return backup, {name: Chunk(*one) for name, one in document.get("recipes", {}).items()}
+        recipes = {name: Chunk(*one) for name, one in document.get("recipes", {}).items()}
+        origin = Origin(**document.get("origin", {}))
+        return Index(backup=backup, recipes=recipes, origin=origin, digest=digest)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise Corrupt(f"{where} is not a backup index ({error!r})", where=where) from error
 
@@ -136,9 +188,9 @@ def write_index(path: Path, backup: Backup) -> None:
         raise InvalidRequest(f"{path} cannot be written: {error.strerror}") from error
 
 
-def read_index(path: Path) -> Backup:
+def read_index(path: Path) -> Index:
     try:
-        return parse_index(path.read_bytes(), str(path))[0]
+        return parse_index(path.read_bytes(), str(path))
     except FileNotFoundError:
         _refuse_place(path.parent)
         raise NotFound(

@@ -65,6 +65,11 @@ def refuse_store_inside(store: str, place: str) -> None:
         )
 
 
+async def refuse_inside_store(directory: Path, runtime: Runtime) -> None:
+    """Raise InvalidRequest if the directory of a single backup would lie in a store."""
+    await _refuse_stores_around(parse_store_url(as_url(directory)), runtime)
+
+
 def _settings(url: str) -> StoreSettings:
     if as_url(url).lower().startswith(("memory:", "wp:")):
         raise InvalidRequest(

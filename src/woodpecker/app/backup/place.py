@@ -2,19 +2,22 @@
 
 [C240] The catalog changes by creating its next version, which only one process can do. A change
 counts once it has been read back from the newest version, and that version is a copy of the one
-before. So a place needs no compare-and-swap, and the loss of one version loses nothing.
+before. So a place needs no compare-and-swap, and the loss of one version loses nothing. If more
+is lost, the catalog is rebuilt from the backups' indexes.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 
-from woodpecker.app.backup.index import Backup, parse_index
+from woodpecker.app.backup.index import Index, is_index, parse_index
 from woodpecker.codec import backup_place as form
 from woodpecker.codec.records import digest_of
+from woodpecker.core import backup_catalog as rules
 from woodpecker.core.backup_catalog import Catalog, Chunk, Finished
 from woodpecker.errors import (
     AlreadyExists,
@@ -23,17 +26,23 @@ from woodpecker.errors import (
     NotFound,
     OutcomeUnknown,
     Unavailable,
+    WoodpeckerError,
 )
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.waves import in_pool
 from woodpecker.segments.prefetch import PrefetchLoad, in_order
 from woodpecker.storage.base import Buffer, ObjectStore
 from woodpecker.storage.creating import ensure_object
+from woodpecker.storage.local_files import is_disk_full
 
 CHUNKS_AT_ONCE, CHUNKS_AHEAD_BYTES = 16, 64 << 20
 CHANGE_TRIES = 24
 PROBES = "probe/"
+# An object can also be unreadable because of its permissions, or of a bad sector.
+UNREADABLE = (Corrupt, InvalidRequest, Unavailable)
+_LISTS = "`woodpecker backups list` shows all"
 # A fresh file system has the first, and the Finder of macOS leaves the second.
 _NO_STRANGERS = (PROBES, "lost+found/", ".DS_Store")
 
@@ -42,7 +51,7 @@ _log = logging.getLogger("woodpecker.backup")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Newest:
-    """The newest version of the catalog. If that is damaged, ``catalog`` is from the one before."""
+    """The newest version of the catalog. If that is damaged, ``catalog`` was found elsewhere."""
 
     number: int
     catalog: Catalog
@@ -51,11 +60,11 @@ class Newest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Index:
-    """What a backup holds, and by the name of each log the chunk with its recipe."""
+class Needs:
+    """The chunks of a backup. Each of the ``errors`` is an index or recipe that hides others."""
 
-    backup: Backup
-    recipes: Mapping[str, Chunk]
+    chunks: set[Chunk]
+    errors: dict[Chunk, WoodpeckerError]
 
 
 class BackupRepository:
@@ -66,6 +75,7 @@ class BackupRepository:
         self.runtime = runtime
         self.url = url or objects.url
         self._has_warned = False
+        self._rebuilt: Newest | None = None
 
     async def exists(self) -> bool:
         """Whether this is a place. Raises: InvalidRequest: a newer version has made it."""
@@ -74,7 +84,7 @@ class BackupRepository:
             form.check_marker(data, where=self._where(form.MARKER))
         except NotFound:
             # The catalog says the same, so a restore does not depend on the marker.
-            return bool(await self.versions())
+            return bool(await self.versions()) or await self._has_data()
         except Corrupt as error:
             _log.warning("%s", error)
         return True
@@ -108,7 +118,7 @@ class BackupRepository:
         return [number for key in keys if (number := form.parse_version_key(key))]
 
     async def newest(self) -> Newest:
-        """Read the catalog. Raises: Corrupt."""
+        """Read the catalog."""
         number = max(await self.versions(), default=0)
         while True:
             # Some stores list new objects late.
@@ -121,7 +131,7 @@ class BackupRepository:
                 break
             number = listed
         if isinstance(found, Corrupt):
-            raise found
+            return await self._rebuild(number, found)
         if found.damage is not None and not self._has_warned:
             self._has_warned = True
             _log.warning("%s; the version before it is used instead", found.damage)
@@ -130,7 +140,7 @@ class BackupRepository:
     async def _at(self, number: int) -> Newest | Corrupt:
         if number == 0 and await self._has_data():
             where = self._where(form.CATALOG)
-            return Corrupt(f"{where} is missing, so the backups cannot be found", where=where)
+            return Corrupt(f"{where} is missing", where=where)
         try:
             found = await self._version(number)
         except Corrupt as damage:
@@ -140,6 +150,63 @@ class BackupRepository:
                 return Corrupt(f"{damage}; {error}", where=damage.where)
             return Newest(number=number, catalog=catalog, is_copy=False, damage=damage)
         return Newest(number=number, catalog=found.catalog, is_copy=found.is_copy)
+
+    async def _rebuild(self, number: int, damage: Corrupt) -> Newest:
+        """Make a catalog of the backups whose index is there. Those that were running will fail."""
+        if self._rebuilt is not None and self._rebuilt.number == number:
+            return self._rebuilt
+        _log.warning("%s; the backups are found by their indexes instead", damage)
+        older, sizes = await self._newest_readable(), await self.chunk_sizes()
+        known = {one.name: one for one in older.finished}
+        finished = []
+        for name in sorted(sizes, key=rules.number_of):
+            if name in known:
+                finished += [known[name]] if known[name].index.number in sizes[name] else []
+            elif not rules.has_ended(older, name) and (found := await self._recover(name, sizes)):
+                finished.append(found)
+        next_number = max([older.next_number, *(rules.number_of(name) + 1 for name in sizes)])
+        catalog = Catalog(next_number=next_number, finished=tuple(finished))
+        self._rebuilt = Newest(number=number, catalog=catalog, is_copy=False, damage=damage)
+        return self._rebuilt
+
+    async def _newest_readable(self) -> Catalog:
+        for number in reversed(await self.versions()):
+            with suppress(Corrupt):
+                return (await self._version(number)).catalog
+        return Catalog()
+
+    async def _recover(self, name: str, sizes: Mapping[str, Mapping[int, int]]) -> Finished | None:
+        """Describe a backup by its index, which is its last chunk. Return None if it has none."""
+        chunk = Chunk(name, max(sizes[name]), 0, "")
+        try:
+            data = bytes(await self._get(form.chunk_key(chunk)))
+            if not is_index(data):
+                return None
+            index = parse_index(data, self.where(chunk))
+        except Corrupt:
+            return None
+        origin = index.origin
+        started_ms = origin.started_ms or form.started_ms_of(name)
+        found = Finished(
+            name=name,
+            store_id=origin.store_id,
+            source=origin.source,
+            history=origin.history,
+            started_ms=started_ms,
+            finished_ms=started_ms,
+            logs=len(index.backup.logs),
+            bytes=origin.bytes,
+            sent_bytes=sum(sizes[name].values()),
+            caveat=index.backup.caveat,
+            lacks=index.backup.lacks,
+            is_checked=index.backup.is_checked,
+            index=chunk._replace(size=len(data), digest=digest_of(data)),
+        )
+        # It may have been killed before all was stored, or a pruning may have begun to delete it.
+        needs = await self.needs_of(found)
+        if needs.errors or any(one.number not in sizes.get(one.backup, ()) for one in needs.chunks):
+            return replace(found, lacks=(*found.lacks, "some of its objects are not in the place"))
+        return found
 
     async def change(self, step: Callable[[Catalog], Catalog]) -> Catalog:
         """Apply a step that can be repeated, and return a catalog that includes it [C240].
@@ -159,19 +226,93 @@ class BackupRepository:
                     await self.objects.create(form.version_key(newest.number + 1), data)
             except (OutcomeUnknown, Unavailable) as error:
                 reason = str(error)
+                if is_disk_full(error):
+                    # The old versions are the reserve with which a pruning can free a full disk.
+                    spare = (await self.versions())[:-2]
+                    await self.objects.delete([form.version_key(number) for number in spare])
                 await backoff.pause()
         raise Unavailable(f"the catalog of {self.url} cannot be written ({reason}): try again")
 
     async def find(self, name: str | None) -> Finished:
-        """Return the finished backup of this name, or the newest. Raises: NotFound, Corrupt."""
+        """Return the backup of this name, or else the newest that is not known to lack anything.
+
+        Raises: NotFound. InvalidRequest, Corrupt: only a name can say which backup is meant.
+        """
         finished = (await self.newest()).catalog.finished
-        if matching := [one for one in finished if name in (None, one.name)]:
-            return matching[-1]
-        if name is None:
+        if name is not None:
+            if matching := [one for one in finished if one.name == name]:
+                return matching[0]
+            raise NotFound(f"{self.url} holds no finished backup {name!r}: {_LISTS}")
+        if not finished:
             raise NotFound(f"{self.url} holds no finished backup")
-        raise NotFound(
-            f"{self.url} holds no finished backup {name!r}: `woodpecker backups list` shows all"
-        )
+        if len({one.store for one in finished}) > 1:
+            raise InvalidRequest(
+                f"{self.url} holds backups of several stores: choose one with --name; {_LISTS}"
+            )
+        return await self.newest_usable(finished)
+
+    async def newest_usable(self, backups: Sequence[Finished]) -> Finished:
+        """Return the last of these backups that lacks nothing, as far as is known.
+
+        Raises: Corrupt.
+        """
+        damaged = await self.damaged(backups)
+        chosen = rules.newest_usable(backups, damaged)
+        if chosen is None:
+            raise Corrupt(
+                f"{self.url} holds no good backup: choose one with --name to restore what it "
+                f"has; {_LISTS}",
+                where=self.url,
+            )
+        if chosen != (last := backups[-1]):
+            verdict = rules.verdict_of(last, damaged)
+            _log.warning("backup %s is %s, so %s is used instead", last.name, verdict, chosen.name)
+        return chosen
+
+    async def marks(self) -> set[tuple[str, int]]:
+        """Return the backup and number of each chunk that is marked as damaged."""
+        keys = [info.key async for page in self.objects.list(form.DAMAGED) for info in page]
+        return {found for key in keys if (found := form.parse_mark_key(key))}
+
+    async def damaged(self, backups: Iterable[Finished]) -> set[str]:
+        """Name those of the backups that need a marked chunk."""
+        marks = await self.marks()
+        return {
+            backup.name
+            for backup in (backups if marks else ())
+            if any(one[:2] in marks for one in (await self.needs_of(backup)).chunks)
+        }
+
+    async def chunk_sizes(self) -> dict[str, dict[int, int]]:
+        """List the sizes of all chunks, by their backup and number."""
+        sizes: dict[str, dict[int, int]] = {}
+        async for page in self.objects.list(form.DATA):
+            for info in page:
+                if found := form.parse_chunk_key(info.key):
+                    sizes.setdefault(found[0], {})[found[1]] = info.size
+        return sizes
+
+    async def needs_of(self, backup: Finished) -> Needs:
+        """Find the chunks that a backup needs. Raises: InvalidRequest: its format is newer."""
+        needs = Needs(chunks={backup.index}, errors={})
+
+        async def load(chunk: Chunk) -> Buffer | None:
+            try:
+                return await self.read(chunk)
+            except UNREADABLE as error:
+                needs.errors[chunk] = error
+                return None
+
+        async def add(recipe: Chunk) -> None:
+            needs.chunks.add(recipe)
+            if data := await load(recipe):
+                for frame in form.decode_recipe(data, where=self.where(recipe)):
+                    needs.chunks.update(frame.chunks)
+
+        if data := await load(backup.index):
+            recipes = parse_index(bytes(data), self.where(backup.index)).recipes
+            await in_pool(add, list(recipes.values()), CHUNKS_AT_ONCE)
+        return needs
 
     async def read(self, chunk: Chunk) -> Buffer:
         """Read and verify a chunk. Raises: Corrupt: it is missing or damaged."""
@@ -181,6 +322,13 @@ class BackupRepository:
             raise Corrupt(f"{where} is damaged: it fails its checksum", where=where)
         return data
 
+    async def read_part(self, chunk: Chunk, start: int, length: int) -> Buffer:
+        """Read bytes of a chunk, which the caller must verify. Raises: Corrupt."""
+        data, where = await self._get(form.chunk_key(chunk), start, length), self.where(chunk)
+        if len(data) != length:
+            raise Corrupt(f"{where} is damaged: it is too short", where=where)
+        return data
+
     def read_ahead(self, chunks: Iterable[Chunk]) -> AsyncIterator[Buffer]:
         """Yield the data of chunks in order, as ``read`` does. The caller closes the iterator."""
         loads = (PrefetchLoad(size_bytes=c.size, start=partial(self.read, c)) for c in chunks)
@@ -188,9 +336,7 @@ class BackupRepository:
 
     async def index(self, backup: Finished) -> Index:
         """Read a backup's index. Raises: Corrupt."""
-        data = await self.read(backup.index)
-        contents, recipes = parse_index(bytes(data), self.where(backup.index))
-        return Index(backup=contents, recipes=recipes)
+        return parse_index(bytes(await self.read(backup.index)), self.where(backup.index))
 
     async def recipe(self, chunk: Chunk) -> list[form.Frame]:
         """Read the recipe of a log. Raises: Corrupt."""
@@ -212,9 +358,9 @@ class BackupRepository:
         key = form.version_key(number)
         return form.decode_version(await self._get(key), where=self._where(key))
 
-    async def _get(self, key: str) -> Buffer:
+    async def _get(self, key: str, start: int = 0, length: int | None = None) -> Buffer:
         try:
-            return (await self.objects.get(key))[0]
+            return (await self.objects.get(key, start=start, length=length))[0]
         except NotFound as error:
             raise Corrupt(f"{self._where(key)} is missing", where=self._where(key)) from error
 

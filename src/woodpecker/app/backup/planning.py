@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Container
+from collections.abc import Set as AbstractSet
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
+from functools import partial
+from typing import TypeVar
 
 from woodpecker.app.backup.cutting import Cut, NoCut, find_cut
 from woodpecker.app.backup.ends import TAILS_AT_ONCE, CopyPlan, fold_at, plan_alone, plan_together
@@ -17,13 +20,17 @@ from woodpecker.app.backup.records import (
 )
 from woodpecker.client.client import Client
 from woodpecker.client.continuation import is_unused_continuation
+from woodpecker.client.export import Start, read_start
 from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
 from woodpecker.client.reader_start import acknowledged_tail
-from woodpecker.errors import NotFound, Unavailable
+from woodpecker.codec import envelope
+from woodpecker.core.ids import Kind
+from woodpecker.errors import Corrupt, NotFound, Unavailable, WoodpeckerError
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.ends import may_have_committed
+from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.core.splits.layout import FIRST_CHILD, log_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -34,6 +41,11 @@ CAVEAT = (
     "this backup is not one moment of the service, because {}. It may have an effect without its "
     "cause, such as a finished job without its result, or a broadcast in only some channels"
 )
+IN_JOURNALS = (
+    "its newest entries are only in the members' journals: start the members, and back up again"
+)
+
+T = TypeVar("T")
 
 
 class Plan:
@@ -42,8 +54,11 @@ class Plan:
     Attributes:
         logs: the names of all logs.
         pchannels: by the name of a log, the pchannel that it holds.
-        copies: by the name of a log, where its copy ends. Plain logs are missing, because they
-            are copied up to their tail.
+        copies: by the name of a pchannel's log, where its copy ends.
+        starts: by the name of a plain log, where its copy begins. It ends at the tail that the log
+            has when its turn comes, so what a program wrote before it moved a cursor is there.
+        lost: by the name of a log, why it cannot be copied.
+        damage: what else keeps the backup from being good.
         caveat: why the backup is not one moment of the service. It is empty if the backup is.
     """
 
@@ -51,6 +66,9 @@ class Plan:
         self.logs: list[str] = []
         self.pchannels: dict[str, str] = {}
         self.copies: dict[str, CopyPlan] = {}
+        self.starts: dict[str, Start] = {}
+        self.lost: dict[str, WoodpeckerError] = {}
+        self.damage: list[WoodpeckerError] = []
         self.caveat = ""
         self._client = client
         self._env = client.environment
@@ -71,24 +89,63 @@ class Plan:
                     break
             await self._env.runtime.sleep_ms(RETRY_MS)
         logs = [self._held[name][0] for name in self.copies]
-        self.copies = await plan_together(self._env, logs, list(self.copies.values()))
+        try:
+            self.copies = await plan_together(self._env, logs, list(self.copies.values()))
+        except Corrupt as error:
+            self.damage.append(Corrupt(f"transactions may be in it in part: {error}"))
 
     async def _look(self, stack: AsyncExitStack) -> None:
         """Read the records, hold the logs that they name, and only then read the tails [L33]."""
         self._values = await self._read_between_splits()
         self.pchannels = {one.log: one.name for one in all_of(self._values, codec.PCHANNELS)}
-        for name in sorted(self.pchannels.keys() - self._held.keys()):
-            # A missing log is reported when the others have been copied.
-            with suppress(NotFound):
-                log = await self._client.open_log(name)
-                hold = await stack.enter_async_context(AsyncExitStack())
-                await hold.enter_async_context(holding(self._env, name, log.log_id))
-                self._held[name] = log, hold
+        await self._for_each(partial(self._hold, stack), self.pchannels.keys() - self._held.keys())
         # A log that the service creates after the cut must not be copied as if it were a plain one.
-        self.logs = await _logs_to_copy(self._client, self._stored)
-        logs = [log for log, _ in self._held.values()]
-        first = await in_pool(lambda log: plan_alone(self._env, log), logs, TAILS_AT_ONCE)
-        self.copies = dict(zip(self._held, first, strict=True))
+        listed = await _logs_to_copy(self._client, self._stored, self.pchannels)
+        plain = set(listed) - self.pchannels.keys() - self._held.keys()
+        await self._for_each(partial(self._hold_plain, stack), plain)
+        self.copies = await self._for_each(
+            lambda name: plan_alone(self._env, self._held[name][0]), self.pchannels.keys()
+        )
+        self.logs = sorted({*self.copies, *self.starts})
+
+    async def _for_each(
+        self, work: Callable[[str], Awaitable[T]], names: AbstractSet[str]
+    ) -> dict[str, T]:
+        """Do the work for each log that is not lost yet, and return the results of the others."""
+        results: dict[str, T] = {}
+
+        async def attempt(name: str) -> None:
+            try:
+                results[name] = await work(name)
+            except WoodpeckerError as error:
+                await self.lose(name, error)
+
+        await in_pool(attempt, sorted(names - self.lost.keys()), TAILS_AT_ONCE)
+        return dict(sorted(results.items()))
+
+    async def lose(self, name: str, error: WoodpeckerError) -> None:
+        """Go on without a log. Raises: the error, if the whole store has stopped answering."""
+        if not isinstance(error, Corrupt | NotFound):
+            try:
+                segment = (await self._env.catalog.read(name)).open_segment
+            except WoodpeckerError:
+                raise error from None
+            if segment is not None and segment.kind is Kind.QUORUM:
+                error = Unavailable(f"{IN_JOURNALS} ({error})")
+        self.lost[name] = error
+
+    async def _hold(self, stack: AsyncExitStack, name: str) -> Log:
+        log = await self._client.open_log(name)
+        hold = await stack.enter_async_context(AsyncExitStack())
+        await hold.enter_async_context(holding(self._env, name, log.log_id))
+        self._held[name] = log, hold
+        return log
+
+    async def _hold_plain(self, stack: AsyncExitStack, name: str) -> None:
+        # If it is deleted before this, the backup counts as having begun afterwards.
+        with suppress(NotFound):
+            log = await self._hold(stack, name)
+            self.starts[name] = await read_start(self._env, name, log.log_id)
 
     async def _read_between_splits(self) -> Values:
         """Read the records, and wait for a split that is just being finished. Raises: Unavailable."""
@@ -117,7 +174,9 @@ class Plan:
         # A restore looks for trouble only beyond a snapshot's tail [C133], and a cut has none.
         self.copies = {
             name: replace(
-                plan, end=cut.ends[name], snapshot=replace(plan.snapshot, tail=cut.ends[name])
+                plan,
+                end=cut.ends[name],
+                snapshot=replace(plan.snapshot, tail=cut.ends[name], is_certain=True),
             )
             for name, plan in self.copies.items()
         }
@@ -146,25 +205,30 @@ class Plan:
         """Return the service's records. Call this when all logs are copied. Raises: Unavailable."""
         after = await read_values(self._stored, self._values) if self.caveat else self._values
         records = merged_values(self._values, after)
+        for key, value in records.items():
+            envelope.unwrap("service's", value, f"{self._env.url}#{key}")
         _check_splits(self._values, records)
         return records
 
 
 @asynccontextmanager
 async def planning(client: Client) -> AsyncIterator[Plan]:
-    """Plan a backup, and hold the logs of the service until they are released [L33]."""
+    """Plan a backup, and hold all logs until they are released [L33]."""
     async with AsyncExitStack() as stack:
         plan = Plan(client)
         await plan.choose(stack)
         yield plan
 
 
-async def _logs_to_copy(client: Client, records: StreamRecords) -> list[str]:
-    """List all logs but those that an unfinished or cancelled split has created."""
-    names = await client.list_logs()
+async def _logs_to_copy(client: Client, records: StreamRecords, used: Container[str]) -> list[str]:
+    """List all logs but those of an unfinished or cancelled split, or restore of a channel."""
+    names = await client.environment.catalog.names(damaged=True)
     layout = await load_layout(records)
     reserved = {log_of(f"p{number}") for number in range(FIRST_CHILD, layout.next_child)}
     undecided = reserved - {log_of(split.cession.child) for split in layout.splits}
+    undecided.update(
+        name for name in names if name not in used and is_restored(name.removeprefix(log_of("")))
+    )
     unused = set()
     for name in sorted(undecided.intersection(names)):
         manifest = (await client.environment.catalog.load(name)).manifest

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 
 from woodpecker.app.backup.index import (
     Backup,
 )
+from woodpecker.app.backup.problems import as_one
 from woodpecker.app.backup.records import (
     Values,
     all_of,
@@ -19,22 +20,34 @@ from woodpecker.app.backup.records import (
     without_addresses,
 )
 from woodpecker.client.client import Client
+from woodpecker.client.continuation import create_continuation
+from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
 from woodpecker.core.ids import Kind
-from woodpecker.errors import Corrupt
+from woodpecker.core.manifest import Manifest, Options
+from woodpecker.core.options import make_options
+from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.coordinator.channels import VCID_BLOCK
+from woodpecker.streaming.core.backup.expiry import AgeLimits
+from woodpecker.streaming.core.backup.extracting import add_empty, empty_fold
 from woodpecker.streaming.core.backup.history import term_after_restore
 from woodpecker.streaming.core.channels.modes import RESUME
+from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import (
     Counters,
+    Features,
+    Life,
+    PchannelRecord,
 )
 from woodpecker.streaming.core.splits.layout import holders_of
-from woodpecker.streaming.metadata.restores import mark_restore
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
+from woodpecker.streaming.node.read.lineage import open_lineage
+from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
 from woodpecker.streaming.node.upkeep.restore import CopiedLog, Restoring
 
 RECORDS_AT_ONCE = 64
@@ -43,42 +56,45 @@ _log = logging.getLogger("woodpecker.backup")
 
 
 async def restore_service(
-    client: Client, backup: Backup, logs: Mapping[str, Log], where: str
-) -> None:
-    """Prepare the imported logs for their leaders, and store the service's records.
-
-    Args:
-        where: names the backup in errors.
-
-    Raises: Corrupt if the log of a pchannel cannot be opened. Everything else is still restored.
-    """
-    env = client.environment
+    client: Client, backup: Backup, imported: Mapping[str, Log], ages: AgeLimits
+) -> list[WoodpeckerError]:
+    """Prepare the imported logs for their leaders, store the service's records, and return what is lost."""
+    env, logs, problems = client.environment, dict(imported), list[WoodpeckerError]()
+    records = StreamRecords(env.catalog.store, env.runtime)
     pchannels = all_of(backup.records, codec.PCHANNELS)
-    if missing := [record.log for record in pchannels if record.log not in logs]:
-        raise Corrupt(
-            f"{where} lacks the logs {', '.join(missing)}: only its other logs are restored, without "
-            "channels. Use another backup",
-            where=where,
-        )
+    checkpoints = dict(backup.checkpoints)
+    for record in pchannels:
+        if record.log not in logs:
+            fold = _fold_instead(backup, record, env.runtime.now_us())
+            like = await _manifest_like(env, record, pchannels, imported)
+            log = logs[record.log] = await create_continuation(env, record.log, like, fold.next_seq)
+            ref = await put_first_checkpoint(records, log, env.runtime, fold, env.runtime.token())
+            checkpoints[record.log] = (ref,)
+            names = ", ".join(one.name for one in fold.vchannels.values()) or "none"
+            text = f"without log {record.log!r}, its groups are lost and these partitions are empty: {names}"
+            problems.append(Corrupt(text, where=record.log))
     term = _next_term(backup.records, env.runtime.now_us())
     copied = [
         CopiedLog(
             pchannel=record.name,
             log=logs[record.log],
-            checkpoints=backup.checkpoints.get(record.log, ()),
-            tail_before=backup.tails.get(record.log),
+            checkpoints=checkpoints.get(record.log, ()),
+            tail_before=backup.tails.get(record.log) if record.log in imported else None,
         )
         for record in pchannels
     ]
     counters = one_of(backup.records, codec.COUNTERS) or Counters()
-    records = StreamRecords(env.catalog.store, env.runtime)
     prepared = await Restoring(records, env.runtime).prepare(
         copied,
         all_of(backup.records, codec.VCHANNELS),
         layout_of(backup.records),
         term=term,
         next_vcid=counters.next_vcid,
+        ages=ages,
     )
+    problems += prepared.broken
+    if not (backup.is_checked or problems):
+        problems += await _check_archives(client, backup, copied)
     pinned = {record.log for record in pchannels if record.mode}
     await _do_without_journals(client, [one.log for one in copied], pinned)
     # The new term alone is above every leader epoch that Kafka's clients know.
@@ -87,13 +103,59 @@ async def restore_service(
         for name, record in prepared.channels.items()
     }
     await _put_records(env.catalog.store, {**backup.records, **channels}, logs, term)
-    await mark_restore(records, is_finished=True)
-    if broken := prepared.broken:
-        raise Corrupt(
-            f"{where} is restored except for the channels in these logs, which cannot be opened. Use "
-            f"another backup for them: {'; '.join(map(str, broken))}",
-            where=broken[0].where,
+    return problems
+
+
+def _fold_instead(backup: Backup, lost: PchannelRecord, now_us: int) -> Fold:
+    """Return a fold in which the partitions of a lost log exist, and are empty."""
+    layout, name = layout_of(backup.records), lost.name
+    splits = [one for one in layout.splits if name in (one.cession.parent, one.cession.child)]
+    fold = empty_fold(
+        # Its children must find that what they inherit is gone.
+        seq=max([backup.tails.get(lost.log, 0), *(one.seq for one in splits)]) + 1,
+        tick=now_us,
+        term=lost.term,
+        level=(one_of(backup.records, codec.FEATURES) or Features()).level,
+    )
+    fold.parent = next((one.cession.parent for one in splits if one.cession.child == name), "")
+    holders = holders_of(layout)
+    for one in all_of(backup.records, codec.VCHANNELS):
+        if one.state is Life.ACTIVE and holders.of(one.pchannel, one.vcid) == name:
+            add_empty(fold, one.vcid, one.name, one.retention_age_s)
+    return fold
+
+
+async def _manifest_like(
+    env: Environment, lost: PchannelRecord, others: Sequence[PchannelRecord], logs: Container[str]
+) -> Manifest:
+    """Return a manifest with the options for the log that replaces a lost one."""
+    for other in sorted(others, key=lambda one: one.mode != lost.mode):
+        if other.log in logs:
+            return await env.catalog.read(other.log)
+    options = make_options(Options(mode=env.places.default_kind), {"timestamps": "exact"})
+    return Manifest(name=lost.log, log_id="", created_at_ms=0, epoch=1, options=options)
+
+
+async def _check_archives(
+    client: Client, backup: Backup, copied: Sequence[CopiedLog]
+) -> list[WoodpeckerError]:
+    """Read the archives of a backup whose version copied them without looking."""
+    env, layout, problems = client.environment, layout_of(backup.records), list[WoodpeckerError]()
+    records, holders = StreamRecords(env.catalog.store, env.runtime), holders_of(layout)
+    verifiers = {
+        one.pchannel: ArchiveVerifier(
+            await open_lineage(client, layout, one.pchannel, one.log), records, env.runtime
         )
+        for one in copied
+    }
+    for channel in all_of(backup.records, codec.VCHANNELS):
+        verifier = verifiers.get(holders.of(channel.pchannel, channel.vcid))
+        try:
+            if verifier is not None and channel.state is Life.ACTIVE:
+                await verifier.verify(channel.vcid, Verified())
+        except Corrupt as error:
+            problems.append(as_one(f"channel {channel.name!r} is damaged", [error]))
+    return problems
 
 
 async def _do_without_journals(client: Client, logs: Sequence[Log], pinned: set[str]) -> None:

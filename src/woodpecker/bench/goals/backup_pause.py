@@ -56,5 +56,5 @@ async def _back_up(base: str, store: str) -> None:
         async with running(argv, stdout=DEVNULL) as process:
             has_failed = await process.wait()
         # A backup without a cut would delay nobody, and so prove nothing.
-        if has_failed or read_index(Path(directory, INDEX)).caveat:
+        if has_failed or read_index(Path(directory, INDEX)).backup.caveat:
             raise Unavailable("the backup has failed or has made no cut, for the reason above")

@@ -306,6 +306,8 @@ def _lines(found: dict[str, Any]) -> list[str]:
     members = found["members"]
     backup_ms = found["last_backup_at_ms"]
     backup = [f"The last backup began at {time_text(backup_ms)}."] if backup_ms else []
+    if backup_ms == 0:
+        backup = ["No good backup is left: run `woodpecker backup`."]
     if not members:
         return ["No service runs on this store: start one with `woodpecker up`.", *backup]
     names = {member_of(each["name"]) for each in members}

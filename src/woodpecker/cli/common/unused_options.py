@@ -67,7 +67,10 @@ _OF_THE_SERVICE = (
 )  # fmt: skip
 
 RULES = (
-    Rule(("plan", "docs", "sim", "backups"), _STORE, "this command uses no store"),
+    Rule(
+        ("plan", "docs", "sim", "backups list", "backups delete"), _STORE,
+        "this command uses no store",
+    ),
     Rule(("dev cluster",), _STORE, "this cluster keeps its store under --dir"),
     Rule(("logstore serve",), ("--buffer",), "a LogStore node keeps its journal in --dir"),
     Rule(

@@ -1,54 +1,56 @@
-"""``woodpecker backup`` and ``restore``, and the group ``backups`` for the backups in a place."""
+"""``woodpecker backup``, and the group ``backups`` for the backups in a place."""
 
 from __future__ import annotations
 
 import shlex
 import sys
-from collections.abc import Awaitable, Callable
-from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.exposure import warn_if_readable, warn_of_readable_secret
+from woodpecker.cli.common.exposure import warn_if_readable
 from woodpecker.cli.common.output import (
     bytes_text,
     counted,
     print_json,
     print_table,
     time_text,
-    warn,
 )
 from woodpecker.cli.common.progress import Progress
-from woodpecker.cli.common.session import Session, run
+from woodpecker.cli.common.session import Session
+from woodpecker.cli.log.backup_common import (
+    Reports,
+    Where,
+    facts,
+    needs_login,
+    path_of,
+    refuse_without_place,
+    warn_of,
+    with_place,
+)
 from woodpecker.cli.log.portable import copying
-from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.cli.log.restore import restore
+from woodpecker.core.backup_catalog import verdict_of
+from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.host.local_paths import scheme_of
 
 if TYPE_CHECKING:
     from woodpecker.app.backup.place import BackupRepository
-    from woodpecker.app.backup.upkeep import Pruned, Verified
+    from woodpecker.app.backup.upkeep import Damage, Pruned, Verified
     from woodpecker.client.client import Client
-    from woodpecker.client.export import ExportReport
-    from woodpecker.core.backup_catalog import Finished
+    from woodpecker.core.backup_catalog import Catalog, Finished
 
-T = TypeVar("T")
-
-Where = Annotated[
-    str,
-    typer.Argument(
-        metavar="URL|DIR",
-        help="A place for several backups, such as s3://bucket/prefix or file:///dir, or the plain "
-        "path of a directory for a single one.",
-    ),
-]
 Url = Annotated[
     str, typer.Argument(metavar="URL", help="The place, such as s3://bucket/prefix or file:///dir.")
 ]
 Keep = Annotated[
     int | None,
-    typer.Option(min=1, metavar="N", help="Remove all but the newest N backups of each store."),
+    typer.Option(
+        min=1, metavar="N", help="Remove all but the newest N good backups of each store."
+    ),
 ]
 
 
@@ -77,22 +79,23 @@ def backup(
 
     The store can stay in use during the backup. A backup to a URL copies only what is new since the
     last one there. A plain path must be a new directory, and gets a complete copy.
+    A backup that lacks anything keeps the rest, says what is missing, and ends with an error.
     """
     if scheme_of(directory):
         _back_up_to_place(ctx.obj, directory, keep, is_full=full)
         return
-    _refuse_without_place({"--keep": keep, "--full": full}, directory)
-    path = _path(directory)
+    refuse_without_place({"--keep": keep, "--full": full}, directory)
+    path = path_of(directory)
 
     async def work(client: Client) -> None:
         from woodpecker.app.backup import back_up
         from woodpecker.app.backup.index import INDEX
 
-        _warn_of((await back_up(client, path, reports.take, meter=reports.meter)).caveat)
-        if await _needs_login(client):
+        warn_of((await back_up(client, path, reports.take, meter=reports.meter)).caveat)
+        if await needs_login(client):
             warn_if_readable(path / INDEX, shlex.quote(str(path)))
 
-    with _Reports(ctx.obj) as reports:
+    with Reports(ctx.obj) as reports:
         copying(ctx.obj, work)
     reports.end(f"backed up the store to {path}")
 
@@ -101,120 +104,86 @@ def _back_up_to_place(session: Session, url: str, keep: int | None, *, is_full: 
     from woodpecker.app import backup as backups
     from woodpecker.codec.backup_place import chunk_key
 
-    async def work(client: Client) -> tuple[str, Finished]:
-        async with backups.open_place(url, creates=True) as place:
-            made = await backups.back_up_to(
-                client, place, reports.take, is_full=is_full, meter=reports.meter
-            )
-            index = place.objects.local_path(chunk_key(made.index))
-            if index is not None and await _needs_login(client):
-                warn_if_readable(index, shlex.quote(str(index.parents[2])))
-            return place.url, made
+    listed: list[tuple[str, Finished]] = []
 
-    with _Reports(session) as reports:
-        shown, made = copying(session, work)
-    _warn_of(made.caveat)
+    async def work(client: Client) -> None:
+        async with backups.open_place(url, creates=True) as place:
+            try:
+                await backups.back_up_to(
+                    client, place, reports.take, is_full=is_full, meter=reports.meter,
+                    on_listed=lambda made: listed.append((place.url, made)),
+                )  # fmt: skip
+            finally:
+                index = place.objects.local_path(chunk_key(listed[0][1].index)) if listed else None
+                if index is not None and await needs_login(client):
+                    warn_if_readable(index, shlex.quote(str(index.parents[2])))
+
+    incomplete, reports = None, Reports(session)
+    try:
+        with reports:
+            copying(session, work)
+    except WoodpeckerError as error:
+        if not listed:
+            raise
+        incomplete = error
+    ((shown, made),) = listed
+    warn_of(made.caveat)
     if not session.is_json:
         print(
-            f"backed up the store to {shown} as {made.name}: {counted(made.logs, 'log')}, "
-            f"{bytes_text(made.bytes)}, sent {bytes_text(made.sent_bytes)}"
+            f"backed up {'a part of ' if made.lacks else ''}the store to {shown} as {made.name}: "
+            f"{counted(made.logs, 'log')}, {bytes_text(made.bytes)}, sent {bytes_text(made.sent_bytes)}"
         )
     pruned = None
     try:
         if keep is not None:
-            pruned = _with_place(url, lambda place: backups.prune(place, keep=keep), writes=True)
+            pruned = with_place(url, lambda place: backups.prune(place, keep=keep), writes=True)
     finally:
         # The backup is finished even if the pruning fails.
         if session.is_json:
-            print_json({"backup": _facts(made), "logs": reports.all, "pruned": pruned})
+            damaged = _names_in(() if pruned is None else pruned.damage)
+            print_json({"backup": facts(made, damaged), "logs": reports.all, "pruned": pruned})
     if pruned is not None and not session.is_json:
         print(_pruned_text(pruned))
-
-
-def restore(
-    ctx: typer.Context,
-    directory: Where,
-    name: Annotated[
-        str | None,
-        typer.Option(
-            "--name", metavar="NAME", help="The backup in the place. [default: the newest]"
-        ),
-    ] = None,
-) -> None:
-    """Restore all logs and channels of a backup into a new store."""
-    from woodpecker.app.backup.index import INDEX, read_index
-
-    session: Session = ctx.obj
-    if scheme_of(directory):
-        _restore_from_place(session, directory, name)
-        return
-    _refuse_without_place({"--name": name}, directory)
-    path = _path(directory)
-
-    async def work(client: Client) -> None:
-        from woodpecker.app.backup import restore as restore_all
-
-        _warn_of((await restore_all(client, path, reports.take, meter=reports.meter)).caveat)
-        await _warn_of_secret(client)
-
-    # A mistyped path must not leave a new store behind.
-    read_index(path / INDEX)
-    with _Reports(session) as reports:
-        session.with_client(work, creates=True)
-    reports.end(f"restored {path}")
-
-
-def _restore_from_place(session: Session, url: str, name: str | None) -> None:
-    from woodpecker.app.backup import restore_from
-    from woodpecker.app.backup.locating import refuse_store_inside
-
-    async def work(place: BackupRepository) -> tuple[str, Finished]:
-        # A mistyped URL or name must not leave a new store behind.
-        chosen = await place.find(name)
-        refuse_store_inside(session.store, url)
-        finished = (await place.newest()).catalog.finished
-        if name is None and any(one.store_id != chosen.store_id for one in finished):
-            warn(
-                f"{place.url} holds backups of several stores. This restores the newest, "
-                f"{chosen.name} of {chosen.source}; choose another with --name"
-            )
-        _warn_of(chosen.caveat)
-        async with session.connect(creates=True) as client:
-            await restore_from(client, place, chosen, reports.take, meter=reports.meter)
-            await _warn_of_secret(client)
-        return place.url, chosen
-
-    session.writable()
-    with _Reports(session) as reports:
-        shown, chosen = _with_place(url, work)
-    session.report(
-        {"backup": _facts(chosen), "logs": reports.all},
-        f"restored {chosen.name} from {shown}: {counted(chosen.logs, 'log')}",
-    )
+    if incomplete is not None:
+        raise incomplete
+    _end_pruning(session, url, pruned)
 
 
 def list_backups(ctx: typer.Context, url: Url) -> None:
-    """List the finished backups in a place, oldest first."""
+    """List the finished backups in a place, oldest first, with their verdicts."""
     session: Session = ctx.obj
-    catalog = _with_place(url, lambda place: place.newest()).catalog
+
+    async def work(place: BackupRepository) -> tuple[Catalog, set[str]]:
+        catalog = (await place.newest()).catalog
+        return catalog, await place.damaged(catalog.finished)
+
+    catalog, damaged = with_place(url, work)
     if session.is_json:
-        print_json([_facts(one) for one in catalog.finished])
+        print_json([facts(one, damaged) for one in catalog.finished])
         return
+    stores = list(dict.fromkeys(one.store for one in catalog.finished))
     rows = [
         (
-            one.name, time_text(one.started_ms), one.source, one.logs, bytes_text(one.bytes),
-            bytes_text(one.sent_bytes),
+            one.name, time_text(one.started_ms), _store_text(one, stores), one.logs,
+            bytes_text(one.bytes), bytes_text(one.sent_bytes), verdict_of(one, damaged),
         )
         for one in catalog.finished
     ]  # fmt: skip
-    print_table(("name", "started", "store", "logs", "size", "sent"), rows)
+    print_table(("name", "started", "store", "logs", "size", "sent", "verdict"), rows)
     for one in catalog.finished:
-        if one.caveat:
-            print(f"{one.name}: {one.caveat}")
+        for text in filter(None, (*one.lacks, one.caveat)):
+            print(f"{one.name}: {text}")
     for running in catalog.running:
         print(
             f"{running.name} is not finished: its last heartbeat was at {time_text(running.renewed_ms)}"
         )
+
+
+def _store_text(backup: Finished, stores: Sequence[tuple[str, str, str]]) -> str:
+    """Name a backup's store, and number the stores that have had the same URL."""
+    namesakes = [one for one in stores if one[1] == backup.source]
+    number = f" (store {namesakes.index(backup.store) + 1})" if len(namesakes) > 1 else ""
+    return (backup.source or "unknown") + number
 
 
 def verify(
@@ -230,25 +199,62 @@ def verify(
 
     session: Session = ctx.obj
     with Progress(None, sys.stderr) as progress:
-        found: Verified = _with_place(url, lambda place: backups.verify(place, name, progress))
+        found: Verified = with_place(url, lambda place: backups.verify(place, name, progress))
     lines = [
         f"{one.problem}; needed by {', '.join(one.backups) or 'no backup'}" for one in found.damage
     ]
+    lines += [
+        f"{name} is incomplete: `woodpecker backups list` says why" for name in found.incomplete
+    ]
     checked = f"{counted(len(found.backups), 'backup')} in {counted(found.objects, 'object')}"
     session.report(found, "\n".join([*lines, f"read {checked}, {bytes_text(found.bytes)}"]))
-    if found.damage:
-        advice = "back up again, which replaces that data"
+    advice = "back up again, which replaces that data"
+    if found.damage or found.recovered:
         try:
             session.writable()
-            _with_place(url, lambda place: mark_damage(place, found), writes=True)
+            with_place(url, lambda place: mark_damage(place, found), writes=True)
         except WoodpeckerError:
             advice = (
                 "run `woodpecker backup --full`, because later backups would share damaged data"
             )
+    _raise_damage(session, url, found.damage, advice)
+    if found.backups and found.backups[-1] in found.incomplete:
         raise Corrupt(
-            f"{counted(len(found.damage), 'object')} missing or damaged, first {found.damage[0].object}: {advice}",
-            where=found.damage[0].object,
+            f"backup {found.backups[-1]} is incomplete: remove the cause, and back up again",
+            where=url,
         )
+
+
+def _end_pruning(session: Session, url: str, pruned: Pruned | None) -> None:
+    if pruned is not None:
+        advice = "older backups were kept instead. Back up again, which replaces that data"
+        _raise_damage(session, url, pruned.damage, advice)
+
+
+def _raise_damage(session: Session, url: str, damage: Sequence[Damage], advice: str) -> None:
+    """End with an error if there is damage, after telling the store's metric of it."""
+    from woodpecker.app.backup.last_good import withdraw_damaged
+
+    if not damage:
+        return
+
+    async def work(place: BackupRepository) -> bool:
+        async with session.connect() as client:
+            return await withdraw_damaged(client, place, _names_in(damage))
+
+    is_told = not _names_in(damage)
+    with suppress(WoodpeckerError):
+        is_told = is_told or with_place(url, work)
+    if not is_told:
+        advice += ". To correct the store's metric and alert, repeat this with its --store"
+    raise Corrupt(
+        f"{counted(len(damage), 'object')} missing or damaged, first {damage[0].object}: {advice}",
+        where=damage[0].object,
+    )
+
+
+def _names_in(damage: Sequence[Damage]) -> set[str]:
+    return {name for one in damage for name in one.backups}
 
 
 def prune(ctx: typer.Context, url: Url, keep: Keep = None) -> None:
@@ -256,8 +262,9 @@ def prune(ctx: typer.Context, url: Url, keep: Keep = None) -> None:
     from woodpecker.app import backup as backups
 
     ctx.obj.writable()
-    pruned = _with_place(url, lambda place: backups.prune(place, keep=keep), writes=True)
+    pruned = with_place(url, lambda place: backups.prune(place, keep=keep), writes=True)
     ctx.obj.report(pruned, _pruned_text(pruned))
+    _end_pruning(ctx.obj, url, pruned)
 
 
 def delete(
@@ -265,52 +272,12 @@ def delete(
     url: Url,
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="The backups to remove.")],
 ) -> None:
-    """Remove backups by name, and delete the data that no other backup needs."""
+    """Remove backups by name, also unfinished ones, and delete the data that no other backup needs."""
     from woodpecker.app import backup as backups
 
     ctx.obj.writable()
-    pruned = _with_place(url, lambda place: backups.prune(place, names=names), writes=True)
+    pruned = with_place(url, lambda place: backups.prune(place, names=names), writes=True)
     ctx.obj.report(pruned, _pruned_text(pruned))
-
-
-def _with_place(
-    url: str, work: Callable[[BackupRepository], Awaitable[T]], *, writes: bool = False
-) -> T:
-    from woodpecker.app.backup import open_place
-
-    async def main() -> T:
-        async with open_place(url, writes=writes) as place:
-            return await work(place)
-
-    return run(main())
-
-
-def _path(text: str) -> Path:
-    """``Path`` drops the ``./`` that tells a folder named ``s3:`` from a URL."""
-    return Path(text).absolute() if scheme_of(Path(text)) else Path(text)
-
-
-def _refuse_without_place(flags: dict[str, object], directory: str) -> None:
-    for flag, value in flags.items():
-        if value not in (None, False):
-            raise InvalidRequest(
-                f"{flag} needs a place for several backups, but a plain path holds only one: name "
-                f"the directory as {Path(directory).absolute().as_uri()}"
-            )
-
-
-def _facts(one: Finished) -> dict[str, Any]:
-    return {
-        "name": one.name,
-        "store": one.source,
-        "store_id": one.store_id,
-        "started_at_ms": one.started_ms,
-        "finished_at_ms": one.finished_ms,
-        "logs": one.logs,
-        "bytes": one.bytes,
-        "sent_bytes": one.sent_bytes,
-        "caveat": one.caveat,
-    }
 
 
 def _pruned_text(pruned: Pruned) -> str:
@@ -319,40 +286,3 @@ def _pruned_text(pruned: Pruned) -> str:
         f"removed {counted(len(pruned.removed), 'backup')}{names}, and deleted "
         f"{counted(pruned.objects, 'object')} with {bytes_text(pruned.bytes)}"
     )
-
-
-def _warn_of(caveat: str) -> None:
-    if caveat:
-        warn(f"warning: {caveat}")
-
-
-async def _warn_of_secret(client: Client) -> None:
-    if await _needs_login(client):
-        warn_of_readable_secret(client.environment.catalog.store.url)
-
-
-async def _needs_login(client: Client) -> bool:
-    """Return whether the service admits only users and those who know the cluster's secret."""
-    from woodpecker.app.streaming import access_of
-
-    return not (await access_of(client).load()).is_open
-
-
-class _Reports(Progress):
-    """Shows the progress, and each log as it finishes. JSON output reports all logs at the end."""
-
-    def __init__(self, session: Session) -> None:
-        super().__init__(None, sys.stderr)
-        self.all: dict[str, ExportReport] = {}
-        # Estimating the total costs requests, which is not worth it if nobody sees the bar.
-        self.meter = self if sys.stderr.isatty() else None
-        self._session = session
-
-    def take(self, name: str, report: ExportReport) -> None:
-        self.all[name] = report
-        if not self._session.is_json:
-            entries = counted(report.entries, "entry")
-            self.print(f"log {name}: {entries}, {bytes_text(report.bytes)}")
-
-    def end(self, done: str) -> None:
-        self._session.report(self.all, f"{done}: {counted(len(self.all), 'log')}")

@@ -6,6 +6,7 @@ from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
 from woodpecker.errors import NotFound
 from woodpecker.streaming.codec.records import COUNTERS, PCHANNELS
+from woodpecker.streaming.core.channels.modes import is_restored
 from woodpecker.streaming.member import FIRST_LOG
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -26,7 +27,7 @@ async def _of_pchannels(store: Client, wanted: int) -> str:
         return ""
     # The counter also includes the logs that another coordinator is still creating.
     found = [each.record for each in (await records.all(PCHANNELS)).values()]
-    dedicated = sum(record.is_own and not record.mode for record in found)
+    dedicated = sum(one.is_own and not (one.mode or is_restored(one.name)) for one in found)
     shared = counters.pchannels - dedicated
     if shared == wanted:
         return ""

@@ -18,7 +18,9 @@ from woodpecker.streaming.requests import (
     Locate,
     Request,
 )
+from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
 
+Adding = CreateChannel | ChangeChannel | BeginRestore | FinishRestore
 Ask = Callable[[Request[Any]], Awaitable[Any]]
 
 
@@ -33,16 +35,16 @@ class ChannelQuotas:
         # A tally lives only as long as requests under its quota are running.
         self._tallies: WeakValueDictionary[str, _Tally] = WeakValueDictionary()
 
-    async def run(self, rules: Rules, request: CreateChannel | ChangeChannel, ask: Ask) -> Any:  # noqa: ANN401  the request's reply
+    async def run(self, rules: Rules, request: Adding, ask: Ask) -> Any:  # noqa: ANN401  the request's reply
         """Run the request if the quotas allow it. Raises: Refused."""
         limits, wanted = limited(rules, request.name), request.partitions
         if not limits or wanted is None:
             return await ask(request)
         found = (await ask(Locate(names=(request.name,)))).channels
-        if isinstance(request, CreateChannel):
-            is_growing = not found
-        else:
+        if isinstance(request, ChangeChannel):
             is_growing = any(wanted > one.partitions and not one.topic for one in found)
+        else:
+            is_growing = not found
         async with AsyncExitStack() as reserved:
             for names, most in limits if is_growing and wanted > 0 else ():
                 tally = self._tallies.setdefault(names, _Tally(names))

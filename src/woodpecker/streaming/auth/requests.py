@@ -14,7 +14,7 @@ from typing import Any, cast
 
 from woodpecker.streaming import requests
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal, unread
-from woodpecker.streaming.auth.channel_quotas import Ask
+from woodpecker.streaming.auth.channel_quotas import Adding, Ask
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.streaming.core.access.permissions import Action
@@ -24,6 +24,7 @@ from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.backup import FinishRestore
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
@@ -60,6 +61,7 @@ ACTS: dict[type[Request[Any]], str] = {
     requests.CreateChannel: "create channel",
     requests.ChangeChannel: "change channel",
     requests.DeleteChannel: "delete channel",
+    FinishRestore: "restore channel",
     PromoteMirror: "promote mirror",
     RevertMirror: "revert mirror",
     requests.Move: "move pchannel",
@@ -85,7 +87,7 @@ async def ask_as(
         raise Refused(unread())
     kind = type(request)
     about = next((str(getattr(request, a)) for a in _NAMES if getattr(request, a, "")), "")
-    if isinstance(request, requests.CreateChannel | requests.ChangeChannel):
+    if isinstance(request, Adding):
         # Quotas come after permissions, so that a refusal reveals nothing about hidden names.
         ask = partial(_within_quotas, authorizer, ask)
     try:
@@ -202,7 +204,7 @@ def strip_user_prefix(principal: Principal, name: str) -> str:
 async def _within_quotas(authorizer: Authorizer, ask: Ask, request: Request[Any]) -> Any:  # noqa: ANN401  the request's reply
     """Run a request, unless it would add more channels than a quota allows. Raises: Refused."""
     rules = authorizer.rules
-    if rules is not None and isinstance(request, requests.CreateChannel | requests.ChangeChannel):
+    if rules is not None and isinstance(request, Adding):
         return await authorizer.channel_quotas.run(rules, request, ask)
     return await ask(request)
 

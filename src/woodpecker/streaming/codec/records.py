@@ -11,11 +11,13 @@ from typing import Any, Generic, TypeVar
 import msgspec
 from msgspec.json import Decoder
 
-from woodpecker.codec import envelope
+from woodpecker.codec import envelope, keys
+from woodpecker.codec.records import RestoreRecord
 from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.records import (
     BroadcastKey,
@@ -30,7 +32,6 @@ from woodpecker.streaming.core.records import (
     NodeRecord,
     PchannelRecord,
     Policy,
-    RestoreRecord,
     TopicDefaults,
     VchannelRecord,
 )
@@ -65,6 +66,7 @@ _KINDS: dict[type[object], str] = {
     LayoutRecord: "slayout",
     CutRecord: "scut",
     RestoreRecord: "srestore",
+    RestoredLog: "restoredlog",
 }
 _NEWEST_FORMATS: dict[type[object], int] = {
     CheckpointsRecord: ARCHIVE_FORMAT,
@@ -107,12 +109,13 @@ ACCESS = Key(path=f"{ROOT}access", type=Rules)
 LAYOUT = Key(path=f"{ROOT}layout", type=LayoutRecord)
 # These are outside ROOT too, because a backup must not copy them.
 CUT = Key(path="meta/cut", type=CutRecord)
-RESTORE = Key(path="meta/restore", type=RestoreRecord)
+RESTORE = Key(path=keys.RESTORE, type=RestoreRecord)
 
 NODES = Table(prefix=f"{ROOT}node/", type=NodeRecord, what="node")
 PCHANNELS = Table(prefix=f"{ROOT}p/", type=PchannelRecord, what="pchannel")
 VCHANNELS = Table(prefix=f"{ROOT}vc/", type=VchannelRecord, what="channel")
 CHECKPOINTS = Table(prefix=f"{ROOT}ckpt/", type=CheckpointsRecord, what="log id")
+RESTORED_LOGS = Table(prefix=f"{ROOT}restored/", type=RestoredLog, what="pchannel")
 BROADCASTS = Table(prefix=f"{ROOT}b/", type=BroadcastRecord, what="broadcast")
 BROADCAST_KEYS = Table(prefix=f"{ROOT}bkey/", type=BroadcastKey, what="broadcast key")
 

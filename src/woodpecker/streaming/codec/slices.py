@@ -6,7 +6,7 @@ of ``Entry`` values, and may be compressed as a whole.
 
 The fold has the digest of the index, and the index has the digests of the blocks. Nothing in a slice
 depends on where it lies, so it can be moved to another object unchanged. An object is only its
-slices, one after another.
+slices, one after another. Nothing reads the vcid, which in a restored channel is the original's.
 """
 
 from __future__ import annotations
@@ -217,6 +217,12 @@ def stored_blocks(
     for block in decode_index(data, of, where=where):
         at = of.index_bytes + block.at
         yield block, data[at : at + block.size_bytes]
+
+
+def check_slice(data: memoryview, of: Slice, *, where: str = "slice") -> None:
+    """Raise Corrupt unless ``data`` is exactly the slice that was written."""
+    for block, block_data in stored_blocks(data, of, where=where):
+        check_block(block_data, block, where=where)
 
 
 def check_block(data: Buffer, block: BlockInfo, *, where: str = "slice") -> None:

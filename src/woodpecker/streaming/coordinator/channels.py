@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
@@ -12,7 +13,7 @@ from itertools import islice
 from typing import TypeVar
 
 from woodpecker.errors import OutcomeUnknown, Unavailable
-from woodpecker.runtime.waves import together
+from woodpecker.runtime.waves import in_waves, together
 from woodpecker.streaming.codec.records import COUNTERS
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.changing import Changes, is_partition, no_channel
@@ -22,7 +23,7 @@ from woodpecker.streaming.coordinator.jobs import Jobs
 from woodpecker.streaming.coordinator.mirrors import check_mirror_level
 from woodpecker.streaming.coordinator.modes import Modes
 from woodpecker.streaming.coordinator.owners import Owners
-from woodpecker.streaming.coordinator.partitions import Partitions
+from woodpecker.streaming.coordinator.partitions import MADE_AT_ONCE, Partitions
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.coordinator.policies import (
@@ -30,7 +31,9 @@ from woodpecker.streaming.coordinator.policies import (
     first_attributes,
     send_policy,
 )
+from woodpecker.streaming.coordinator.restoring import Restores, given_up
 from woodpecker.streaming.core.archive.records import DEFAULT_POLICY
+from woodpecker.streaming.core.backup.adoption import is_from_backup, partitions_of
 from woodpecker.streaming.core.channels.catalog import placeholder
 from woodpecker.streaming.core.channels.default_retention import following, without_mark
 from woodpecker.streaming.core.channels.inheritance import needs_cover
@@ -38,6 +41,7 @@ from woodpecker.streaming.core.channels.modes import mode_of, with_mark
 from woodpecker.streaming.core.channels.protection import check_deletable
 from woodpecker.streaming.core.channels.topic_attributes import needs_repair, repaired
 from woodpecker.streaming.core.channels.topic_policy import policy_of
+from woodpecker.streaming.core.features import PARTIAL_RESTORES, needs_level
 from woodpecker.streaming.core.mirror.source import begins_mirrored
 from woodpecker.streaming.core.offsets import COUNTING
 from woodpecker.streaming.core.records import Counters, Life, PchannelRecord, VchannelRecord
@@ -61,6 +65,7 @@ from woodpecker.streaming.requests import (
     Request,
     ScopeSubscription,
 )
+from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore, RestoreBegun
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 
 VCID_BLOCK = 1_000
@@ -120,6 +125,7 @@ class ChannelManager:
             self._delete_partition,
             self._placing.spread,
         )
+        self._restores = Restores(context.records, self.catalog, maker, self._placing, self._finish)
         self.defaults = Defaults(context.records, self.catalog, self._repair)
         self._changes = Changes(
             context, owners, self._partitions, self.catalog, self.defaults, announce
@@ -281,6 +287,42 @@ class ChannelManager:
             self._placing.counts[pchannel] -= 1
         return Seen(record=stored.record, version=stored.version)
 
+    # --- restoring ---
+
+    async def begin_restore(self, request: BeginRestore) -> RestoreBegun:
+        """Check that a topic could be created, and reserve its vcids. Raises: as ``create``."""
+        await self._check_restore_level()
+        await self._partitions.check(request.name, request.partitions)
+        await self._check_hides_nothing(request.name)
+        await self.modes.require(request.mode)
+        return RestoreBegun(vcid=await self._vcids.take(request.partitions))
+
+    async def finish_restore(self, request: FinishRestore) -> Channel:
+        """Create a topic on the log that a restore has written [C245]. Raises: as ``create``."""
+        await self._check_restore_level()
+        self._unfinished[request.name] = None
+        made = await self._finish(request.name, await self._restores.begin(request))
+        if made is None or (made.vcid, made.state) != (request.vcid, Life.ACTIVE):
+            raise given_up(request.name)
+        if needs_cover(made):
+            await self._repair([made.name], 0)
+        return self._described(made)
+
+    async def _check_restore_level(self) -> None:
+        if await find_level(self._records) < PARTIAL_RESTORES:
+            raise _refused(ErrorCode.INVALID, needs_level("restoring a channel", PARTIAL_RESTORES))
+
+    async def _add_restored(self, topic: VchannelRecord) -> None:
+        """Store the records of a restored topic's partitions. Raises: Refused: EXISTS, GONE."""
+        try:
+            await self._restores.add_partitions(topic)
+        except Refused as error:
+            # Deleting the topic would miss the partitions that have no record.
+            if error.refusal.kind in (ErrorCode.EXISTS, ErrorCode.GONE):
+                delete = partial(self._append, kind="vc-delete")
+                await in_waves(delete, [topic, *partitions_of(topic)], MADE_AT_ONCE)
+            raise
+
     # --- deleting ---
 
     async def delete(self, request: DeleteChannel) -> Done:
@@ -369,7 +411,14 @@ class ChannelManager:
 
     async def _finish_once(self, name: str, seen: Seen[VchannelRecord]) -> VchannelRecord | None:
         record = seen.record
-        if record is not None and record.state is Life.CREATING:
+        is_restoring = (
+            record is not None and record.state is Life.CREATING and is_from_backup(record)
+        )
+        if record is not None and is_restoring and not await self._restores.adopt(record):
+            # No log and no client knows of it.
+            seen = await self._advance(name, seen, Life.DELETED)
+            self._placing.counts[record.pchannel] -= 1
+        elif record is not None and record.state is Life.CREATING:
             await self._create_in_logs(name, seen)
             if policy_of(record.attributes) != DEFAULT_POLICY:
                 others = await self._partitions.of(record) if record.partitions > 1 else ()
@@ -396,7 +445,9 @@ class ChannelManager:
         """
         assert seen.record is not None
         try:
-            if seen.record.partitions > 1:
+            if is_from_backup(seen.record):
+                await self._add_restored(seen.record)
+            elif seen.record.partitions > 1:
                 await self._partitions.make(seen.record, 1, seen.record.partitions)
             is_mirror = begins_mirrored(seen.record.attributes)
             await self._append(seen.record, "vc-mirror" if is_mirror else "vc-create")
@@ -518,20 +569,21 @@ class _Vcids:
         self._next = self._end = 0
         self._turn = asyncio.Lock()
 
-    async def take(self) -> int:
-        """Return the next vcid. Raises: Unavailable, OutcomeUnknown."""
+    async def take(self, count: int = 1) -> int:
+        """Return the first of ``count`` consecutive vcids. Raises: Unavailable, OutcomeUnknown."""
         async with self._turn:
-            if self._next == self._end:
-                stored = await self._records.change(COUNTERS, _one_block_more)
+            if self._next + count > self._end:
+                size = VCID_BLOCK * math.ceil(count / VCID_BLOCK)
+                stored = await self._records.change(COUNTERS, partial(_more_vcids, size))
                 self._end = stored.record.next_vcid
-                self._next = self._end - VCID_BLOCK
-            self._next += 1
-            return self._next - 1
+                self._next = self._end - size
+            self._next += count
+            return self._next - count
 
 
-def _one_block_more(before: Counters | None) -> Counters:
+def _more_vcids(count: int, before: Counters | None) -> Counters:
     before = before or Counters()
-    return replace(before, next_vcid=before.next_vcid + VCID_BLOCK)
+    return replace(before, next_vcid=before.next_vcid + count)
 
 
 def _same(request: Request[Reply], _term: int) -> Request[Reply]:

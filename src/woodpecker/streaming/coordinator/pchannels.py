@@ -219,6 +219,13 @@ class Pchannels:
         for name in names:
             await self._make(name, is_own=is_own)
 
+    async def add_restored(self, new: PchannelRecord) -> None:
+        """Adopt the log of a restored channel [C245]. Raises: Refused (LATER), Unavailable."""
+        await self.wait_loaded()
+        if new.name not in self._known:
+            stored = await self._records.change(PCHANNELS.key(new.name), partial(_made, new))
+            self._take(new.name, stored)
+
     def _wanted(self, before: Counters | None) -> Counters:
         before = before or Counters()
         return before if before.pchannels else replace(before, pchannels=self._first_count)

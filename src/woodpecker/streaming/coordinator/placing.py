@@ -207,11 +207,19 @@ class Placing:
 
     def epoch_after(self, before: VchannelRecord | None, pchannel: str, vcid: int) -> int:
         """For a name made again there: with the term it is above all that was ever told of the name."""
+        return self.epoch_at(before, self.term_of(self._maker.holders.of(pchannel, vcid)))
+
+    def term_of(self, pchannel: str) -> int:
+        """Return the newest term of a pchannel."""
+        return self._pchannels()[pchannel].term
+
+    def epoch_at(self, before: VchannelRecord | None, term: int) -> int:
+        """Do the same as ``epoch_after`` for a log with this term."""
         pchannels = self._pchannels()
         if before is None or before.pchannel not in pchannels:
             return 0
         told = before.epoch + pchannels[self.holder(before)].term
-        return max(0, told + 1 - pchannels[self._maker.holders.of(pchannel, vcid)].term)
+        return max(0, told + 1 - term)
 
 
 def _refused(kind: ErrorCode, message: str, *, after_ms: int = 0) -> Refused:

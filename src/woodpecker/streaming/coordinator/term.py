@@ -32,6 +32,7 @@ from woodpecker.streaming.frames import Report
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
 from woodpecker.streaming.requests.mirror import PromoteMirror, RevertMirror
 from woodpecker.streaming.requests.modes import CheckMode
 from woodpecker.streaming.requests.retention import (
@@ -86,10 +87,14 @@ class CoordinatorTerm:
             self.pchannels,
             self.channels.catalog,
         )
+        self.handlers = self._handlers()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    def _handlers(self) -> Mapping[type[Request[Any]], Handler]:
         operations = Operations(
-            context, self.membership, self.assigner, self.balancer, self._rebalancer
+            self._context, self.membership, self.assigner, self.balancer, self._rebalancer
         )
-        self.handlers: Mapping[type[Request[Any]], Handler] = {
+        return {
             requests.Locate: self.channels.locate,
             requests.ListChannels: self.channels.list,
             requests.SyncCatalog: self.channels.catalog.sync,
@@ -98,6 +103,8 @@ class CoordinatorTerm:
             requests.DeleteChannel: self.channels.delete,
             requests.ScopeSubscription: self.channels.scope,
             CheckMode: self.channels.modes.check,
+            BeginRestore: self.channels.begin_restore,
+            FinishRestore: self.channels.finish_restore,
             PromoteMirror: self.channels.promote,
             RevertMirror: self.channels.revert,
             requests.DescribeCluster: operations.describe,
@@ -114,7 +121,6 @@ class CoordinatorTerm:
             requests.ListBroadcasts: self.broadcasts.list,
             requests.ResumeBroadcast: self.broadcasts.resume,
         }
-        self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
         """Start all background tasks."""

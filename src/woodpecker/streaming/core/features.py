@@ -12,6 +12,7 @@
        the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
 6      protected channels; reverting the promotion of a mirror;
        copied offsets of groups that have moved; a mode for each channel; quotas on reading
+7      restoring a channel into a running service
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -30,7 +31,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 6  # what this version knows
+FIRST, LEVEL = 1, 7  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
@@ -49,6 +50,8 @@ MODES_BY_CHANNEL = 6
 READ_QUOTAS = 6
 # Older members would take a copier's commit for a sign that its group has not moved [C270].
 COPIES_BY_PARTITION = 6
+# An older coordinator would finish an interrupted one with empty partitions [C246].
+PARTIAL_RESTORES = 7
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

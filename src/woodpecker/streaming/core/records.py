@@ -14,9 +14,10 @@
 ``stream/bkey/<key>``     BroadcastKey
 ``stream/kafka``          KafkaBrokers
 ``stream/access``         access.Rules
+``stream/restored/<p>``   backup.adoption.RestoredLog
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
 ``meta/cut``              backup.cut.CutRecord
-``meta/restore``          RestoreRecord
+``meta/restore``          woodpecker.codec.records.RestoreRecord
 ``meta/channels/head``    CatalogHead
 ``meta/channels/<n>.<s>`` CatalogPage
 ========================  =====================================================================
@@ -203,13 +204,6 @@ class Features:
     """The level up to which formats and kinds may be written. Never lowered."""
 
     level: int = 1
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RestoreRecord:
-    """Exists in a store that was restored from a backup, or is being restored [C229]."""
-
-    is_finished: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -48,6 +48,7 @@ from woodpecker.streaming.node.read.consume_stream import ConsumeStream
 from woodpecker.streaming.node.read.tail import TailBudget
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.relay import Relay
+from woodpecker.streaming.node.restored_groups import restore_group, restore_share_group
 from woodpecker.streaming.node.sequencer import moved
 from woodpecker.streaming.node.share_groups import configure_share_group
 from woodpecker.streaming.node.statuses import Statuses
@@ -68,7 +69,7 @@ from woodpecker.streaming.node.unary_requests import (
 from woodpecker.streaming.node.write.produce_stream import ProduceStream
 from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
-from woodpecker.streaming.requests.backup import PauseLog
+from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 from woodpecker.streaming.requests.mirror import CommitMirrored, ListCopiedGroups, PartitionRequest
 from woodpecker.streaming.requests.splits import SplitLog
@@ -90,6 +91,8 @@ _ANSWERS: dict[type[Request[Any]], Callable[[PchannelLeader, Any], Awaitable[obj
     ConfigureShareGroup: configure_share_group,
     ListEnds: list_ends,
     PauseLog: pause_log,
+    RestoreGroup: restore_group,
+    RestoreShareGroup: restore_share_group,
 }
 
 

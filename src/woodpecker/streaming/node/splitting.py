@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from woodpecker import Log
 from woodpecker.client.continuation import create_continuation, is_unused_continuation
 from woodpecker.client.deletion import delete_log
+from woodpecker.client.environment import Environment
 from woodpecker.client.sealing import seal_log
 from woodpecker.errors import Conflict, InvalidRequest, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.runtime.shared import TaskStopped, result_of
@@ -19,8 +19,6 @@ from woodpecker.runtime.waves import together
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.cluster.owner import SplitState
 from woodpecker.streaming.core.features import SPLITS
-from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits import layout as splits
 from woodpecker.streaming.core.splits.cutting import child_fold, split_refusal
@@ -32,7 +30,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.refusals import refusal_from
 from woodpecker.streaming.node.sequencer import moved
-from woodpecker.streaming.node.upkeep.checkpoints import name_of, put_checkpoint
+from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
 from woodpecker.streaming.node.upkeep.forks import put_fork
 from woodpecker.streaming.node.upkeep.retention import layout_of
 from woodpecker.streaming.node.upkeep.scheduler import Upkeep
@@ -199,7 +197,8 @@ class Splitting:
         name = splits.log_of(cession.child)
         log = await create_continuation(self._env, name, parent, fold.next_seq)
         forks = (put_fork(log, fork) for fork in leader.history.forks)
-        await _finish_all(self._save_first_checkpoint(log, fold), *forks)
+        checkpoint = put_first_checkpoint(self._records, log, leader.runtime, fold, self._token)
+        await _finish_all(checkpoint, *forks)
         split = Split(
             cession=cession,
             seq=fold.next_seq,
@@ -210,12 +209,6 @@ class Splitting:
             node=portion.node,
         )
         self._splits.append(split)
-
-    async def _save_first_checkpoint(self, log: Log, fold: Fold) -> None:
-        name = name_of(fold.next_seq, self._token)
-        ref = await put_checkpoint(log, self._leader.runtime, fold, name)
-        record = CheckpointsRecord(checkpoints=(ref,), has_archive=True)
-        await self._records.change(CHECKPOINTS.key(log.log_id), lambda found: found or record)
 
     async def _decide(self) -> None:
         leader = self._leader
@@ -277,7 +270,14 @@ async def _delete_unused(context: NodeContext, name: str) -> None:
     # The attempt may have failed because a user's log has this name.
     if manifest is None or not is_unused_continuation(manifest):
         return
-    key = CHECKPOINTS.key(manifest.log_id)
-    if (version := (await context.records.load(key)).version) is not None:
-        await context.records.remove(key, expect=version)
-    await delete_log(env, name, force=True, log_id=manifest.log_id)
+    await delete_unused_log(env, context.records, name, manifest.log_id)
+
+
+async def delete_unused_log(
+    env: Environment, records: StreamRecords, name: str, log_id: str
+) -> None:
+    """Delete a log that was prepared for a pchannel, but never became one. Raises: as ``delete_log``."""
+    key = CHECKPOINTS.key(log_id)
+    if (version := (await records.load(key)).version) is not None:
+        await records.remove(key, expect=version)
+    await delete_log(env, name, force=True, log_id=log_id)

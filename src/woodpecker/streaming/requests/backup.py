@@ -1,9 +1,11 @@
-"""The request with which a coordinator finds the ends of all logs for a backup."""
+"""The requests for the cut of a backup, and for restoring a channel. All may be repeated."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.requests import Request
+from woodpecker.streaming.requests import Channel, Done, Request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,3 +24,67 @@ class PauseLog(Request[ConfirmedEnd]):
 
     pchannel: str
     pause_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreBegun:
+    """``vcid`` is the first of the consecutive vcids that were reserved for the partitions."""
+
+    vcid: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BeginRestore(Request[RestoreBegun]):
+    """Asks whether a topic could be created now, before its log is written."""
+
+    name: str
+    partitions: int
+    mode: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreGroup(Request[Done]):
+    """Gives a consumer group its offsets in partitions that no client knows yet."""
+
+    pchannel: str
+    group: str
+    vcids: Sequence[int] = ()
+    offsets: Sequence[int] = ()
+    metadata: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreShareGroup(Request[Done]):
+    """Tells a share group that it has queues in a topic that no client knows yet.
+
+    Attributes:
+        first_vcid, partitions, applied: as in ``SharedTopic``.
+        settings: the group's own. They are used only if the group does not exist.
+    """
+
+    pchannel: str
+    group: str
+    topic: str
+    first_vcid: int
+    partitions: int = 0
+    applied: tuple[tuple[str, str], ...] = ()
+    settings: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinishRestore(Request[Channel]):
+    """Creates the topic whose partitions are in the new log ``pchannel`` [C245].
+
+    The fields are those of the topic's record.
+    """
+
+    name: str
+    request: str
+    vcid: int
+    pchannel: str
+    partitions: int
+    attributes: tuple[tuple[str, str], ...] = ()
+    retention_age_s: int | None = None
+    own_log: bool = False
+    covered: int = 0
+    single_subscriptions: Sequence[str] = ()

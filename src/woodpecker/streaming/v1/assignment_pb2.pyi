@@ -263,6 +263,46 @@ class ModeChecked(_message.Message):
     problem: str
     def __init__(self, problem: _Optional[str] = ...) -> None: ...
 
+class BeginRestoreRequest(_message.Message):
+    __slots__ = ("name", "partitions", "mode")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    MODE_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    partitions: int
+    mode: str
+    def __init__(self, name: _Optional[str] = ..., partitions: _Optional[int] = ..., mode: _Optional[str] = ...) -> None: ...
+
+class RestoreBegun(_message.Message):
+    __slots__ = ("vcid",)
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    vcid: int
+    def __init__(self, vcid: _Optional[int] = ...) -> None: ...
+
+class FinishRestoreRequest(_message.Message):
+    __slots__ = ("name", "request", "vcid", "pchannel", "partitions", "attributes", "retention_age_s", "own_log", "covered", "single_subscriptions")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    VCID_FIELD_NUMBER: _ClassVar[int]
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    ATTRIBUTES_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_AGE_S_FIELD_NUMBER: _ClassVar[int]
+    OWN_LOG_FIELD_NUMBER: _ClassVar[int]
+    COVERED_FIELD_NUMBER: _ClassVar[int]
+    SINGLE_SUBSCRIPTIONS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    request: str
+    vcid: int
+    pchannel: str
+    partitions: int
+    attributes: _containers.RepeatedCompositeFieldContainer[Attribute]
+    retention_age_s: int
+    own_log: bool
+    covered: int
+    single_subscriptions: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, name: _Optional[str] = ..., request: _Optional[str] = ..., vcid: _Optional[int] = ..., pchannel: _Optional[str] = ..., partitions: _Optional[int] = ..., attributes: _Optional[_Iterable[_Union[Attribute, _Mapping]]] = ..., retention_age_s: _Optional[int] = ..., own_log: bool = ..., covered: _Optional[int] = ..., single_subscriptions: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class DeleteChannelRequest(_message.Message):
     __slots__ = ("name", "request")
     NAME_FIELD_NUMBER: _ClassVar[int]

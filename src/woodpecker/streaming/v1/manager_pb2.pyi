@@ -371,3 +371,35 @@ class ConfirmedEnd(_message.Message):
     SEQ_FIELD_NUMBER: _ClassVar[int]
     seq: int
     def __init__(self, seq: _Optional[int] = ...) -> None: ...
+
+class RestoreGroupRequest(_message.Message):
+    __slots__ = ("pchannel", "group", "vcids", "offsets", "metadata")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    VCIDS_FIELD_NUMBER: _ClassVar[int]
+    OFFSETS_FIELD_NUMBER: _ClassVar[int]
+    METADATA_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    group: str
+    vcids: _containers.RepeatedScalarFieldContainer[int]
+    offsets: _containers.RepeatedScalarFieldContainer[int]
+    metadata: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., offsets: _Optional[_Iterable[int]] = ..., metadata: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class RestoreShareGroupRequest(_message.Message):
+    __slots__ = ("pchannel", "group", "topic", "first_vcid", "partitions", "applied", "settings")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    FIRST_VCID_FIELD_NUMBER: _ClassVar[int]
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    group: str
+    topic: str
+    first_vcid: int
+    partitions: int
+    applied: _containers.RepeatedCompositeFieldContainer[ShareSetting]
+    settings: _containers.RepeatedCompositeFieldContainer[ShareSetting]
+    def __init__(self, pchannel: _Optional[str] = ..., group: _Optional[str] = ..., topic: _Optional[str] = ..., first_vcid: _Optional[int] = ..., partitions: _Optional[int] = ..., applied: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ..., settings: _Optional[_Iterable[_Union[ShareSetting, _Mapping]]] = ...) -> None: ...

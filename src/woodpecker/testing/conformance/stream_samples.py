@@ -20,7 +20,15 @@ from woodpecker.streaming.core.values import (
     Where,
 )
 from woodpecker.streaming.requests import Request
-from woodpecker.streaming.requests.backup import ConfirmedEnd, PauseLog
+from woodpecker.streaming.requests.backup import (
+    BeginRestore,
+    ConfirmedEnd,
+    FinishRestore,
+    PauseLog,
+    RestoreBegun,
+    RestoreGroup,
+    RestoreShareGroup,
+)
 from woodpecker.streaming.requests.groups import (
     ConfigureShareGroup,
     ListEnds,
@@ -429,6 +437,38 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
         PartitionEnds(vcids=[5], topics=["t"], starts=[1], ends=[9], more=True),
     ),
     (PauseLog(pchannel="p0", pause_ms=400), ConfirmedEnd(seq=9)),
+    (BeginRestore(name="orders", partitions=3, mode="object"), RestoreBegun(vcid=7)),
+    (
+        RestoreGroup(pchannel="p0", group="g", vcids=[7], offsets=[3], metadata=["m"]),
+        requests.Done(),
+    ),
+    (
+        RestoreShareGroup(
+            pchannel="p0",
+            group="g",
+            topic="orders",
+            first_vcid=7,
+            partitions=3,
+            applied=(("a", "b"),),
+            settings=(("c", "d"),),
+        ),
+        requests.Done(),
+    ),
+    (
+        FinishRestore(
+            name="orders",
+            request="restore-1",
+            vcid=7,
+            pchannel="p40000",
+            partitions=3,
+            attributes=(("a", "b"),),
+            retention_age_s=60,
+            own_log=True,
+            covered=3,
+            single_subscriptions=["s"],
+        ),
+        _CHANNEL,
+    ),
     (requests.ScopeSubscription(name="orders", vcid=5, subscription="s", is_single=True), _CHANNEL),
     (
         requests.Locate(names=["orders", "x"], cached=True),

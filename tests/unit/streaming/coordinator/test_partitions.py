@@ -141,7 +141,7 @@ async def test_a_creation_that_fails_leaves_its_own_logs_free(failing, partition
     change = StreamRecords.change
 
     async def failing_change(records, key, decide, **more):
-        is_vcid_block = key == COUNTERS and decide.__name__ == "_one_block_more"
+        is_vcid_block = key == COUNTERS and "_more_vcids" in repr(decide)
         if key == VCHANNELS.key(failing) if failing else is_vcid_block:
             raise Unavailable("the store does not answer")
         return await change(records, key, decide, **more)

@@ -141,7 +141,7 @@ const About = ({ found }) => html`<section aria-labelledby="about">
       ["Memory for channels", found.has_service && bytes(found.memory_bytes)],
       ["Cost of requests", found.cost_per_month !== null && cost(found)],
       ["Traffic to journals", found.transfer_per_month >= 1 && transfer(found.transfer_per_month)],
-      ["Last backup", found.last_backup_at_ms !== null && moment(found.last_backup_at_ms)],
+      ["Last backup", found.last_backup_at_ms !== null && (found.last_backup_at_ms ? moment(found.last_backup_at_ms) : "No good one is left")],
       ["Coordinator", found.coordinator],
       ["Mode", found.survives?.modes.join(", ")],
       ["Version", found.version],

@@ -50,10 +50,14 @@ def can_open(checkpoints: Iterable[int], *, earliest: int, tail: int) -> bool:
     return earliest == 0 or any(is_within(seq, earliest=earliest, tail=tail) for seq in checkpoints)
 
 
+def own_objects(fold: Fold) -> list[str]:
+    """The names of the archive objects that the fold lists, and that its own log stores."""
+    return [name_of(one) for one in fold.archive_objects.values() if not one.stored_in]
+
+
 def missing_objects(fold: Fold, copied: Container[str]) -> list[str]:
-    """The names of the log's own archive objects that the fold lists and a copy lacks [C61]."""
-    own = (name_of(one) for one in fold.archive_objects.values() if not one.stored_in)
-    return [name for name in own if name not in copied]
+    """Those of them that a copy lacks [C61]."""
+    return [name for name in own_objects(fold) if name not in copied]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,10 +97,10 @@ def missing_in_ancestors(
     for split in splits:
         parent = split.cession.parent
         first = max(borrowed.low, begins.get(parent, 0))
-        if first < min(split.seq, copies[parent].earliest):
+        if first < (min(split.seq, copies[parent].earliest) if parent in copies else split.seq):
             return f"seq {first} of {parent}"
     for name, store in borrowed.objects.items():
-        if name not in copies[store].objects:
+        if store not in copies or name not in copies[store].objects:
             return f"object {name} of {store}"
     return None
 
@@ -145,14 +149,14 @@ def remove_group_members(fold: Fold, now_us: int) -> None:
     A group member that kept running would otherwise commit offsets of messages that are lost.
     """
     for name, group in fold.groups.items():
-        if group.generation is not None and group.generation.members:
-            empty = replace(group.generation, protocol="", leader="", members=())
-            # The offsets of an empty group expire, counted from its tick.
-            fold.groups[name] = replace(group, generation=empty, tick=now_us)
+        generation = group.generation
+        if generation is not None and generation.members:
+            generation = replace(generation, protocol="", leader="", members=())
+        # The offsets of an empty group expire, counted from its tick, and the backup may be old.
+        fold.groups[name] = replace(group, generation=generation, tick=now_us)
     for name, row in fold.consumer_groups.items():
         if row.members:
             fold.consumer_groups[name] = ConsumerGroup(epoch=row.epoch)
-            fold.groups[name] = replace(fold.groups[name], tick=now_us)
 
 
 def abort_kafka_transactions(fold: Fold) -> None:

@@ -29,6 +29,8 @@ MODE = "woodpecker.mode"
 # Stored names depend on these numbers, which lie above those of the children of splits.
 FIRST_PINNED = {Kind.OBJECT: 10_000, Kind.QUORUM: 20_000, Kind.FILE: 30_000}
 MOST_PINNED = 4096  # of each mode
+# The logs of restored channels are numbered in the same ranges, so much higher.
+FIRST_RESTORED = 40_000
 MODES = tuple(map(str, FIRST_PINNED))
 CHOICES = "object, quorum or file"
 ONLY_AT_CREATION = "can only be set when the topic is created"
@@ -84,9 +86,24 @@ def pinned_names(mode: str) -> Iterator[str]:
     return (f"p{number}" for number in range(first, first + MOST_PINNED))
 
 
+def restored_names(mode: str) -> Iterator[str]:
+    """Yield the names for the logs of restored channels that have this mode, or none."""
+    first = FIRST_RESTORED + (FIRST_PINNED[Kind(mode)] if mode else 0)
+    return (f"p{number}" for number in range(first, first + MOST_PINNED))
+
+
+def is_restored(pchannel: str) -> bool:
+    """Return whether a name is among those of ``restored_names``."""
+    return pchannel.startswith("p") and _number_of(pchannel) >= FIRST_RESTORED
+
+
+def _number_of(pchannel: str) -> int:
+    return int(pchannel[1:]) if pchannel[1:].isdecimal() else 0
+
+
 def pin_of(pchannel: str) -> str:
     """Return the mode for which a name is reserved, or "". For a child, ask with its oldest ancestor."""
-    number = int(pchannel[1:]) if pchannel[1:].isdecimal() else 0
+    number = _number_of(pchannel) % FIRST_RESTORED
     found = (mode for mode, first in FIRST_PINNED.items() if 0 <= number - first < MOST_PINNED)
     return str(next(found, ""))
 

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from msgspec import structs
 
 from woodpecker.streaming.core.archive.records import Policy
+from woodpecker.streaming.core.backup.adoption import is_from_backup
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
@@ -108,7 +109,9 @@ def marked_records(
     gone: dict[str, VchannelRecord] = {}
     for record in records:
         name = record.topic or record.name
-        if record.state in ALIVE and record.vcid not in deleted:
+        # The restore of a single topic that had not finished may lack records for its partitions.
+        is_partial = record.state is Life.CREATING and is_from_backup(record)
+        if record.state in ALIVE and record.vcid not in deleted and not is_partial:
             topics[name][record.name] = record
         else:
             gone[record.name] = record

@@ -118,6 +118,22 @@ def kafka_entry(row: RecordsRow, seq: int, tick: int, payload: bytes) -> Entry:
     )  # fmt: skip
 
 
+def transaction_entry(batches: Sequence[LogBatch], offset: int) -> Entry | None:
+    """Return the entry of a native transaction, given all its batches. Raises: Corrupt."""
+    first, commit = batches[0].meta, batches[-1].meta
+    assembly: Assembly[LogBatch] = Assembly(
+        commit.column.vcid, start=Position(0), read_from=first.seq, assembly_bytes=sys.maxsize
+    )
+    delivery = None
+    for one in batches:
+        assembly.pass_over(one.meta.seq)
+        delivery = assembly.feed(one.meta, one)
+    if delivery is None:
+        return None
+    size_bytes = sum(one.meta.size_bytes for one in batches)
+    return _native(TRANSACTION, commit, offset, whole_of(delivery).messages, size_bytes)
+
+
 def _native(kind: int, meta: BatchMeta, offset: int, messages: Messages, size_bytes: int) -> Entry:
     count, column = len(messages), meta.column
     seq, tick = (meta.seq, meta.tick) if kind == PLAIN else (meta.end - 1, meta.last_tick)
@@ -173,21 +189,7 @@ class OpenTransactions:
                 earlier = await self._read_again(data.txn, batch.meta.seq)
             except OutOfRange:
                 return None
-        batches: Sequence[LogBatch] = [*earlier, batch]
-        assembly: Assembly[LogBatch] = Assembly(
-            batch.meta.column.vcid,
-            start=Position(0),
-            read_from=data.txn,
-            assembly_bytes=sys.maxsize,
-        )
-        delivery = None
-        for one in batches:
-            assembly.pass_over(one.meta.seq)
-            delivery = assembly.feed(one.meta, one)
-        if delivery is None:
-            return None
-        size_bytes = sum(one.meta.size_bytes for one in batches)
-        return _native(TRANSACTION, batch.meta, offset, whole_of(delivery).messages, size_bytes)
+        return transaction_entry([*earlier, batch], offset)
 
     async def _read_again(self, txn: int, end: int) -> list[LogBatch]:
         """Return a transaction's batches, and hold those of the others that are open at ``end``.

@@ -24,6 +24,7 @@ from woodpecker.streaming.codec.checkpoint import decoding, digest_of, encoding
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive.freeing import reserve_checkpoints
 from woodpecker.streaming.core.archive.rules import is_archived, needed_from
+from woodpecker.streaming.core.features import ARCHIVE
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.records import CheckpointRef, CheckpointsRecord
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -142,6 +143,12 @@ def name_of(seq: int, token: str) -> str:
     return f"{PREFIX}{seq:020d}-{token}"
 
 
+def seq_of(name: str) -> int:
+    """Return the seq in the name of a checkpoint, or -1 if it has none."""
+    digits = name.removeprefix(PREFIX).partition("-")[0]
+    return int(digits) if digits.isdecimal() else -1
+
+
 async def sweep_checkpoints(log: Log, record: CheckpointsRecord) -> bool:
     """Delete leftover checkpoints, which a hold kept or whose leader died before recording them.
 
@@ -193,6 +200,16 @@ async def put_checkpoint(log: Log, runtime: Runtime, fold: Fold, name: str) -> C
     ref = ref_of(fold, name, data)
     await log.objects.put(name, data)
     await _read(log, ref)
+    return ref
+
+
+async def put_first_checkpoint(
+    records: StreamRecords, log: Log, runtime: Runtime, fold: Fold, token: str
+) -> CheckpointRef:
+    """Give a new log, which begins where ``fold`` ends, the checkpoint from which it is opened."""
+    ref = await put_checkpoint(log, runtime, fold, name_of(fold.next_seq, token))
+    record = CheckpointsRecord(checkpoints=(ref,), has_archive=fold.features >= ARCHIVE)
+    await records.change(CHECKPOINTS.key(log.log_id), lambda found: found or record)
     return ref
 
 

@@ -20,6 +20,7 @@ from woodpecker.streaming.codec.checkpoint import decoding
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import rules as archive
+from woodpecker.streaming.core.backup.expiry import AgeLimits, Span, span_of
 from woodpecker.streaming.core.backup.restoring import (
     Contents,
     abort_kafka_transactions,
@@ -81,7 +82,7 @@ class Prepared:
         channels: the records to store, by name.
         ends: the next offset of each channel, by vcid.
         queues: the settings of the queues that share groups lack, by vcid and name.
-        broken: an error for each log that no leader could open.
+        broken: an error for each log that lacks something, or that no leader could open.
     """
 
     channels: Mapping[str, VchannelRecord]
@@ -105,6 +106,7 @@ class Restoring:
         *,
         term: int,
         next_vcid: int,
+        ages: AgeLimits | None = None,
     ) -> Prepared:
         """Make the logs of a backup agree with each other, and mark records that they contradict.
 
@@ -112,6 +114,7 @@ class Restoring:
             channels: the records in the backup. A channel that no log knows yet counts as empty.
             term: the term at which the logs continue.
             next_vcid: the coordinators had given out only lower vcids when the backup ended.
+            ages: decides which topics lose their age limit. Without it, none does.
 
         Raises: Unavailable, OutcomeUnknown; InvalidRequest if the format is newer.
         """
@@ -123,15 +126,20 @@ class Restoring:
         queues: dict[tuple[int, str], QueueSettings] = {}
         usable: list[CopiedLog] = []
         broken: list[Corrupt] = []
+        spans: dict[int, Span] = {}
         holder_of = holders_of(layout).of
         copies = {copied.pchannel: await _contents_of(copied.log) for copied in logs}
         for copied in logs:
             try:
-                fold = await self._open(copied, layout, copies)
+                fold = await self._open(copied, layout)
             except Corrupt as error:
                 broken.append(error)
                 continue
+            if lacking := _lacking(copied.pchannel, fold, layout, copies):
+                name = copied.log.name
+                broken.append(Corrupt(f"log {name!r} lacks {lacking}", where=name))
             usable.append(copied)
+            spans.update((vcid, span) for vcid in fold.vchannels if (span := span_of(fold, vcid)))
             await save_fork(copied.log, fold, term, is_loss=False)
             ends.update((vcid, offsets.next) for vcid, offsets in fold.offsets.items())
             held |= reconciling.retention_in(fold)
@@ -144,6 +152,8 @@ class Restoring:
             queues |= {key: row.settings for key, row in fold.queues.items()}
         # A log also counts an old vcid as retired if its channel is in another log [C11].
         deleted |= retired.difference(held)
+        if ages is not None:
+            channels = ages.of_channels(channels, spans)
         marked = {one.name: one for one in reconciling.marked_records(channels, held, deleted)}
         missing = missing_queues(groups, queues, marked)
         prepared = Prepared(channels=marked, ends=ends, queues=missing, broken=broken)
@@ -152,13 +162,8 @@ class Restoring:
             await self._correct(copied, prepared, next_vcid)
         return prepared
 
-    async def _open(
-        self, copied: CopiedLog, layout: LayoutRecord, copies: Mapping[str, Contents]
-    ) -> Fold:
-        """Drop the objects that are ahead of a copy, and return the fold that a leader will serve.
-
-        Raises: Corrupt if the backup lacks something that the fold names [C61] [C217].
-        """
+    async def _open(self, copied: CopiedLog, layout: LayoutRecord) -> Fold:
+        """Drop the objects that are ahead of a copy, and return the fold that a leader will serve."""
         log, pchannel = copied.log, copied.pchannel
         await self._choose_checkpoints(log, copied.checkpoints)
         await drop_parts_beyond(log, await log.tail())
@@ -167,11 +172,6 @@ class Restoring:
         # The copy may end before its ``Cede`` records, which its next leader then writes [C205].
         for split in splits_of(layout, pchannel):
             fold.cede(split.cession)
-        lacking = missing_in_ancestors(layout, pchannel, borrowed_by(fold), copies)
-        if missing := missing_objects(fold, copies[pchannel].objects):
-            lacking = f"{len(missing)} objects of its archive, such as {missing[0]}"
-        if lacking:
-            raise Corrupt(f"log {log.name!r} lacks {lacking}", where=log.name)
         return fold
 
     async def _correct(self, copied: CopiedLog, prepared: Prepared, next_vcid: int) -> None:
@@ -270,6 +270,15 @@ class Restoring:
         await self._keep_only(
             log, [await checkpoints.put_checkpoint(log, self._runtime, fold, name)]
         )
+
+
+def _lacking(
+    pchannel: str, fold: Fold, layout: LayoutRecord, copies: Mapping[str, Contents]
+) -> str | None:
+    """Describe something that the fold names and the backup lacks, if anything [C61] [C217]."""
+    if missing := missing_objects(fold, copies[pchannel].objects):
+        return f"{len(missing)} objects of its archive, such as {missing[0]}"
+    return missing_in_ancestors(layout, pchannel, borrowed_by(fold), copies)
 
 
 def _follow_records(fold: Fold, channels: Mapping[str, VchannelRecord], next_vcid: int) -> None:

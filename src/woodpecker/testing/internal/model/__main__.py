@@ -10,9 +10,11 @@ from __future__ import annotations
 import argparse
 import sys
 
+from woodpecker.testing.internal.model.adoption import ADOPTION
 from woodpecker.testing.internal.model.assignment.cases import ASSIGNMENT
 from woodpecker.testing.internal.model.backup import BACKUP
 from woodpecker.testing.internal.model.backup_place import PLACE
+from woodpecker.testing.internal.model.backup_verdicts import VERDICTS
 from woodpecker.testing.internal.model.broadcast.cases import BROADCAST
 from woodpecker.testing.internal.model.cases import Mutant, Part, World, mutant_row, world_row
 from woodpecker.testing.internal.model.checker import Result
@@ -31,7 +33,7 @@ from woodpecker.testing.internal.stream_model.cases import PARTS as STREAM_PARTS
 WORLDS = "| world | states | moves | depth | s | result |\n|---|---|---|---|---|---|"
 MUTANTS = "| rule left out | depth | review | states | harm |\n|---|---|---|---|---|"
 OF_LOGS = (QUORUM, OBJECT, FILE, SPARES, SEGMENTS, MANIFEST, STANDBY, SNAPSHOTS)
-OF_CLUSTERS = (JOINING, HEARING, ASSIGNMENT, BROADCAST, BACKUP, PLACE)
+OF_CLUSTERS = (JOINING, HEARING, ASSIGNMENT, BROADCAST, BACKUP, PLACE, VERDICTS, ADOPTION)
 PARTS = {part.name: part for part in (*OF_LOGS, *OF_CLUSTERS, *STREAM_PARTS)}
 
 

@@ -71,7 +71,7 @@ class PlaceModel(Model[State]):
         catalog, objects = state.catalog, state.objects
         if step == BEGIN:
             catalog = rules.begin(
-                catalog, token=str(number), label="b", store_id="", now_ms=0, is_full=False
+                catalog, token=str(number), label="b", store_id="", source="", now_ms=0
             )
             running = catalog.running[-1]
         assert running is not None

@@ -1,0 +1,296 @@
+"""Restores one topic of a backup into a running service.
+
+Its messages go straight into a new log, and never pass through a member. The service then adopts
+that log, so the topic appears whole or not at all [C245].
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Sequence
+from contextlib import aclosing
+from dataclasses import replace
+
+from woodpecker.app.backup.extracting import BackedUpService
+from woodpecker.app.backup.new_log import SETTINGS, ArchiveWriter, new_log
+from woodpecker.app.backup.problems import Losses
+from woodpecker.client.environment import Environment
+from woodpecker.client.log import Log
+from woodpecker.codec.records import digest_of
+from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
+from woodpecker.streaming.client.environment import Environment as Service
+from woodpecker.streaming.codec.records import TOPIC_DEFAULTS, VCHANNELS
+from woodpecker.streaming.core.archive.merging import slice_bytes_of
+from woodpecker.streaming.core.backup import extracting as rules
+from woodpecker.streaming.core.backup.adoption import REQUEST_PREFIX, RestoredLog
+from woodpecker.streaming.core.backup.expiry import AgeLimits, span_of
+from woodpecker.streaming.core.backup.history import term_after_restore
+from woodpecker.streaming.core.channels import default_retention
+from woodpecker.streaming.core.channels.modes import mode_of
+from woodpecker.streaming.core.channels.topic_attributes import repaired
+from woodpecker.streaming.core.features import PARTIAL_RESTORES
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.groups.records import home_of
+from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
+from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.splits.layout import log_of
+from woodpecker.streaming.metadata.homes import find_homes
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
+from woodpecker.streaming.node.upkeep.forks import save_fork
+from woodpecker.streaming.requests.backup import (
+    BeginRestore,
+    FinishRestore,
+    RestoreGroup,
+    RestoreShareGroup,
+)
+
+GROUPS_AT_ONCE = 16
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoredChannel:
+    """What a restore has brought back. Queues count as subscriptions."""
+
+    partitions: int
+    messages: int
+    bytes: int
+    groups: tuple[str, ...]
+    subscriptions: tuple[str, ...]
+
+
+class ChannelRestore:
+    """Restores the topic ``name`` of a backup as ``new_name``.
+
+    Args:
+        service: reaches the service of the store ``env``, as a member does.
+    """
+
+    def __init__(
+        self,
+        env: Environment,
+        service: Service,
+        backup: BackedUpService,
+        name: str,
+        new_name: str,
+        losses: Losses,
+    ) -> None:
+        self._env = env
+        self._service = service
+        self._records = StreamRecords(env.catalog.store, env.runtime)
+        self._backup = backup
+        self._partitions = backup.partitions(name)
+        self._name = new_name
+        self._request = REQUEST_PREFIX + digest_of(f"{backup.identity} {name}".encode())
+        self._what = f"restore channel {new_name!r}"
+        self._losses = losses
+        self._sources: list[Fold] = []  # the fold of each partition's log
+
+    async def run(self, ages: AgeLimits) -> RestoredChannel | None:
+        """Restore the topic, or return None if an earlier run has.
+
+        Raises:
+            AlreadyExists: another channel has the name.
+            Corrupt: the backup lacks something of it. Nothing is restored.
+            OutcomeUnknown, Unavailable: the topic is there whole, or not at all.
+        """
+        await self._load_sources()
+        if await self._is_there():
+            return None
+        homes, lost = await self._backup.homes()
+        self._losses.note("offsets of its groups and its last transactions may be missing", lost)
+        decided = set().union(*map(rules.committing, homes))
+        topic = await self._topic(ages)
+        mode, count = mode_of(topic.attributes), topic.partitions
+        begin = BeginRestore(name=topic.name, partitions=count, mode=mode)
+        vcid = (await ask_coordinator(self._service, begin, self._what)).vcid
+        fold, now_us = self._first_fold(topic, vcid), self._env.runtime.now_us()
+        wanted = RestoredLog(
+            channel=topic.name,
+            vcid=vcid,
+            log_id=self._env.runtime.token(),
+            term=term_after_restore([fold.term], now_us),
+            started_ms=now_us // 1000,
+        )
+        async with new_log(self._env, wanted, mode, fold.next_seq) as log:
+            await self._copy_messages(log, fold, vcid, decided)
+            await save_fork(log, fold, wanted.term, is_loss=False)
+            await put_first_checkpoint(self._records, log, self._env.runtime, fold, wanted.log_id)
+            groups = await self._restore_groups(homes, fold, vcid, decided)
+            finish = FinishRestore(
+                name=topic.name,
+                request=self._request,
+                vcid=vcid,
+                pchannel=log.name.removeprefix(log_of("")),
+                partitions=count,
+                attributes=topic.attributes,
+                retention_age_s=topic.retention_age_s,
+                own_log=topic.own_log,
+                covered=topic.covered,
+                single_subscriptions=topic.single_subscriptions,
+            )
+            await ask_coordinator(self._service, finish, self._what, changes=True)
+        slices = [one for archive in fold.archives.values() for one in archive.slices]
+        return RestoredChannel(
+            partitions=count,
+            messages=sum(one.messages for one in slices),
+            bytes=sum(one.content_bytes for one in slices),
+            groups=tuple(groups),
+            subscriptions=tuple(sorted({name for _, name in (*fold.subscriptions, *fold.queues)})),
+        )
+
+    async def _load_sources(self) -> None:
+        for pchannel in sorted({self._backup.holder(one) for one in self._partitions}):
+            self._losses.check_whole(self._backup.contents, log_of(pchannel))
+        for one in self._partitions:
+            self._sources.append(await self._backup.fold(self._backup.holder(one)))
+            if one.vcid not in self._sources[-1].vchannels:
+                raise NotFound(
+                    f"channel {one.name!r} was deleted during the backup: use an older one"
+                )
+
+    async def _is_there(self) -> bool:
+        """Return whether an earlier run has restored the topic. Raises: AlreadyExists."""
+        record = (await self._records.load(VCHANNELS.key(self._name))).record
+        if record is None or record.state in (Life.DELETED, Life.DELETING):
+            return False
+        old = self._partitions[0].name
+        advice = f"delete it first, or restore under another name with --channel {old}=NAME"
+        if record.request != self._request:
+            raise AlreadyExists(f"channel {self._name!r} exists: {advice}")
+        finish = FinishRestore(
+            name=record.name,
+            request=record.request,
+            vcid=record.vcid,
+            pchannel=record.pchannel,
+            partitions=record.partitions,
+        )
+        try:
+            topic = await ask_coordinator(self._service, finish, self._what, changes=True)
+        except NotFound:
+            # The earlier run had given up before the service adopted its log.
+            return False
+        mirrors = Mirrors(self._service)
+        states = await mirrors.describe(await mirrors.partitions(topic))
+        ends = [
+            source.offsets.get(one.vcid)
+            for one, source in zip(self._partitions, self._sources, strict=True)
+        ]
+        if len(states) != len(ends) or any(
+            end is not None and state.end != end.next
+            for state, end in zip(states, ends, strict=True)
+        ):
+            raise AlreadyExists(
+                f"channel {self._name!r} was restored from this backup, and has been written to "
+                f"since. To restore it again, {advice}"
+            )
+        return True
+
+    async def _topic(self, ages: AgeLimits) -> VchannelRecord:
+        """Return the record of the topic with the name and the settings that it will have."""
+        old = self._partitions[0]
+        attributes, age_s = repaired(old.attributes, old.retention_age_s)
+        if old.name != self._name:
+            # No copier knows the new name.
+            attributes = tuple(one for one in attributes if not one[0].startswith(MIRROR_PREFIX))
+        if default_retention.inherited_ms(attributes) is not None:
+            defaults = (await self._records.load(TOPIC_DEFAULTS)).record
+            default_ms = None if defaults is None else defaults.retention_ms
+            attributes, age_s = default_retention.following(
+                attributes, default_retention.FOREVER if default_ms is None else default_ms
+            )
+        topic = replace(old, name=self._name, attributes=attributes, retention_age_s=age_s)
+        spans = map(span_of, self._sources, (one.vcid for one in self._partitions))
+        return ages.of_topic(topic, filter(None, spans))
+
+    def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:
+        """Return the fold of the new log, still without messages."""
+        fold = rules.fold_after(self._sources, PARTIAL_RESTORES)
+        for index, (old, source) in enumerate(zip(self._partitions, self._sources, strict=True)):
+            rules.add_partition(fold, topic, first + index, index, source, old.vcid)
+        return fold
+
+    async def _copy_messages(
+        self, log: Log, fold: Fold, first: int, decided: Container[rules.Txn]
+    ) -> None:
+        writer, by_log = (
+            ArchiveWriter(self._env, log, fold.last_tick),
+            defaultdict[str, dict[int, int]](dict),
+        )
+        for index, one in enumerate(self._partitions):
+            by_log[self._backup.holder(one)][one.vcid] = first + index
+        for pchannel, new in by_log.items():
+            source = await self._backup.fold(pchannel)
+            async with aclosing(self._backup.slices(pchannel, list(new))) as slices:
+                async for old, one_slice, data in slices:
+                    await writer.add_slice(new[old], one_slice, data)
+            sizes = {old: slice_bytes_of(fold, vcid, SETTINGS) for old, vcid in new.items()}
+            rest = await self._backup.rest(pchannel, list(new), decided)
+            async with aclosing(rest.entries()) as entries:
+                async for old, entry in entries:
+                    await writer.add_entry(new[old], entry, sizes[old])
+            await writer.flush()
+            for old, vcid in new.items():
+                rules.add_messages(
+                    fold,
+                    vcid,
+                    source,
+                    old,
+                    writer.slices[vcid],
+                    writer.objects,
+                    begin=rest.begin,
+                    end=rest.offsets[old],
+                )
+
+    async def _restore_groups(
+        self, homes: Sequence[Fold], fold: Fold, first: int, decided: Container[rules.Txn]
+    ) -> list[str]:
+        """Give the groups their places before any of their members can find the topic."""
+        old = self._partitions[0]
+        new = {one.vcid: first + index for index, one in enumerate(self._partitions)}
+        requests: list[RestoreGroup | RestoreShareGroup] = []
+        for home in homes:
+            requests += [
+                RestoreGroup(
+                    pchannel="",
+                    group=name,
+                    vcids=[new[vcid] for vcid in offsets],
+                    # A backup without a cut may have a commit, but not its messages [C46].
+                    offsets=[
+                        min(one.offset, fold.offsets[new[vcid]].next)
+                        for vcid, one in offsets.items()
+                    ],
+                    metadata=[one.metadata for one in offsets.values()],
+                )
+                for name, offsets in rules.offsets_of_groups(
+                    home, new, decided, is_mirror=bool(fold.mirrors)
+                )
+            ]
+            requests += [
+                RestoreShareGroup(
+                    pchannel="",
+                    group=name,
+                    topic=self._name,
+                    first_vcid=first,
+                    partitions=known.partitions,
+                    applied=tuple(known.applied.items()),
+                    settings=tuple(group.settings.items()),
+                )
+                for name, group in home.share_groups.items()
+                if (known := group.topics.get(old.name)) and known.vcid == old.vcid
+            ]
+        count = await find_homes(self._records) if requests else 0
+
+        async def send(request: RestoreGroup | RestoreShareGroup) -> None:
+            home, what = f"p{home_of(request.group, count)}", f"restore group {request.group!r}"
+            try:
+                await ask_owner(self._service, home, replace(request, pchannel=home), what)
+            except InvalidRequest as error:
+                self._losses.note("a group cannot continue where it was", [error])
+
+        await in_pool(send, requests, GROUPS_AT_ONCE)
+        return sorted(one.group for one in requests)

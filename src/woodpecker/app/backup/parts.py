@@ -1,0 +1,126 @@
+"""Restores chosen logs and channels of a backup into a store that is in use."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import field
+
+from woodpecker.app.backup.channels import ChannelRestore, RestoredChannel
+from woodpecker.app.backup.extracting import (
+    BackedUpService,
+    active_channels,
+    listing,
+    partitions_in,
+)
+from woodpecker.app.backup.problems import Losses, as_one
+from woodpecker.app.backup.records import all_of
+from woodpecker.app.backup.restoring import DEFAULTS, Choices, restore_log, warn_of_retention
+from woodpecker.app.backup.sources import Source
+from woodpecker.client.client import Client
+from woodpecker.client.deletion import delete_log, is_import
+from woodpecker.client.environment import Environment
+from woodpecker.client.export import ExportReport
+from woodpecker.core.ids import check_name
+from woodpecker.core.service_logs import may_be_used
+from woodpecker.errors import AlreadyExists, Corrupt, InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.client.environment import Environment as Service
+from woodpecker.streaming.codec.records import PCHANNELS
+from woodpecker.streaming.core.backup.expiry import AgeLimits
+
+Restored = ExportReport | RestoredChannel | None
+"""What was restored. None means that an earlier run had done it all."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Parts:
+    """The logs and channels to restore. Each maps a new name to the one in the backup."""
+
+    logs: Mapping[str, str] = field(default_factory=dict)
+    channels: Mapping[str, str] = field(default_factory=dict)
+
+
+async def restore_parts(
+    client: Client,
+    service: Service | None,
+    source: Source,
+    parts: Parts,
+    told: Callable[[str, str, Restored], None],
+    choices: Choices = DEFAULTS,
+) -> None:
+    """Restore each part whole or not at all. One that fails does not stop the others.
+
+    Args:
+        service: reaches the store's service as a member does. Only channels need it.
+        told: receives "log" or "channel", the new name and the result of each part.
+
+    Raises:
+        NotFound, InvalidRequest: a name is wrong. Nothing is restored.
+        AlreadyExists, Corrupt, Unavailable: the error names the parts that failed.
+
+    Cancellation: the call can be repeated.
+    """
+    env, backup = client.environment, BackedUpService(source, client.environment.runtime)
+    await env.require_whole()
+    check_parts(source, parts)
+    ages = AgeLimits(env.runtime.now_us(), keeps_expired=choices.keeps_expired)
+    failures: list[WoodpeckerError] = []
+    for kind, names in (("log", parts.logs), ("channel", parts.channels)):
+        for new, old in names.items():
+            losses = Losses(f"{kind} {new}", is_accepted=choices.accepts_loss)
+            try:
+                if kind == "log":
+                    told(kind, new, await _restore_log(env, source, old, new, ages, losses))
+                else:
+                    assert service is not None
+                    told(
+                        kind,
+                        new,
+                        await ChannelRestore(env, service, backup, old, new, losses).run(ages),
+                    )
+            except WoodpeckerError as error:
+                ages.forget(kind, new)
+                if isinstance(error, Corrupt):
+                    await source.check_kept()
+                failures.append(as_one(f"{kind} {new!r}", [error]))
+    warn_of_retention(ages)
+    if failures:
+        raise as_one("not restored", failures)
+
+
+def check_parts(source: Source, parts: Parts) -> None:
+    """Check all names before anything is written. Raises: NotFound, InvalidRequest."""
+    backup = source.index.backup
+    of_service = {one.log for one in all_of(backup.records, PCHANNELS)}
+    for new, old in parts.logs.items():
+        if old in of_service or may_be_used(check_name(new)):
+            name = old if old in of_service else new
+            raise InvalidRequest(f"log {name!r} is one of the service's: restore channels instead")
+        if old not in backup.logs:
+            others = listing([name for name in backup.logs if name not in of_service])
+            raise NotFound(f"{source.where} has no log {old!r}{others}")
+    channels = active_channels(source)
+    for new, old in parts.channels.items():
+        check_name(new, "channel")
+        partitions_in(channels, old, source.where)
+
+
+async def _restore_log(
+    env: Environment, source: Source, old: str, new: str, ages: AgeLimits, losses: Losses
+) -> ExportReport | None:
+    losses.check_whole(source.index.backup, old)
+    found = (await env.catalog.load(new)).manifest
+    if found is not None and is_import(found, env.runtime.now_us() // 1000):
+        # A killed import keeps its name for a day. If it is still running, it only fails.
+        with suppress(NotFound):
+            await delete_log(env, new, force=True, log_id=found.log_id)
+    elif found is not None and not found.is_tombstone:
+        copy = await source.log(old, env.runtime)
+        wanted = copy.earliest, copy.next_seq, copy.last_timestamp_us, None
+        if (found.trim_point, found.next_seq, found.timestamp_us, found.open_segment) == wanted:
+            return None
+        raise AlreadyExists(
+            f"it exists: delete it first, or restore under another name with --log {old}=NAME"
+        )
+    return await restore_log(env, source, old, new, ages, None)

@@ -1,0 +1,114 @@
+"""What ``woodpecker backup``, ``backups`` and ``restore`` have in common."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable, Container
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+
+import typer
+
+from woodpecker.cli.common.output import bytes_text, counted, warn
+from woodpecker.cli.common.progress import Progress
+from woodpecker.cli.common.session import Session, run
+from woodpecker.core.backup_catalog import Finished, verdict_of
+from woodpecker.errors import InvalidRequest
+from woodpecker.host.local_paths import scheme_of
+
+if TYPE_CHECKING:
+    from woodpecker.app.backup.place import BackupRepository
+    from woodpecker.client.client import Client
+    from woodpecker.client.export import ExportReport
+
+T = TypeVar("T")
+
+Where = Annotated[
+    str,
+    typer.Argument(
+        metavar="URL|DIR",
+        help="A place for several backups, such as s3://bucket/prefix or file:///dir, or the plain "
+        "path of a directory for a single one.",
+    ),
+]
+
+
+def with_place(
+    url: str, work: Callable[[BackupRepository], Awaitable[T]], *, writes: bool = False
+) -> T:
+    """Run ``work`` with an open place."""
+    from woodpecker.app.backup import open_place
+
+    async def main() -> T:
+        async with open_place(url, writes=writes) as place:
+            return await work(place)
+
+    return run(main())
+
+
+def path_of(text: str) -> Path:
+    """``Path`` drops the ``./`` that tells a folder named ``s3:`` from a URL."""
+    return Path(text).absolute() if scheme_of(Path(text)) else Path(text)
+
+
+def refuse_without_place(flags: dict[str, object], directory: str) -> None:
+    """Raise InvalidRequest if one of these flags was given with a plain path."""
+    for flag, value in flags.items():
+        if value not in (None, False):
+            raise InvalidRequest(
+                f"{flag} needs a place for several backups, but a plain path holds only one: name "
+                f"the directory as {Path(directory).absolute().as_uri()}"
+            )
+
+
+def facts(one: Finished, damaged: Container[str]) -> dict[str, Any]:
+    """Describe a backup for JSON, given the names of those that are known to be damaged."""
+    return {
+        "name": one.name,
+        "store": one.source,
+        "store_id": one.store_id,
+        "started_at_ms": one.started_ms,
+        "finished_at_ms": one.finished_ms,
+        "logs": one.logs,
+        "bytes": one.bytes,
+        "sent_bytes": one.sent_bytes,
+        "caveat": one.caveat,
+        "history": one.history,
+        "verdict": str(verdict_of(one, damaged)),
+        "lacks": one.lacks,
+    }
+
+
+def warn_of(caveat: str) -> None:
+    """Say why a backup is not one moment of the service, if it is not."""
+    if caveat:
+        warn(f"warning: {caveat}")
+
+
+async def needs_login(client: Client) -> bool:
+    """Return whether the service admits only users and those who know the cluster's secret."""
+    from woodpecker.app.streaming import access_of
+
+    return not (await access_of(client).load()).is_open
+
+
+class Reports(Progress):
+    """Shows the progress, and each log as it finishes. JSON output reports all logs at the end."""
+
+    def __init__(self, session: Session) -> None:
+        super().__init__(None, sys.stderr)
+        self.all: dict[str, ExportReport] = {}
+        # Estimating the total costs requests, which is not worth it if nobody sees the bar.
+        self.meter = self if sys.stderr.isatty() else None
+        self._session = session
+
+    def take(self, name: str, report: ExportReport) -> None:
+        """Report a log that is done."""
+        self.all[name] = report
+        if not self._session.is_json:
+            entries = counted(report.entries, "entry")
+            self.print(f"log {name}: {entries}, {bytes_text(report.bytes)}")
+
+    def end(self, done: str) -> None:
+        """Report the result of the command."""
+        self._session.report(self.all, f"{done}: {counted(len(self.all), 'log')}")

@@ -1,0 +1,228 @@
+"""``woodpecker restore``, for a whole backup or for some of its logs and channels."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from woodpecker.cli.common.exposure import warn_of_readable_secret
+from woodpecker.cli.common.output import bytes_text, counted, print_json
+from woodpecker.cli.common.session import Session, run
+from woodpecker.cli.log.backup_common import (
+    Reports,
+    Where,
+    facts,
+    needs_login,
+    path_of,
+    refuse_without_place,
+    warn_of,
+)
+from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.host.local_paths import scheme_of
+
+if TYPE_CHECKING:
+    from woodpecker.app.backup.parts import Parts, Restored
+    from woodpecker.app.backup.place import BackupRepository
+    from woodpecker.app.backup.restoring import Choices
+    from woodpecker.app.backup.sources import Source
+    from woodpecker.client.client import Client
+    from woodpecker.core.backup_catalog import Finished
+    from woodpecker.streaming.client.environment import Environment as Service
+
+
+def restore(
+    ctx: typer.Context,
+    directory: Where,
+    name: Annotated[
+        str | None,
+        typer.Option(
+            "--name", metavar="NAME", help="The backup in the place. [default: the newest good one]"
+        ),
+    ] = None,
+    channel: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME[=NEW]",
+            help="Bring only this channel into the running service. Repeatable.",
+        ),
+    ] = None,
+    log: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME[=NEW]", help="Bring only this log into the store. Repeatable."),
+    ] = None,
+    accept_loss: Annotated[
+        bool,
+        typer.Option("--accept-loss", help="Use what the backup has, even if it lacks something."),
+    ] = False,
+    keep_expired: Annotated[
+        bool | None,
+        typer.Option(
+            "--keep-expired/--no-keep-expired",
+            help="Remove the age limits that restored messages have passed. [default: only where the older half has]",
+        ),
+    ] = None,
+) -> None:
+    """Restore a whole backup into a new store, or some of its logs and channels into one in use.
+
+    A channel comes back with its offsets, settings, groups, subscriptions and queues. It appears
+    whole or not at all, and you can repeat the command.
+    """
+    from woodpecker.app.backup.parts import Parts
+    from woodpecker.app.backup.restoring import Choices
+
+    session: Session = ctx.obj
+    if not scheme_of(directory):
+        refuse_without_place({"--name": name}, directory)
+    parts = Parts(logs=_by_new_name("--log", log), channels=_by_new_name("--channel", channel))
+    choices = Choices(accepts_loss=accept_loss, keeps_expired=keep_expired)
+    session.writable()
+    if parts.logs or parts.channels:
+        run(_restore_parts(session, directory, name, parts, choices))
+    else:
+        run(_restore_all(session, directory, name, choices))
+
+
+def _by_new_name(flag: str, given: Sequence[str] | None) -> dict[str, str]:
+    names: dict[str, str] = {}
+    for text in given or ():
+        old, is_renamed, new = text.partition("=")
+        if not old or (is_renamed and not new):
+            raise InvalidRequest(f"{flag} {text!r}: give NAME, or NAME=NEW for another name")
+        if names.setdefault(new or old, old) != old:
+            raise InvalidRequest(f"{flag}: two would be restored as {new or old!r}")
+    return names
+
+
+async def _restore_all(session: Session, where: str, name: str | None, choices: Choices) -> None:
+    from woodpecker.app.backup import open_place
+    from woodpecker.app.backup.locating import refuse_store_inside
+    from woodpecker.app.backup.restoring import restore_all
+    from woodpecker.app.backup.sources import DirectorySource, open_backup
+
+    async with AsyncExitStack() as stack:
+        # The backup is opened first, so that a mistyped name leaves no new store behind.
+        source: Source
+        if scheme_of(where):
+            place = await stack.enter_async_context(open_place(where))
+            chosen = await place.find(name)
+            refuse_store_inside(session.store, where)
+            source = await open_backup(place, chosen)
+            backup = facts(chosen, await place.damaged([chosen]))
+            done = f"restored {chosen.name} from {place.url}"
+        else:
+            source = DirectorySource(path_of(where))
+            backup, done = None, f"restored {source.where}"
+        warn_of(source.index.backup.caveat)
+        client = await stack.enter_async_context(session.connect(creates=True))
+        with Reports(session) as reports:
+            await restore_all(client, source, reports.take, choices, meter=reports.meter)
+        if await needs_login(client):
+            warn_of_readable_secret(client.environment.catalog.store.url)
+    result = reports.all if backup is None else {"backup": backup, "logs": reports.all}
+    session.report(result, f"{done}: {counted(len(reports.all), 'log')}")
+
+
+async def _restore_parts(
+    session: Session, where: str, name: str | None, parts: Parts, choices: Choices
+) -> None:
+    from woodpecker.app.backup import open_place
+    from woodpecker.app.backup.parts import restore_parts
+    from woodpecker.app.backup.sources import DirectorySource
+
+    result: dict[str, Any] = {"backup": None, "logs": {}, "channels": {}}
+
+    def told(kind: str, new: str, restored: Restored) -> None:
+        result[f"{kind}s"][new] = restored
+        if not session.is_json:
+            print(f"{kind} {new}: {_text_of(restored)}", flush=True)
+
+    async with AsyncExitStack() as stack:
+        client = await stack.enter_async_context(session.connect())
+        source: Source
+        if scheme_of(where):
+            place = await stack.enter_async_context(open_place(where))
+            chosen, source = await _backup_with(place, name, client, parts)
+            result["backup"] = facts(chosen, await place.damaged([chosen]))
+        else:
+            source = DirectorySource(path_of(where))
+        warn_of(source.index.backup.caveat)
+        service = (
+            await stack.enter_async_context(_as_member(session, client)) if parts.channels else None
+        )
+        try:
+            await restore_parts(client, service, source, parts, told, choices)
+        finally:
+            # Some parts may have been restored although others have failed.
+            if session.is_json and (result["logs"] or result["channels"]):
+                print_json(result)
+    if not session.is_json:
+        print(f"restored from {source.where}")
+
+
+async def _backup_with(
+    place: BackupRepository, name: str | None, client: Client, parts: Parts
+) -> tuple[Finished, Source]:
+    """Choose the backup. If the newest lacks a part, the error names the last one that has them all."""
+    from woodpecker.app.backup.parts import check_parts
+    from woodpecker.app.backup.sources import open_backup
+    from woodpecker.app.store.marker import store_id_in
+
+    env, finished = client.environment, (await place.newest()).catalog.finished
+    here = await store_id_in(env.catalog.store), env.url
+    own = [one for one in finished if (one.store_id, one.source) == here]
+    is_own = name is None and len({one.store for one in own}) == 1
+    chosen = await (place.newest_usable(own) if is_own else place.find(name))
+    source = await open_backup(place, chosen)
+    try:
+        check_parts(source, parts)
+    except NotFound as error:
+        for other in reversed([one for one in finished if one.store == chosen.store]):
+            with suppress(WoodpeckerError):
+                check_parts(await open_backup(place, other), parts)
+                error.args = (f"{error}. The newest backup with it is --name {other.name}",)
+                break
+        raise
+    return chosen, source
+
+
+@asynccontextmanager
+async def _as_member(session: Session, store: Client) -> AsyncIterator[Service]:
+    """Connect to the store's service with its own secret, because no user may adopt a log."""
+    from woodpecker.app.dialing import addresses_of, make_dialer, service_addresses
+    from woodpecker.cli.common.stream_session import access_from_store
+    from woodpecker.streaming.client.client import StreamingClient
+    from woodpecker.streaming.store_proof import refuse_copy
+
+    env, given = store.environment, session.config.text("streaming.address")
+    addresses = await addresses_of(store) if given is None else service_addresses(given)
+    access = await access_from_store(
+        store, replace(session.access, key="", token="", token_file=None)
+    )
+    dialer = make_dialer(env.runtime, access)
+    try:
+        await refuse_copy(dialer, env.catalog.store, addresses)
+        async with StreamingClient(dialer, addresses, runtime=env.runtime) as client:
+            yield client.environment
+    finally:
+        await dialer.close()
+
+
+def _text_of(restored: Restored) -> str:
+    from woodpecker.app.backup.channels import RestoredChannel
+
+    if restored is None:
+        return "already restored from this backup"
+    if not isinstance(restored, RestoredChannel):
+        return f"{counted(restored.entries, 'entry')}, {bytes_text(restored.bytes)}"
+    sizes = (
+        counted(restored.partitions, "partition"),
+        counted(restored.messages, "message"),
+        bytes_text(restored.bytes),
+        counted(len(restored.groups), "group"),
+        counted(len(restored.subscriptions), "subscription"),
+    )
+    return ", ".join(sizes)

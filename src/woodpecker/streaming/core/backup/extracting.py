@@ -1,0 +1,149 @@
+"""What a restore takes from the folds of a backup for one channel, and the fold of its new log.
+
+[C248] All messages of such a channel are in slices, with the offsets, positions and times that they
+had. The new log begins after the last seq of every log that they came from, so the positions of
+subscriptions stay valid. Only committed messages are copied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from msgspec import structs
+
+from woodpecker.streaming.core.archive.records import ArchiveObject, Extension, Slice
+from woodpecker.streaming.core.archive.search import log_begins
+from woodpecker.streaming.core.batch_meta import TxnRecords
+from woodpecker.streaming.core.channels.topic_policy import policy_of
+from woodpecker.streaming.core.features import SUBSCRIPTIONS_IN_LOG
+from woodpecker.streaming.core.fold import Fold, Vchannel
+from woodpecker.streaming.core.groups.records import Committed
+from woodpecker.streaming.core.mirror.rules import copies_of
+from woodpecker.streaming.core.mirror.source import former_source_of, source_of
+from woodpecker.streaming.core.offsets import COUNTING, Offsets
+from woodpecker.streaming.core.records import VchannelRecord, partition_name
+from woodpecker.streaming.core.tables.mirrors import LastCopy
+from woodpecker.streaming.core.tables.transactional_ids import Phase
+
+Txn = tuple[int, int]  # the producer id and the number of a Kafka transaction
+
+
+def committing(fold: Fold) -> set[Txn]:
+    """Return the transactions that this log has decided to commit. Markers may be missing [C70]."""
+    return {
+        (row.opened_by[0], row.number)
+        for row in fold.transactional_ids.values()
+        if row.is_commit and row.phase is not Phase.OPEN
+    }
+
+
+def is_committed(fold: Fold, vcid: int, batch: TxnRecords, decided: Container[Txn]) -> bool:
+    """Judge a batch beyond the archive. A transaction that is still open is aborted [C227]."""
+    txn = batch.producer, batch.number
+    if (vcid, *txn) in fold.aborted_txns:
+        return False
+    found = fold.open_txns.of(vcid, batch.producer)
+    return found is None or found.number != batch.number or txn in decided
+
+
+def offsets_of_groups(
+    fold: Fold, vcids: Container[int], decided: Container[Txn], *, is_mirror: bool
+) -> Iterator[tuple[str, dict[int, Committed]]]:
+    """Yield the groups of a log that have offsets in these partitions, with those offsets."""
+    pending = fold.pending_offsets.copy()
+    for name in sorted({*fold.groups, *pending}):
+        offsets = dict(fold.groups[name].offsets) if name in fold.groups else {}
+        if is_mirror:
+            # The copier writes them again, but would never overwrite ours [C270].
+            for vcid in copies_of(fold, name):
+                offsets.pop(vcid, None)
+        for txn in fold.open_txns.get(name, ()):
+            is_commit = (txn.producer, txn.number) in decided
+            offsets |= pending.close(name, txn.producer, is_commit=is_commit)
+        if found := {vcid: one for vcid, one in offsets.items() if vcid in vcids}:
+            yield name, found
+
+
+def empty_fold(*, seq: int, tick: int, term: int, level: int) -> Fold:
+    """Return the fold of a log without channels, which was closed just before ``seq``."""
+    fold = Fold(
+        next_seq=seq, last_tick=tick, limit=tick + 1, term=term, features=level, is_closed=True
+    )
+    fold.counted_from = 0 if level >= COUNTING else -1
+    fold.subscriptions.subscriptions_from = 0 if level >= SUBSCRIPTIONS_IN_LOG else -1
+    return fold
+
+
+def add_empty(fold: Fold, vcid: int, name: str, age_s: int | None) -> None:
+    """Add a partition without messages to a fold that no leader has used yet."""
+    fold.vchannels[vcid] = Vchannel(
+        name=name, seq=fold.next_seq - 1, tick=fold.last_tick, retention_age_s=age_s
+    )
+    if fold.counted_from >= 0:
+        fold.offsets[vcid] = Offsets()
+
+
+def fold_after(sources: Sequence[Fold], level: int) -> Fold:
+    """Return the empty fold of a log that continues all of these [C248]."""
+    return empty_fold(
+        seq=max(one.next_seq for one in sources) + 1,
+        tick=max(max(one.last_tick, one.limit) for one in sources),
+        term=max(one.term for one in sources),
+        level=level,
+    )
+
+
+def add_partition(
+    fold: Fold, topic: VchannelRecord, vcid: int, index: int, source: Fold, old: int
+) -> None:
+    """Copy the rows of the partition ``old`` that do not concern its messages or its producers."""
+    fold.vchannels[vcid] = replace(
+        source.vchannels[old],
+        name=partition_name(topic.name, index),
+        retention_age_s=topic.retention_age_s,
+    )
+    fold.policies.set(vcid, policy_of(topic.attributes))
+    for key in source.queues.keys_of(old):
+        fold.queues.put((vcid, key[1]), source.queues[key])
+    for key in source.subscriptions.keys_of(old):
+        fold.subscriptions.put((vcid, key[1]), source.subscriptions[key])
+    if source_of(topic.attributes) is not None:
+        fold.mirrors[vcid] = source.mirrors.get(old, LastCopy())
+    elif former_source_of(topic.attributes) is not None and old in source.promotions:
+        fold.promotions[vcid] = source.promotions[old]
+
+
+def add_messages(
+    fold: Fold,
+    vcid: int,
+    source: Fold,
+    old: int,
+    slices: Sequence[Slice],
+    objects: Mapping[int, ArchiveObject],
+    *,
+    begin: int,
+    end: int,
+) -> None:
+    """Give a partition its messages, all of which are in these slices.
+
+    Args:
+        begin: the seq from which its log was read.
+        end: its next offset, for a log that does not count them.
+    """
+    offsets, seq = source.offsets.get(old, Offsets(next=end)), fold.next_seq
+    if log_begins(source, old, source.next_seq) < begin:
+        # Without an archive, a channel begins where its log does [C57].
+        fold.vchannels.trim(vcid, begin)
+        start = slices[0].first_offset if slices else offsets.next
+        offsets = structs.replace(offsets, start=max(offsets.start, start))
+    if (
+        old in source.starts
+        and fold.vchannels[vcid].trim_before == source.vchannels[old].trim_before
+    ):
+        fold.starts[vcid] = source.starts[old]
+    fold.offsets[vcid] = offsets
+    fold.archive_objects.add_slices(slices, objects, fold.last_tick)
+    fold.archives.extend(Extension(vcid, 0, seq, offsets.next, seq, tuple(slices)))
+    clean_offset = source.archives.of(old).clean_offset
+    fold.archives[vcid] = structs.replace(fold.archives[vcid], clean_offset=clean_offset)
