@@ -74,7 +74,8 @@ def test_the_environment_of_a_compose_file():
         "KAFKA_NODE_ID": 0,
         "KAFKA_CFG_NUM_PARTITIONS": "2",
         "KAFKA_OFFSETS_TOPIC_REPLICATION_FACTOR": 1,
-        "log.retention.ms": 60_000,
+        "KAFKA_LOG_RETENTION_HOURS": 5,
+        "log.retention.minutes": 1,
     }
     with KafkaBroker(port=port, config=config) as broker:
         assert broker.bootstrap_servers == f"127.0.0.1:{port}"

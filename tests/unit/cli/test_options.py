@@ -18,6 +18,8 @@ UNUSED = [
     ("--store s plan --rate 1MB/s", "--store"),
     ("docs --metadata etcd://h:1/x", "--metadata"),
     ("dev cluster --dir d --store s", "--store"),
+    ("dev kafka --store s", "--store"),
+    ("dev kafka --output json true", "--output"),
     ("logstore serve --buffer b", "--buffer"),
     ("-o json read x", "--output"),
     ("consume x --output=JSON", "--output"),

@@ -68,7 +68,7 @@ _OF_THE_SERVICE = (
 
 RULES = (
     Rule(
-        ("plan", "docs", "sim", "backups list", "backups delete"), _STORE,
+        ("plan", "docs", "sim", "backups list", "backups delete", "dev kafka"), _STORE,
         "this command uses no store",
     ),
     Rule(("dev cluster",), _STORE, "this cluster keeps its store under --dir"),
@@ -117,6 +117,10 @@ RULES = (
     Rule(
         (*_SERVERS, "logstore serve", "dev cluster"), ("--output",), "--json replaces it",
         lambda line: "--json" in line and not line.asks_for_json,
+    ),
+    Rule(
+        ("dev kafka",), ("--output",), "only the command that it runs prints anything",
+        lambda line: line.asks_for_json and line["command"],
     ),
     Rule(("sim", "bench guard"), ("--output",), "this command prints only text", lambda line: line.asks_for_json),
     Rule(

@@ -13,10 +13,15 @@ from woodpecker.streaming.core.access.acls import check_user_name
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX
 
 IDS = ("node.id", "broker.id")
-RETENTION = "log.retention.ms"
+# As in Kafka, the first one that is given counts.
+RETENTION_UNITS_MS = {
+    "log.retention.ms": 1,
+    "log.retention.minutes": 60_000,
+    "log.retention.hours": 3_600_000,
+}
 SUPER_USERS = "super.users"
 AUTHORIZER = "authorizer.class.name"
-APPLIED = (*IDS, AUTO_CREATE, RETENTION, SUPER_USERS, AUTHORIZER, *NUMBERS)
+APPLIED = (*IDS, AUTO_CREATE, *RETENTION_UNITS_MS, SUPER_USERS, AUTHORIZER, *NUMBERS)
 # A container needs these to run as a single node or to allow short timeouts. This broker does anyway.
 NEEDLESS = (
     "controller.listener.names",
@@ -83,7 +88,7 @@ def parse_options(port: int, config: Mapping[str, str], users: Mapping[str, str]
     return Options(
         port=port,
         settings=settings,
-        retention_ms=_number(given, RETENTION, -1, LONG_MAX) if RETENTION in given else None,
+        retention_ms=_retention_ms(given),
         users=users,
         super_users=_super_users(given, users),
     )
@@ -113,6 +118,15 @@ def _number(given: Mapping[str, str], name: str, low: int, high: int) -> int:
     if not re.fullmatch(r"[+-]?[0-9]{1,19}", text) or not low <= int(text) <= high:
         raise InvalidRequest(f"{name}={text!r}: give a whole number from {low} to {high}")
     return int(text)
+
+
+def _retention_ms(given: Mapping[str, str]) -> int | None:
+    found = [
+        max(-1, unit_ms * _number(given, name, -1, LONG_MAX // unit_ms))
+        for name, unit_ms in RETENTION_UNITS_MS.items()
+        if name in given
+    ]
+    return found[0] if found else None
 
 
 def _super_users(given: Mapping[str, str], users: Mapping[str, str]) -> frozenset[str]:
