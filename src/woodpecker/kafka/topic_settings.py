@@ -37,6 +37,7 @@ from woodpecker.streaming.core.channels.topic_policy import (
     RETENTION_BYTES,
     lag_problem,
 )
+from woodpecker.streaming.core.features import LEVEL, needs_level
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS
 from woodpecker.streaming.requests import Channel
@@ -54,6 +55,8 @@ INACTIVE = (
     "applies it"
 )
 TYPO_SIMILARITY = 0.8
+# Older members would take an empty cleanup policy for `delete`.
+EMPTY_POLICY_LEVEL = 7
 
 _WHOLE_NUMBER = re.compile(r"[+-]?[0-9]{1,19}")
 
@@ -104,7 +107,8 @@ class Setting:
             return "" if _is_ratio(value) else "a number from 0 to 1"
         words = ("true", "false") if self.type is Type.BOOLEAN else self.words
         given = policy_words(value) if self.type is Type.LIST else {value.lower()}
-        if not words or given <= {word.lower() for word in words}:
+        is_empty_list = self.type is Type.LIST and not value
+        if not words or is_empty_list or given <= {word.lower() for word in words}:
             return ""
         return " or ".join(words) + (", or both with a comma" if self.type is Type.LIST else "")
 
@@ -167,6 +171,7 @@ def check(
     stored: Mapping[str, str] | None = None,
     *,
     is_strict: bool = False,
+    level: int = LEVEL,
 ) -> None:
     """Reject a setting whose intended effect would be lost. Others get at most a caveat.
 
@@ -175,6 +180,7 @@ def check(
         stored: The topic's settings, if it exists. Values equal to these always pass, because tools
             send them back unchanged.
         is_strict: Whether to refuse every unknown name and invalid value, as Kafka does.
+        level: The store's feature level.
 
     Raises:
         KafkaRefusal: INVALID_CONFIG, with the name of the setting.
@@ -185,6 +191,8 @@ def check(
         problem = _problem(name, value, is_strict=is_strict)
         if not problem and name in (OWN_LOG, MODE) and stored is not None:
             problem = ONLY_AT_CREATION
+        if name == POLICY and not value.strip() and level < EMPTY_POLICY_LEVEL:
+            problem = f"is refused, because {needs_level('an empty policy', EMPTY_POLICY_LEVEL)}"
         if problem:
             raise KafkaRefusal(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
     before = stored or {}

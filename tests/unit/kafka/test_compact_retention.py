@@ -8,6 +8,11 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.kafka import topic_settings
+from woodpecker.kafka.api.configs import APPEND, SUBTRACT, TOPIC
+from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.topics_api import ChangeConfigsRequest, ChangedResource, SettingChange
 from woodpecker.streaming.coordinator.changing import Changes
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import CreateChannel
@@ -31,6 +36,7 @@ async def values(service, topic="t"):
     [
         ("compact", [b"old"]),
         (" compact, compact", [b"old"]),
+        ("", [b"old"]),
         ("compact,delete", []),
         ("delete", []),
     ],
@@ -63,6 +69,40 @@ async def test_a_change_of_policy_turns_retention_off_and_on_again():
         await asyncio.sleep(15)
         assert await values(service) == [[], []]
         assert await client.settings("t") == {"retention.ms": "1000"}
+
+
+@on_virtual_time
+async def test_subtracting_the_only_policy_keeps_everything_until_it_is_added_again():
+    async def change(operation):
+        one = SettingChange(name="cleanup.policy", config_operation=operation, value="delete")
+        topic = ChangedResource(resource_type=TOPIC, resource_name="t", configs=[one])
+        (answer,) = (await client.ask(ChangeConfigsRequest(resources=[topic]))).responses
+        assert not answer.error_code
+
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", {"retention.ms": "2000", "retention.bytes": "1"}, partitions=2)
+        await change(SUBTRACT)
+        await fill(client)
+        await fill(client)
+        await asyncio.sleep(300)
+        assert await values(service) == [[b"old", b"old"]] * 2
+        assert (await client.settings("t"))["cleanup.policy"] == ""
+        await change(APPEND)
+        await asyncio.sleep(15)
+        assert await values(service) == [[], []]
+
+
+@on_virtual_time
+async def test_a_null_policy_is_not_taken_for_an_empty_one():
+    async with a_service() as service:
+        answer = await service.connect().create("t", {"cleanup.policy": None})
+        assert answer.error_code == Error.INVALID_CONFIG
+
+
+def test_an_empty_policy_waits_for_the_upgrade():
+    with pytest.raises(KafkaRefusal, match="needs feature level 7"):
+        topic_settings.check({"cleanup.policy": " "}, level=6)
 
 
 async def store_as_the_release_did(service):

@@ -273,8 +273,10 @@ async def test_words_are_appended_to_and_subtracted_from_the_cleanup_policy():
         assert await change(append, "compact, delete") == (0, "delete,compact")
         assert await change(subtract, "delete") == (0, "compact")
         assert in_logs(service, "compact", "delete") == [(True, False)]
-        for wrong in [(subtract, "compact"), (append, "x"), (append, "1", "retention.ms")]:
+        for wrong in [(append, "x"), (append, "1", "retention.ms")]:
             assert await change(*wrong) == (Error.INVALID_CONFIG, "compact")
+        assert await change(subtract, "compact") == (0, "")
+        assert in_logs(service, "compact", "retention_bytes") == [(False, None)]
 
 
 @on_virtual_time

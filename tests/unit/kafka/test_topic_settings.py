@@ -36,7 +36,7 @@ async def errors(client, data):
         ("retention.ms", "9" * 5_000, "number"),
         ("retention.bytes", "1GB", "number"),
         ("cleanup.policy", "shred", "compact"),
-        ("cleanup.policy", "", "compact"),
+        ("cleanup.policy", ",", "compact"),
         ("max.message.bytes", "-1", "number"),
         ("message.timestamp.type", "Now", "LogAppendTime"),
         ("min.cleanable.dirty.ratio", "nan", "0 to 1"),

@@ -161,7 +161,12 @@ async def _configure(
         raise _unsupported(context, resource.resource_type)
     topic = await permitted_topic(context, Action.CONFIGURE, name)
     changes = _changes(resource, topic.settings)
-    check(changes, topic.settings, is_strict=context.settings.is_for_tests)
+    check(
+        changes,
+        topic.settings,
+        is_strict=context.settings.is_for_tests,
+        level=await context.feature_level(),
+    )
     if MODE in topic.active and changes.get(MODE, "") is None:
         raise KafkaRefusal(Error.INVALID_CONFIG, f"{MODE} {ONLY_AT_CREATION}, and not removed")
     if not validate_only:

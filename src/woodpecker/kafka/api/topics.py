@@ -49,6 +49,7 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.modes import MODE
 from woodpecker.streaming.core.channels.protection import PROTECTED
+from woodpecker.streaming.core.channels.topic_attributes import POLICY
 
 NULL_NAME_VERSION = 12  # of Metadata
 # Each topic costs several round trips to the store, so those of one request are handled together.
@@ -286,8 +287,12 @@ async def _create(context: RequestContext, topic: NewTopic, dry_run: DryRun | No
     count = _partitions_of(context, topic)
     if count < 1:
         raise KafkaRefusal(Error.INVALID_PARTITIONS, f"{count} partitions: give 1 or more")
+    if any(one.name == POLICY and one.value is None for one in topic.configs):
+        raise KafkaRefusal(Error.INVALID_CONFIG, f"{POLICY} is null: give a value, or leave it out")
     settings = {one.name: one.value or "" for one in topic.configs}
-    topic_settings.check(settings, is_strict=context.settings.is_for_tests)
+    topic_settings.check(
+        settings, is_strict=context.settings.is_for_tests, level=await context.feature_level()
+    )
     assigned = topic.assignments
     factor = bounded(len(assigned[0].broker_ids) if assigned else topic.replication_factor)
     # Scripts look for this exact text.

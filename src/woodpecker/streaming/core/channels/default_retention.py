@@ -37,8 +37,8 @@ def following(attributes: Attributes, default_ms: int) -> tuple[Attributes, int 
     """Return the attributes and age with which a topic follows the default."""
     after = dict(attributes) | {INHERITED: str(default_ms)}
     after.pop(PREFIX + RETENTION, None)
-    is_compact = topic_attributes.is_compact_only(attributes)
-    return tuple(after.items()), None if is_compact else topic_attributes.age_of(str(default_ms))
+    is_kept = topic_attributes.never_expires(attributes)
+    return tuple(after.items()), None if is_kept else topic_attributes.age_of(str(default_ms))
 
 
 def without_mark(attributes: Attributes) -> Attributes:

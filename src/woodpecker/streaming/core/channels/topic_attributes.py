@@ -7,7 +7,8 @@ Some settings were stored and ignored by release 81fc9c8, and an upgrade must no
 them. Such a setting is active only while the attribute ``kafka-active.<name>`` has the same value.
 
 [C37] A topic whose ``cleanup.policy`` is ``compact`` alone has no retention age. Age would delete
-the only value of a key, from which applications rebuild their state.
+the only value of a key, from which applications rebuild their state. Neither has a topic whose
+policy is empty, which asks that nothing is removed.
 """
 
 from __future__ import annotations
@@ -43,15 +44,15 @@ def policy_words(policy: str) -> set[str]:
     return {word.strip().lower() for word in policy.split(",")}
 
 
-def is_compact_only(attributes: Iterable[tuple[str, str]]) -> bool:
-    """Whether the cleanup policy names ``compact`` but not ``delete``."""
-    words = policy_words(dict(attributes).get(PREFIX + POLICY, ""))
-    return "compact" in words and "delete" not in words
+def never_expires(attributes: Iterable[tuple[str, str]]) -> bool:
+    """Whether the cleanup policy is empty, or names ``compact`` but not ``delete``."""
+    words = policy_words(dict(attributes).get(PREFIX + POLICY, "delete"))
+    return words == {""} or ("compact" in words and "delete" not in words)
 
 
 def needs_repair(attributes: Attributes, age_s: int | None) -> bool:
     """Whether a topic breaks C37, as those that release 81fc9c8 stored may."""
-    return age_s is not None and is_compact_only(attributes)
+    return age_s is not None and never_expires(attributes)
 
 
 def settings_of(attributes: Attributes, age_s: int | None) -> dict[str, str]:
@@ -59,7 +60,7 @@ def settings_of(attributes: Attributes, age_s: int | None) -> dict[str, str]:
     settings = {
         name.removeprefix(PREFIX): value for name, value in attributes if name.startswith(PREFIX)
     }
-    if INHERITED in dict(attributes) or (age_s is None and is_compact_only(attributes)):
+    if INHERITED in dict(attributes) or (age_s is None and never_expires(attributes)):
         return settings
     # Older versions change the age without touching the attribute, so the age is what counts.
     if _stored_age(settings.get(RETENTION)) != age_s:
@@ -103,18 +104,19 @@ def changed(
     """
     named = {*dict(given), *without}
     after = {name: value for name, value in (*attributes, *given) if name not in without}
-    is_compact = is_compact_only(after.items())
+    is_kept = never_expires(after.items())
     if new_age_s is not None:
         age_s = new_age_s or None
-        if age_s and is_compact and named.isdisjoint((PREFIX + RETENTION, PREFIX + POLICY)):
+        if age_s and is_kept and named.isdisjoint((PREFIX + RETENTION, PREFIX + POLICY)):
             text = (
-                "this channel has cleanup.policy=compact, so age deletes nothing; to let messages "
-                f"expire, give compact too, or the attribute {PREFIX}{POLICY}=compact,delete"
+                f"this channel has cleanup.policy={after[PREFIX + POLICY]}, so age deletes nothing; "
+                "to let messages expire, give compact too, or the attribute "
+                f"{PREFIX}{POLICY}=compact,delete"
             )
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         if PREFIX + RETENTION not in named:
             after.pop(PREFIX + RETENTION, None)
-    elif age_s is None and is_compact_only(attributes) and not is_compact:
+    elif age_s is None and never_expires(attributes) and not is_kept:
         age_s = _stored_age(after.get(PREFIX + RETENTION))
     return repaired(tuple(after.items()), age_s)
 

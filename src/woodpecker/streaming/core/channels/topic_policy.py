@@ -20,7 +20,7 @@ from woodpecker.streaming.core.channels.topic_attributes import (
     RETENTION,
     Attributes,
     active_settings,
-    is_compact_only,
+    never_expires,
     policy_words,
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -39,7 +39,7 @@ def policy_of(attributes: Attributes, version: int = 0) -> Policy:
     active = active_settings(attributes)
     stored = {name: dict(attributes).get(PREFIX + name, "") for name in POLICY_SETTINGS}
     size = _whole(active.get(RETENTION_BYTES), -1)
-    is_deleting = not is_compact_only(attributes)
+    is_deleting = not never_expires(attributes)
     retention_bytes = size if size >= 0 and is_deleting else None
     if "compact" not in policy_words(active.get(POLICY, "")):
         return Policy(retention_bytes=retention_bytes, version=version)
@@ -113,17 +113,17 @@ def settings_for(
         size = options.retention_bytes or None
         changes[RETENTION_BYTES] = None if size is None else str(size)
     if options.compact is None:
-        if options.retention_bytes and is_compact_only(attributes):
+        if options.retention_bytes and never_expires(attributes):
             text = (
-                "this channel has cleanup.policy=compact, so size deletes nothing; to compact it "
-                "and also limit its size, give compact and retention_bytes together"
+                f"this channel has cleanup.policy={dict(attributes)[PREFIX + POLICY]}, so size "
+                "deletes nothing; to compact it and also limit its size, give compact and retention_bytes together"
             )
             raise Refused(Refusal(kind=ErrorCode.INVALID, message=text))
         return changes
     has_age = age_s if options.retention_age_s is None else options.retention_age_s
     if options.compact and not has_age and size is None:
         return changes | {POLICY: "compact"}
-    if is_compact_only(attributes):
+    if never_expires(attributes):
         # These had no effect under ``compact`` alone, and the request does not ask for them.
         changes = {RETENTION: None, RETENTION_BYTES: None, **changes}
     return changes | {POLICY: "compact,delete" if options.compact else None}

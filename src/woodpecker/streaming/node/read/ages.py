@@ -7,7 +7,7 @@ from dataclasses import field
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.expiry import Expiry, slack_us
-from woodpecker.streaming.core.channels.topic_attributes import is_compact_only
+from woodpecker.streaming.core.channels.topic_attributes import never_expires
 from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings
 from woodpecker.streaming.node.sequencer import Sequencer
 
@@ -61,7 +61,7 @@ class Ages:
             topic = await self._settings.of(vcid, channel.name, name)
         else:
             topic = await self._catalog.read(name)
-        if topic is not None and is_compact_only(topic.attributes):
+        if topic is not None and never_expires(topic.attributes):
             return False
         if len(self._valid) > 2 * len(channels):
             self._valid.intersection_update(channels)

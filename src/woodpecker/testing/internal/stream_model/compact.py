@@ -49,7 +49,7 @@ class Rules:
 
     changed: Callable[..., Stored] = topic_attributes.changed
     must_set_ages: Callable[..., bool] = topic_attributes.must_set_ages
-    blocks_trim: Callable[[Attributes], bool] = topic_attributes.is_compact_only
+    blocks_trim: Callable[[Attributes], bool] = topic_attributes.never_expires
 
 
 RULES = Rules()

@@ -62,7 +62,7 @@ class DefaultsModel(Model[State]):
 
     def fault(self, state: State) -> str | None:
         (attributes, age_s), wanted_s = state.record, state.asked_s
-        if topic_attributes.is_compact_only(attributes):
+        if topic_attributes.never_expires(attributes):
             wanted_s = 0
         elif wanted_s is None:
             if default_retention.is_outdated(attributes, state.default_ms):
