@@ -60,7 +60,7 @@ class History:
         self.chance, self.runtime = random.Random(seed), VirtualRuntime(seed)
         self.bucket, self.site = MemoryBucket(), Site(self.runtime, None, None)
         self.logs, self.channels = {}, {name: [] for name in CHANNELS}
-        self.expected, self.told = {}, []
+        self.expected, self.excused, self.told = {}, [], []
         self.harm = self.chance.choice(["", "place", "place", "store", "store"])
         self.is_store_harmed = self.is_place_harmed = self.has_lost_a_record = False
         self.store = self.user = None
@@ -170,8 +170,9 @@ class History:
 
         await self.beside(work(), faults, [self.change, self.damage, self.prune])
         for name in set(await self.names()) - before:
+            self.expected[name] = state
             # Without its record, the store itself no longer has a log or a channel.
-            self.expected[name] = None if self.has_lost_a_record else state
+            self.excused += [name] if self.has_lost_a_record else []
             # Most backups are pruned before the end. Damage to the place is known only later.
             if not self.is_place_harmed:
                 await self.check_listed([name])
@@ -222,6 +223,7 @@ class History:
         return []
 
     async def check_listed(self, names):
+        names = set(names).difference(self.excused)
         for one in await self.listed_as_good() if names else ():
             if one.name in names and (rule := await self.fault_of(one)):
                 raise Broken(rule, one.name, self.told)
@@ -267,7 +269,7 @@ class History:
                         messages = (await user.open_channel(name)).consume(end="tail")
                         if sorted([bytes(one.payload) async for one in messages]) != payloads:
                             return LOST_MESSAGES
-        except wp.Corrupt:
+        except wp.WoodpeckerError:
             return LOST_MESSAGES
         return None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import itertools
 import random
 from contextlib import contextmanager
@@ -168,8 +169,11 @@ class Cluster:
 
     async def restore(self, directory):
         await self._journals.wait_up()
+        # The reference keeps its age limit, and so do the releases that have no such choice.
+        has_choices = "choices" in inspect.signature(backup.restore).parameters
+        kept = {"choices": backup.restoring.Choices(keeps_expired=False)} if has_choices else {}
         async with self._new_machine("restore").client(background=False) as store:
-            await backup.restore(store, directory, lambda *_: None)
+            await backup.restore(store, directory, lambda *_: None, **kept)
 
     async def bring_back(self, directory, name, client):
         """Restore one channel into this cluster."""

@@ -106,7 +106,7 @@ SECTIONS = {
     ),
     "Backup": (
         Listed("backup", "log.backups", "Copy the whole store to a bucket or a directory."),
-        Listed("restore", "log.backups", "Restore a backup into a new store."),
+        Listed("restore", "log.backups", "Restore a backup, or some of its channels and logs."),
         Listed("backups", "log.backups", "List, verify and remove the backups in a place."),
         Listed("export", "log.portable", "Write one log to a file."),
         Listed("import", "log.portable", "Create a log from an exported file."),

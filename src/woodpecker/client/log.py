@@ -348,6 +348,7 @@ class Log:
         Raises:
             InvalidRequest: ``before`` is not a seq, or a service keeps its data in the log.
             OutOfRange: ``before`` is beyond the tail.
+            Conflict: With ``hold``, other trims or cursors kept interfering. Try again.
         """
         if not dry_run:
             self._check_writable()

@@ -37,7 +37,7 @@ from woodpecker.streaming.core.channels.topic_policy import (
     RETENTION_BYTES,
     lag_problem,
 )
-from woodpecker.streaming.core.features import LEVEL, needs_level
+from woodpecker.streaming.core.features import EMPTY_POLICY, LEVEL, needs_level
 from woodpecker.streaming.core.records import VchannelRecord
 from woodpecker.streaming.core.write.kafka_admission import AHEAD_MS
 from woodpecker.streaming.requests import Channel
@@ -55,8 +55,6 @@ INACTIVE = (
     "applies it"
 )
 TYPO_SIMILARITY = 0.8
-# Older members would take an empty cleanup policy for `delete`.
-EMPTY_POLICY_LEVEL = 7
 
 _WHOLE_NUMBER = re.compile(r"[+-]?[0-9]{1,19}")
 
@@ -191,8 +189,8 @@ def check(
         problem = _problem(name, value, is_strict=is_strict)
         if not problem and name in (OWN_LOG, MODE) and stored is not None:
             problem = ONLY_AT_CREATION
-        if name == POLICY and not value.strip() and level < EMPTY_POLICY_LEVEL:
-            problem = f"is refused, because {needs_level('an empty policy', EMPTY_POLICY_LEVEL)}"
+        if name == POLICY and not value.strip() and level < EMPTY_POLICY:
+            problem = f"is refused, because {needs_level('an empty policy', EMPTY_POLICY)}"
         if problem:
             raise KafkaRefusal(Error.INVALID_CONFIG, f"{name}={value[:100]!r} {problem}")
     before = stored or {}

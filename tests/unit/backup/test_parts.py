@@ -238,6 +238,8 @@ async def test_names_are_checked_and_a_repeat_changes_nothing():
             (["orders=a b"], [], wp.InvalidRequest, "a b"),
             ([], ["stream.p0=mine"], wp.InvalidRequest, "one of the service's"),
             ([], ["ledge"], wp.NotFound, "no log 'ledge': it has ledger"),
+            ([], ["orders"], wp.NotFound, "use --channel"),
+            (["ledger"], [], wp.NotFound, "use --log"),
             (["orders"], [], wp.AlreadyExists, "--channel orders=NAME"),
         ):
             with pytest.raises(error, match=text):
@@ -250,8 +252,13 @@ async def test_names_are_checked_and_a_repeat_changes_nothing():
         }
         await send(await client.open_channel("copy"), [4])
         await here.append("copy", 1)
-        with pytest.raises(wp.AlreadyExists, match=r"--log ledger=NAME.*written to since"):
+        with pytest.raises(wp.AlreadyExists, match=r"--log ledger=NAME.*written to or"):
             await bring_back(here, service, "orders=copy", logs=["ledger=copy"])
+        await bring_back(here, service, "orders=emptied")
+        emptied = await client.open_channel("emptied")
+        await emptied.trim("latest")
+        with pytest.raises(wp.AlreadyExists, match="trimmed since"):
+            await bring_back(here, service, "orders=emptied")
 
 
 @on_virtual_time

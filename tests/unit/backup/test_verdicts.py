@@ -213,6 +213,18 @@ async def test_a_pruning_keeps_the_last_backup_that_can_be_restored(is_verified)
 
 
 @on_virtual_time
+async def test_a_pruning_that_meets_a_lost_index_marks_it_and_names_what_it_removed():
+    async with site() as here:
+        await here.append("log", 1)
+        first, good, bad = [await here.back_up() for _ in range(3)]
+        del here.bucket.objects[f"data/{bad.name}/{bad.index.number:08d}"]
+        with pytest.raises(wp.Corrupt, match=f"no space was freed.*removed: {first.name}$"):
+            await backup.prune(here.place(), keep=1)
+        assert await verdicts(here) == ["good", "damaged"]
+        assert await here.place().find(None) == good
+
+
+@on_virtual_time
 async def test_a_verification_goes_on_after_an_unreadable_object_and_takes_a_mark_back():
     async with site() as here:
         await here.append("a", 1)

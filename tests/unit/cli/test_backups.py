@@ -219,7 +219,7 @@ def test_a_log_comes_back_under_any_name_from_the_backup_that_has_it(cli, tmp_pa
     command = "restore", place, "--name", name, "--log", "log", "--log", "log=copy"
     assert cli.json(*command)["logs"]["copy"]["entries"] == 1
     assert cli.ok("read", "log") == cli.ok("read", "copy") == b"one\n"
-    assert b"already restored" in cli.ok(*command)
+    assert b"already there" in cli.ok(*command)
 
 
 def test_a_single_backup_is_refused_inside_the_store(cli, tmp_path):
@@ -254,3 +254,11 @@ def test_a_directory_place_can_be_emptied_and_filled_again_and_loses_old_tempora
     left = tmp_path / "place/data/20200101-000000-1/.wp-tmp-1"
     asyncio.run(work())
     assert not left.exists()
+
+
+def test_a_log_that_is_restored_under_a_name_of_the_audit_trail_does_not_break_that(cli):
+    cli.ok("backup", "saved")
+    cli.ok("restore", "saved", "--log", "log=audit.monday")
+    shown = cli("audit")
+    assert shown.exit_code == 0
+    assert "log 'audit.monday' has entries that are no events" in shown.stderr

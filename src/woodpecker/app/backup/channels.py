@@ -135,9 +135,14 @@ class ChannelRestore:
             )
             await ask_coordinator(self._service, finish, self._what, changes=True)
         slices = [one for archive in fold.archives.values() for one in archive.slices]
+        # A slice can begin with messages that were trimmed.
+        counts = (
+            min(sum(one.messages for one in fold.archives.of(vcid).slices), ends.next - ends.start)
+            for vcid, ends in fold.offsets.items()
+        )
         return RestoredChannel(
             partitions=count,
-            messages=sum(one.messages for one in slices),
+            messages=sum(counts),
             bytes=sum(one.content_bytes for one in slices),
             groups=tuple(groups),
             subscriptions=tuple(sorted({name for _, name in (*fold.subscriptions, *fold.queues)})),
@@ -181,12 +186,12 @@ class ChannelRestore:
             for one, source in zip(self._partitions, self._sources, strict=True)
         ]
         if len(states) != len(ends) or any(
-            end is not None and state.end != end.next
+            end is not None and (state.end != end.next or state.start > end.start)
             for state, end in zip(states, ends, strict=True)
         ):
             raise AlreadyExists(
                 f"channel {self._name!r} was restored from this backup, and has been written to "
-                f"since. To restore it again, {advice}"
+                f"or trimmed since. To restore it again, {advice}"
             )
         return True
 

@@ -29,7 +29,7 @@ from woodpecker.app.backup.ends import CopyPlan, fold_at, overtaken
 from woodpecker.app.backup.index import INDEX, LOGS, Backup, Meter, Told, make_empty, write_index
 from woodpecker.app.backup.locating import refuse_inside_store
 from woodpecker.app.backup.planning import Plan, planning
-from woodpecker.app.backup.problems import as_one, texts_of
+from woodpecker.app.backup.problems import advice_for, as_one, texts_of
 from woodpecker.app.backup.records import layout_of
 from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport, Snapshot, export_until, take_snapshot, with_tail
@@ -113,7 +113,7 @@ async def back_up(
     backup, problems = await copy_store(client, file_of, told, meter)
     write_index(directory / INDEX, backup)
     if problems:
-        raise as_one(f"the backup in {directory} is incomplete", problems)
+        raise as_one(f"the backup in {directory} is incomplete", problems, advice_for(problems))
     await note_success(client, started_ms)
     return backup
 

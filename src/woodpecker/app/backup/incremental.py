@@ -13,7 +13,7 @@ from woodpecker.app.backup.chunks import ChunkOutput, UploadFailed, Uploads
 from woodpecker.app.backup.copying import Target, copy_store, note_success
 from woodpecker.app.backup.index import Backup, Index, Meter, Origin, Told, encode_index
 from woodpecker.app.backup.place import CHUNKS_AT_ONCE, UNREADABLE, BackupRepository
-from woodpecker.app.backup.problems import as_one, texts_of
+from woodpecker.app.backup.problems import advice_for, as_one, texts_of
 from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.client import Client
 from woodpecker.client.deletion import GRAVE_MS
@@ -103,7 +103,8 @@ async def back_up_to(
         )
     on_listed(finished)
     if problems:
-        raise as_one(f"backup {finished.name} is incomplete, and replaces no good one", problems)
+        summary = f"backup {finished.name} is incomplete, and replaces no good one"
+        raise as_one(summary, problems, advice_for(problems))
     await note_success(client, started_ms)
     return finished
 

@@ -15,16 +15,16 @@ from woodpecker.metadata.last_backup import withdraw_backup
 async def withdraw_damaged(
     client: Client, place: BackupRepository, names: AbstractSet[str]
 ) -> bool:
-    """Stop counting these damaged backups, and return False if none of them is this store's.
+    """Stop counting these backups and the marked ones, and return False if none is this store's.
 
     Raises: the errors of the store and of the place.
     """
     env = client.environment
     store_id = await store_id_in(env.catalog.store)
     own = [one for one in (await place.newest()).catalog.finished if one.store_id == store_id]
-    if names.isdisjoint(one.name for one in own):
-        return False
     damaged = names | await place.damaged(own)
+    if damaged.isdisjoint(one.name for one in own):
+        return False
     good = newest_usable((one for one in own if one.source == env.url), damaged)
     instead = LastBackup(started_ms=0 if good is None else good.started_ms)
     started = {one.started_ms for one in own if one.name in damaged}

@@ -91,18 +91,21 @@ async def restore_parts(
 
 def check_parts(source: Source, parts: Parts) -> None:
     """Check all names before anything is written. Raises: NotFound, InvalidRequest."""
-    backup = source.index.backup
+    backup, channels = source.index.backup, active_channels(source)
     of_service = {one.log for one in all_of(backup.records, PCHANNELS)}
     for new, old in parts.logs.items():
         if old in of_service or may_be_used(check_name(new)):
             name = old if old in of_service else new
             raise InvalidRequest(f"log {name!r} is one of the service's: restore channels instead")
+        if old not in backup.logs and old in channels:
+            raise NotFound(f"{old!r} is a channel in {source.where}: use --channel")
         if old not in backup.logs:
             others = listing([name for name in backup.logs if name not in of_service])
             raise NotFound(f"{source.where} has no log {old!r}{others}")
-    channels = active_channels(source)
     for new, old in parts.channels.items():
         check_name(new, "channel")
+        if old not in channels and old in backup.logs:
+            raise NotFound(f"{old!r} is a log in {source.where}: use --log")
         partitions_in(channels, old, source.where)
 
 

@@ -49,6 +49,13 @@ def texts_of(problems: Sequence[WoodpeckerError]) -> tuple[str, ...]:
     return (*texts[:MOST_NAMED], f"and {len(texts) - MOST_NAMED} more")
 
 
+def advice_for(problems: Sequence[WoodpeckerError]) -> str:
+    """Say what to do about the damage that a backup has found in the store, if there is any."""
+    if not any(isinstance(one, Corrupt) for one in problems):
+        return ""
+    return "Recover what is damaged, or delete and restore it: see `woodpecker docs recovery`"
+
+
 def as_one(summary: str, problems: Sequence[WoodpeckerError], advice: str = "") -> WoodpeckerError:
     """Return an error that names all problems, and has the class of the first."""
     first, text = problems[0], f"{summary}: {'; '.join(texts_of(problems))}"

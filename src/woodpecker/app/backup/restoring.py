@@ -52,11 +52,16 @@ DEFAULTS = Choices()
 
 
 async def restore(
-    client: Client, directory: Path, told: Told, *, meter: Meter | None = None
+    client: Client,
+    directory: Path,
+    told: Told,
+    *,
+    choices: Choices = DEFAULTS,
+    meter: Meter | None = None,
 ) -> Backup:
     """Restore the backup in a directory. Raises: as ``DirectorySource`` and ``restore_all``."""
     source = DirectorySource(directory)
-    await restore_all(client, source, told, meter=meter)
+    await restore_all(client, source, told, choices, meter=meter)
     return source.index.backup
 
 

@@ -184,8 +184,10 @@ async def open_backup(place: BackupRepository, chosen: Finished) -> PlaceSource:
     """Read the index of a backup in a place. Raises: Corrupt; NotFound: it has been removed."""
     try:
         return PlaceSource(place, chosen, await place.index(chosen))
-    except Corrupt:
+    except Corrupt as error:
         await _check_kept(place, chosen)
+        advice = "run `woodpecker backups verify`, and restore a good one"
+        error.args = (f"{error}, and it is the index of backup {chosen.name}: {advice}",)
         raise
 
 

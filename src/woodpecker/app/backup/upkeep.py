@@ -173,7 +173,13 @@ async def prune(
     removed = tuple(dict.fromkeys([*names, *old]))
     now_ms = place.runtime.now_us() // 1000
     catalog = await place.change(partial(rules.remove, names=removed, now_ms=now_ms))
-    catalog, needed = await _needed(place, catalog)
+    try:
+        catalog, needed = await _needed(place, catalog)
+    except Corrupt as error:
+        await _mark(place, [*damage, Damage(object=error.where, problem=str(error), backups=())])
+        if removed:
+            error.args = (f"{error}. These backups were removed: {', '.join(removed)}",)
+        raise
     count = size_bytes = 0
     async for page in place.objects.list(form.DATA):
         garbage = [
@@ -241,8 +247,8 @@ async def _needed(
             if not isinstance(errors[0], Corrupt):
                 raise errors[0]
             raise Corrupt(
-                f"{errors[0]}, so it is unknown which data backup {backup.name} needs, and none was "
-                "deleted. Remove that backup with `woodpecker backups delete`",
+                f"{errors[0]}, so it is unknown which data backup {backup.name} needs, and no space "
+                "was freed. Remove that backup with `woodpecker backups delete`",
                 where=errors[0].where,
             )
         # Another pruning has removed it. A backup that builds on it may have finished before that.

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from woodpecker.app.times import HINT, moment_of
-from woodpecker.cli.common.output import print_json, time_text
+from woodpecker.cli.common.output import print_json, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.core.text import one_line
 from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, WoodpeckerError
@@ -100,6 +100,7 @@ async def _events_of(
     """Yield the events of one log, and keep its next seq in ``places``."""
     from woodpecker.streaming.core.access.events import read
 
+    has_warned = False
     try:
         log = await client.open_log(name)
         while True:
@@ -107,7 +108,17 @@ async def _events_of(
                 async with log.read(places.get(name, start), follow=follow) as entries:
                     async for entry in entries:
                         places[name] = entry.seq + 1
-                        yield read(entry.payload)
+                        try:
+                            event = read(entry.payload)
+                        except (ValueError, TypeError):
+                            # Anybody can give a log of their own such a name.
+                            if not has_warned:
+                                warn(
+                                    f"log {name!r} has entries that are no events: they are skipped"
+                                )
+                            has_warned = True
+                        else:
+                            yield event
             except OutOfRange as error:
                 places[name] = error.earliest or 0  # it was trimmed meanwhile
             else:

@@ -136,7 +136,7 @@ def _back_up_to_place(session: Session, url: str, keep: int | None, *, is_full: 
     pruned = None
     try:
         if keep is not None:
-            pruned = with_place(url, lambda place: backups.prune(place, keep=keep), writes=True)
+            pruned = _prune(session, url, keep=keep)
     finally:
         # The backup is finished even if the pruning fails.
         if session.is_json:
@@ -231,22 +231,43 @@ def _end_pruning(session: Session, url: str, pruned: Pruned | None) -> None:
         _raise_damage(session, url, pruned.damage, advice)
 
 
-def _raise_damage(session: Session, url: str, damage: Sequence[Damage], advice: str) -> None:
-    """End with an error if there is damage, after telling the store's metric of it."""
-    from woodpecker.app.backup.last_good import withdraw_damaged
+def _prune(
+    session: Session, url: str, *, keep: int | None = None, names: Sequence[str] = ()
+) -> Pruned:
+    from woodpecker.app import backup as backups
 
-    if not damage:
-        return
+    try:
+        return with_place(
+            url, lambda place: backups.prune(place, keep=keep, names=names), writes=True
+        )
+    except Corrupt:
+        _tell_store(session, url, set())
+        raise
+
+
+def _tell_store(session: Session, url: str, damaged: set[str]) -> bool:
+    """Keep damaged backups out of the store's metric. Return False if it is not their store."""
+    from woodpecker.app.backup.last_good import withdraw_damaged
 
     async def work(place: BackupRepository) -> bool:
         async with session.connect() as client:
-            return await withdraw_damaged(client, place, _names_in(damage))
+            return await withdraw_damaged(client, place, damaged)
 
-    is_told = not _names_in(damage)
     with suppress(WoodpeckerError):
-        is_told = is_told or with_place(url, work)
-    if not is_told:
-        advice += ". To correct the store's metric and alert, repeat this with its --store"
+        return with_place(url, work)
+    return False
+
+
+def _raise_damage(session: Session, url: str, damage: Sequence[Damage], advice: str) -> None:
+    """End with an error if there is damage, after telling the store's metric of it."""
+    if not damage:
+        return
+    if names := _names_in(damage):
+        advice += (
+            ". The store's metric and alert no longer count these backups"
+            if _tell_store(session, url, names)
+            else ". To correct the store's metric and alert, repeat this with its --store"
+        )
     raise Corrupt(
         f"{counted(len(damage), 'object')} missing or damaged, first {damage[0].object}: {advice}",
         where=damage[0].object,
@@ -259,10 +280,8 @@ def _names_in(damage: Sequence[Damage]) -> set[str]:
 
 def prune(ctx: typer.Context, url: Url, keep: Keep = None) -> None:
     """Delete the data that no backup needs, including that of backups that were killed."""
-    from woodpecker.app import backup as backups
-
     ctx.obj.writable()
-    pruned = with_place(url, lambda place: backups.prune(place, keep=keep), writes=True)
+    pruned = _prune(ctx.obj, url, keep=keep)
     ctx.obj.report(pruned, _pruned_text(pruned))
     _end_pruning(ctx.obj, url, pruned)
 
@@ -273,10 +292,8 @@ def delete(
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="The backups to remove.")],
 ) -> None:
     """Remove backups by name, also unfinished ones, and delete the data that no other backup needs."""
-    from woodpecker.app import backup as backups
-
     ctx.obj.writable()
-    pruned = with_place(url, lambda place: backups.prune(place, names=names), writes=True)
+    pruned = _prune(ctx.obj, url, names=names)
     ctx.obj.report(pruned, _pruned_text(pruned))
 
 

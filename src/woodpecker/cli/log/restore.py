@@ -120,10 +120,11 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
         client = await stack.enter_async_context(session.connect(creates=True))
         with Reports(session) as reports:
             await restore_all(client, source, reports.take, choices, meter=reports.meter)
+        count = len(await client.list_logs())
         if await needs_login(client):
             warn_of_readable_secret(client.environment.catalog.store.url)
     result = reports.all if backup is None else {"backup": backup, "logs": reports.all}
-    session.report(result, f"{done}: {counted(len(reports.all), 'log')}")
+    session.report(result, f"{done}: {counted(count, 'log')}")
 
 
 async def _restore_parts(
@@ -215,7 +216,7 @@ def _text_of(restored: Restored) -> str:
     from woodpecker.app.backup.channels import RestoredChannel
 
     if restored is None:
-        return "already restored from this backup"
+        return "already there, as the backup has it"
     if not isinstance(restored, RestoredChannel):
         return f"{counted(restored.entries, 'entry')}, {bytes_text(restored.bytes)}"
     sizes = (
