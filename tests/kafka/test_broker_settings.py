@@ -246,6 +246,24 @@ def test_acls_decide_for_all_but_super_users(woodpecker_kafka):
     assert delivery(woodpecker_kafka, login("admin")) == [None]
 
 
+@pytest.mark.woodpecker_kafka(users=USERS)
+def test_a_denial_that_nothing_would_enforce_is_refused(woodpecker_kafka):
+    rule = kafka.AclBinding(
+        kafka.ResourceType.TOPIC, "t", kafka.ResourcePatternType.LITERAL, "User:ann", "*",
+        kafka.AclOperation.WRITE, kafka.AclPermissionType.DENY,
+    )  # fmt: skip
+    admin = admin_of(woodpecker_kafka.bootstrap_servers, **login("ann"))
+    with pytest.raises(KafkaException, match=r"SECURITY_DISABLED.*super\.users"):
+        result(admin.create_acls([rule]))
+
+
+def test_all_unknown_settings_are_named_at_once_and_none_hides_in_a_value():
+    with pytest.raises(wp.InvalidRequest, match=r"KAFKA_JMX_PORT.*CLUSTER_ID"):
+        options.parse_options(0, {"KAFKA_JMX_PORT": "1", "CLUSTER_ID": "a"}, {})
+    with pytest.raises(wp.InvalidRequest, match="separately"):
+        options.parse_options(0, {"process.roles": "broker num.partitions=2"}, {})
+
+
 def test_without_users_the_error_names_the_option(woodpecker_kafka):
     admin = admin_of(woodpecker_kafka.bootstrap_servers)
     anything = kafka.AclBindingFilter(

@@ -46,12 +46,14 @@ class BrokerSettings:
     Attributes:
         auto_create: Whether a missing topic is created when a client asks for it.
         first_id: The id of the first broker of a store.
+        ignores_denials: Whether a DENY would have no effect, because all users are super users.
         is_for_tests: Whether this is the test broker. Like Kafka, it refuses every unknown topic
             setting, and accepts a PLAIN login without TLS.
     """
 
     auto_create: bool = True
     first_id: int = 1
+    ignores_denials: bool = False
     is_for_tests: bool = False
     partitions: int = 1
     first_wait_ms: int = FIRST_WAIT_MS

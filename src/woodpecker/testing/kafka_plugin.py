@@ -49,7 +49,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Refuse a marker on a test that has only the session's broker, which it cannot change."""
     names = getattr(item, "fixturenames", ())
     if f"{NAME}_session" in names and NAME not in names and item.get_closest_marker(NAME):
-        _fail(f"the marker does not apply to {NAME}_session: set {NAME}_config for pytest instead")
+        _fail(f"the marker does not apply to {NAME}_session: use pytest's configuration instead")
 
 
 @pytest.fixture(scope="session")

@@ -114,7 +114,8 @@ def _run(broker: KafkaBroker, command: Sequence[str]) -> int:
         raise InvalidRequest(f"{command[0]!r} cannot be run: {error.strerror}") from error
     # Ctrl-C reaches the command from the terminal, and it may need the broker to clean up.
     signal.signal(signal.SIGINT, lambda *_: None)
-    signal.signal(signal.SIGTERM, lambda *_: process.terminate())
+    for number in (signal.SIGTERM, getattr(signal, "SIGHUP", signal.SIGTERM)):
+        signal.signal(number, lambda *_: process.terminate())
     with process:
         while True:
             try:

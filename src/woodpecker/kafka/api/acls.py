@@ -174,6 +174,11 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
         _rules_for(context, Action.CHANGE_ACCESS)
         outcomes = _validated(request.creations)
         acls = [one for one in outcomes if isinstance(one, Acl)]
+        if context.settings.ignores_denials and any(one.is_deny for one in acls):
+            raise KafkaRefusal(
+                Error.SECURITY_DISABLED,
+                "all users of this test broker may do everything: set super.users to enforce a DENY",
+            )
         await change_rules(context, lambda before: users.with_acls(before, acls))
     except KafkaRefusal as refused:
         result = wire.AclCreationResult(error_code=refused.reason, error_message=refused.message)

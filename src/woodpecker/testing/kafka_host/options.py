@@ -51,6 +51,8 @@ _INSTEAD = {
     "listener.security.protocol.map": _ONE_LISTENER,
     "port": "give the port as an option of its own",
     "sasl.enabled.mechanisms": "give it users, who can log in with PLAIN and SCRAM",
+    "allow.everyone.if.no.acl.found": "it is always false, so give each user ACLs",
+    "message.max.bytes": "set max.message.bytes for a topic instead",
 }
 
 
@@ -81,6 +83,7 @@ def parse_options(port: int, config: Mapping[str, str], users: Mapping[str, str]
         raise InvalidRequest(f"{AUTO_CREATE}={given[AUTO_CREATE]!r}: give true or false")
     # Waiting for more group members pays off only when many machines start together.
     usual = BrokerSettings(is_for_tests=True, first_wait_ms=0, first_id=min(ids, default=1))
+    usual = replace(usual, ignores_denials=not _has_authorizer(given))
     settings = replace(usual, auto_create=auto_create == "true", **numbers)  # type: ignore[arg-type]
     settings.check()
     for name in users:
@@ -96,21 +99,27 @@ def parse_options(port: int, config: Mapping[str, str], users: Mapping[str, str]
 
 def _by_kafkas_names(config: Mapping[str, str]) -> dict[str, str]:
     """Also accept the variables of Kafka's images, such as ``KAFKA_NUM_PARTITIONS``."""
-    given = {}
+    given, refused = {}, []
     for spelled, value in config.items():
         variable = re.fullmatch(r"KAFKA_(?:CFG_)?([A-Z_]+)", spelled)
         name = variable[1].lower().replace("_", ".") if variable else spelled
         if name not in APPLIED and name not in NEEDLESS:
-            meant = get_close_matches(name.lower()[:100], [*APPLIED, *NEEDLESS], 1, 0.85)
-            advice = _INSTEAD.get(name) or (
-                f"did you mean {meant[0]}?"
-                if meant
-                else "leave it out; `woodpecker docs test-broker` lists its settings"
-            )
-            raise InvalidRequest(f"the test broker has no setting {spelled!r}: {advice}")
+            refused.append(f"{spelled!r}: {_advice_for(name)}")
+        elif re.search(r"\s[\w.]+=", value):
+            raise InvalidRequest(f"{spelled}={value!r}: give each setting separately")
         # A later value wins, so that a marker overrides the configuration in either spelling.
         given[name] = value.strip()
+    if refused:
+        raise InvalidRequest(
+            f"the test broker has no setting {'; and no '.join(refused)} "
+            "(`woodpecker docs test-broker` lists its settings)"
+        )
     return given
+
+
+def _advice_for(name: str) -> str:
+    meant = get_close_matches(name.lower()[:100], [*APPLIED, *NEEDLESS], 1, 0.85)
+    return _INSTEAD.get(name) or (f"did you mean {meant[0]}?" if meant else "leave it out")
 
 
 def _number(given: Mapping[str, str], name: str, low: int, high: int) -> int:
@@ -129,9 +138,13 @@ def _retention_ms(given: Mapping[str, str]) -> int | None:
     return found[0] if found else None
 
 
+def _has_authorizer(given: Mapping[str, str]) -> bool:
+    return SUPER_USERS in given or bool(given.get(AUTHORIZER))
+
+
 def _super_users(given: Mapping[str, str], users: Mapping[str, str]) -> frozenset[str]:
     """As in a Kafka without an authorizer, all users may do everything unless ACLs are asked for."""
-    if SUPER_USERS not in given and not given.get(AUTHORIZER):
+    if not _has_authorizer(given):
         return frozenset(users)
     if not users:
         raise InvalidRequest(
