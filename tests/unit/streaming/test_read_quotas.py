@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
 import pytest
 from tests.stateful.cluster import Cluster, without_threads_and_sockets
 from tests.stateful.trial import Setup
+from tests.unit.kafka.service_kit import a_service, batch
+from tests.unit.kafka.test_fetch import request
+from tests.unit.kafka.test_read_quota import advance
 from tests.unit.streaming.test_colon_names import read, service
 from tests.unit.streaming.test_quotas import seconds_of
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec import records
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Quota, Rules
@@ -175,3 +180,65 @@ async def test_counting_stops_in_time_although_the_quota_holds_back_the_next_mes
         counted = await channel.count(count_for_s=2 * BACKLOG_S)
         assert (counted.messages, counted.is_exact) == (len(PAYLOADS) + 1, False)
         assert asyncio.get_running_loop().time() - begin_s < 3 * BACKLOG_S
+
+
+def fetch_of(name, offsets):
+    asked = request(offsets, wait_ms=500)
+    return replace(asked, topics=[replace(asked.topics[0], topic=name)])
+
+
+async def replay_natively(service, sizes):
+    async for message in (await service.native.open_channel("t.old")).consume("earliest"):
+        sizes.append(len(message.payload))
+
+
+async def replay_as_a_queue(service, sizes):
+    channel = await service.native.open_channel("t.old")
+    async with channel.subscribe("q", shared=True, start="earliest") as jobs:
+        async for job in jobs:
+            sizes.append(len(job.payload))
+            await jobs.ack(job)
+
+
+async def replay_through_kafka(service, sizes):
+    client, offsets = service.connect(), [0] * 24
+    while True:
+        sizes.append(advance(offsets, await client.ask(fetch_of("t.old", offsets))))
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("replay", [replay_natively, replay_as_a_queue, replay_through_kafka])
+@pytest.mark.parametrize(("written_s", "least_share"), [(5, None), (40, 0.4)])
+@on_virtual_time
+async def test_a_replay_of_24_partitions_gets_as_much_as_one_live_consumer(
+    replay, written_s, least_share
+):
+    """The live consumer needs a quarter of the quota, or twice the quota."""
+    rate, seconds, data = 20_000, 20, batch(bytes(930))
+    async with a_service() as service:
+        producer, live, replayed = service.connect(), service.connect(), []
+        await producer.create("t.old", partitions=24)
+        await producer.create("t.live")
+        for number in range(24 * 20):
+            await producer.produce("t.old", data, number % 24)
+        await service.set_quota("t.*", read_bytes_s=rate)
+        offsets, delays_s, now_s = [0], [], asyncio.get_running_loop().time
+        began_s = now_s()
+
+        async def follow():
+            while True:
+                advance(offsets, await live.ask(fetch_of("t.live", offsets)))
+                await asyncio.sleep(0.002)
+
+        tasks = [asyncio.ensure_future(one) for one in (follow(), replay(service, replayed))]
+        for number in range(seconds * written_s):
+            await asyncio.sleep(began_s + number / written_s - now_s())
+            delays_s.append((number - offsets[0]) / written_s)
+            await producer.produce("t.live", data)
+        assert not any(task.done() for task in tasks)
+        await cancel_and_wait(*tasks)
+        assert sum(replayed) > 0.4 * rate * seconds
+        if least_share is None:
+            assert max(delays_s) < 2
+        else:
+            assert offsets[0] * len(data) > least_share * rate * seconds

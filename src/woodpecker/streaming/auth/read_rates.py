@@ -6,14 +6,15 @@
 begin while there is room, and its excess delays the next turn.
 
 [C311] Readers that find no room wait in one line for each quota. Nobody passes the line, except with
-what is left of an earlier turn. A reader that keeps up therefore rarely waits for one that replays.
-If a large batch has lengthened one reader's turn, those of the others are as long for a while.
+what is left of an earlier turn. The turns go to programs in rotation, however many readers each has.
+If one program has read beyond its turn, those of the others are as long for a while. A program that
+keeps up therefore rarely waits for one that replays.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.quotas import (
@@ -48,11 +49,12 @@ class ReadRate:
         self.waited_ms = 0.0
         self._runtime = runtime
         self._bucket = Bucket()
-        self._line: dict[Reader, None] = {}
+        self._line: dict[Hashable, dict[Reader, None]] = {}  # by program
         self._serving: asyncio.Task[None] | None = None
         self._is_turn_used = False
-        # The largest recent excess of a turn, the id of its reader, and until when it counts.
-        self._excess_bytes, self._excess_of, self._excess_until_ms = 0, 0, 0.0
+        # The largest recent excess of a turn, its program, and until when it counts.
+        self._excess_bytes, self._excess_until_ms = 0, 0.0
+        self._excess_of: Hashable = None
 
     def limit(self, bytes_s: int, others: Use = NOTHING) -> None:
         """Apply the quota's rate for the whole cluster, of which the other nodes use a part."""
@@ -75,12 +77,12 @@ class ReadRate:
     def note_excess(self, reader: Reader, size_bytes: int) -> None:
         """Remember that a reader was sent this much more than it had room for."""
         if self.bytes_s and size_bytes >= self._excess_for(reader):
-            self._excess_bytes, self._excess_of = size_bytes, id(reader)
+            self._excess_bytes, self._excess_of = size_bytes, reader.program
             self._excess_until_ms = self._runtime.monotonic_ms() + self.wait_ms + EXCESS_MS
 
     def _excess_for(self, reader: Reader) -> int:
         is_recent = self._runtime.monotonic_ms() < self._excess_until_ms
-        return self._excess_bytes if is_recent and self._excess_of != id(reader) else 0
+        return self._excess_bytes if is_recent and self._excess_of != reader.program else 0
 
     def report(self, seconds: float) -> Use:
         """Return the usage of the past seconds for the other nodes, and begin to count again."""
@@ -94,14 +96,17 @@ class ReadRate:
         """Return how much a reader without a turn may read. With 0, it has joined the line."""
         if not self._line and (room := self._room()):
             return room
-        self._line[reader] = None
+        self._line.setdefault(reader.program, {})[reader] = None
         if self._serving is None:
             self._serving = self._runtime.spawn(self._serve(), f"readers of {self.names}")
         return 0
 
     def leave(self, reader: Reader) -> None:
         """Take a reader out of the line."""
-        self._line.pop(reader, None)
+        readers = self._line.get(reader.program, {})
+        readers.pop(reader, None)
+        if not readers:
+            self._line.pop(reader.program, None)
         if not self._line and self._serving is not None:
             self._serving.cancel()
             self._serving = None
@@ -113,8 +118,7 @@ class ReadRate:
     async def _serve(self) -> None:
         while self._line:
             if room := self._room():
-                reader = next(iter(self._line))
-                del self._line[reader]
+                reader = self._take_next()
                 self._is_turn_used = False
                 reader.begin_turn(self, room + self._excess_for(reader))
                 await self._runtime.sleep_ms(0)
@@ -125,6 +129,15 @@ class ReadRate:
             else:
                 await self._pause(min(self.wait_ms, STEP_MS))
         self._serving = None
+
+    def _take_next(self) -> Reader:
+        """Take the first reader of the first program, whose other readers go to the end."""
+        readers = self._line.pop(next(iter(self._line)))
+        reader = next(iter(readers))
+        del readers[reader]
+        if readers:
+            self._line[reader.program] = readers
+        return reader
 
     async def _pause(self, pause_ms: float) -> None:
         self.waited_ms += pause_ms
@@ -142,11 +155,13 @@ class Reader:
 
     Args:
         on_turn: called when it should ask for room again. It must only schedule that.
+        program: is equal for the readers that share their turns. By default it shares with none.
     """
 
-    __slots__ = ("_left", "_lines", "_on_turn", "_room")
+    __slots__ = ("_left", "_lines", "_on_turn", "_room", "program")
 
-    def __init__(self, on_turn: Callable[[], None]) -> None:
+    def __init__(self, on_turn: Callable[[], None], program: Hashable = None) -> None:
+        self.program = object() if program is None else program
         self._on_turn = on_turn
         self._left: dict[ReadRate, int] = {}  # of its turns
         self._lines: dict[ReadRate, None] = {}
@@ -170,7 +185,7 @@ class Reader:
         for rate in rates:
             rate.charge(size_bytes)
             if self._room < 0:
-                rate.note_excess(self, min(-self._room, size_bytes))
+                rate.note_excess(self, -self._room)
             if rate in self._left:
                 self._left[rate] -= size_bytes
 

@@ -25,6 +25,8 @@ class Environment:
     timeout_ms: int
     name: str
     senders: Senders = field(init=False)
+    instance: str = field(init=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "senders", Senders(self.runtime))
+        object.__setattr__(self, "instance", self.runtime.token())

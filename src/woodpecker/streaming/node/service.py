@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from functools import partial
 from itertools import count
 from typing import Any, TypeVar, cast
 
@@ -327,7 +328,8 @@ class StreamingNode:
             return
         if not isinstance(hello, frames.ConsumeHello):
             raise _no_hello(hello)
-        await self._serve(hello, stream, ConsumeStream, ForwardingConsume)
+        served = partial(ConsumeStream, instance=hello.instance)
+        await self._serve(hello, stream, served, ForwardingConsume)
 
     async def serve_workers(self, stream: Stream[work_frames.WorkDown, work_frames.WorkUp]) -> None:
         """Serve one Work stream until it ends. Raises: Refused: MOVED."""
@@ -358,7 +360,7 @@ class StreamingNode:
         self,
         hello: Hello,
         stream: Stream[Any, Any],
-        served: type[ProduceStream | ConsumeStream | WorkStream],
+        served: Callable[..., ProduceStream | ConsumeStream | WorkStream],
         forwarding: type[ForwardingProduce | ForwardingConsume | ForwardingWork],
     ) -> None:
         """Serve a stream, and forward for a client that does not know all splits of the log."""

@@ -232,18 +232,20 @@ class ConsumeDown(_message.Message):
     def __init__(self, consume_ready: _Optional[_Union[ConsumeReady, _Mapping]] = ..., started: _Optional[_Union[Started, _Mapping]] = ..., data: _Optional[_Union[Data, _Mapping]] = ..., progress: _Optional[_Union[Progress, _Mapping]] = ..., consumer_ended: _Optional[_Union[ConsumerEnded, _Mapping]] = ..., consumer_refused: _Optional[_Union[ConsumerRefused, _Mapping]] = ..., moved: _Optional[_Union[Moved, _Mapping]] = ..., close: _Optional[_Union[_values_pb2.Close, _Mapping]] = ..., closed: _Optional[_Union[Closed, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class ConsumeHello(_message.Message):
-    __slots__ = ("pchannel", "term", "incarnation", "client", "splits")
+    __slots__ = ("pchannel", "term", "incarnation", "client", "splits", "instance")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     SPLITS_FIELD_NUMBER: _ClassVar[int]
+    INSTANCE_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     incarnation: str
     client: str
     splits: int
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ...) -> None: ...
+    instance: str
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., incarnation: _Optional[str] = ..., client: _Optional[str] = ..., splits: _Optional[int] = ..., instance: _Optional[str] = ...) -> None: ...
 
 class ConsumeReady(_message.Message):
     __slots__ = ("term",)

@@ -128,7 +128,9 @@ PRODUCE_DOWN: tuple[frames.ProduceDown, ...] = (
     frames.Closed(),
 )
 CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
-    frames.ConsumeHello(pchannel="p0", term=3, incarnation="f" * 32, client="c", splits=2),
+    frames.ConsumeHello(
+        pchannel="p0", term=3, incarnation="f" * 32, client="c", splits=2, instance="i"
+    ),
     frames.Subscribe(consumer=1, vcid=5, start=Start(form=StartForm.EARLIEST)),
     frames.Subscribe(
         consumer=2,

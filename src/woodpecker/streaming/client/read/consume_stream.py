@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Self
 
 from woodpecker.streaming.client.connection.failures import HANDLED, as_error
@@ -79,7 +80,8 @@ class ConsumeLane(ReceivingLane[Consumer, ConsumeUp, ConsumeDown]):
         )
 
     async def _talk(self, stream: Stream[ConsumeUp, ConsumeDown], entry: MapEntry) -> None:
-        await greet(self._env, stream, entry, ConsumeHello, ConsumeReady)
+        hello = partial(ConsumeHello, instance=self._env.instance)
+        await greet(self._env, stream, entry, hello, ConsumeReady)
         await self._exchange(stream, entry)
 
     async def _send(self, stream: Stream[ConsumeUp, ConsumeDown]) -> None:

@@ -105,7 +105,7 @@ class Queue:
         self._offsets = leader.sequencer.fold.offsets
         self._is_plain = state.keys is None and state.settings.where == ANYTHING
         self._first = 0  # all below it was finished when ``_skip_removed`` last looked
-        self._quota = Reader(self.wake)
+        self._quota = Reader(self.wake, program=("queue", name))
         self._listening = leader.listeners.join(self)
         self._begin()
 

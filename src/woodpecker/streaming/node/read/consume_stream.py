@@ -63,9 +63,14 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
     """
 
     def __init__(
-        self, leader: PchannelLeader, stream: Stream[frames.ConsumeDown, frames.ConsumeUp]
+        self,
+        leader: PchannelLeader,
+        stream: Stream[frames.ConsumeDown, frames.ConsumeUp],
+        instance: str = "",
     ) -> None:
         super().__init__(leader, stream, "Consume")
+        # An older client does not say which of the streams are its own, so each counts singly.
+        self._program = instance or object()
         self._places: dict[int, _Place] = {}
         self._credit_bytes = 0  # the sum over all consumers
         self._told_ms = leader.runtime.monotonic_ms()
@@ -188,7 +193,9 @@ class ConsumeStream(ServedStream[frames.ConsumeDown, frames.ConsumeUp]):
         if self._places.get(wish.consumer) is not place:
             return
         place.task = None
-        consumer = place.consumer = ServedConsumer(leader, self._outbox, wish, begin, self._ended)
+        consumer = place.consumer = ServedConsumer(
+            leader, self._outbox, wish, begin, self._ended, program=self._program
+        )
         tail = leader.position
         if not consumer.has_stop:
             tail = max(leader.subscriptions.before_own_records(tail), begin.position)

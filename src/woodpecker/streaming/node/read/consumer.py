@@ -18,7 +18,7 @@ out too, because reading them costs as much [C310].
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from dataclasses import replace
 
 from woodpecker.errors import OutOfRange, WoodpeckerError
@@ -61,6 +61,7 @@ class ServedConsumer:
     Args:
         serving: The leader of the pchannel.
         on_end: Called once when the consumer has ended, for whatever reason.
+        program: Identifies its client to the quotas on reading.
 
     Attributes:
         sent: The number of messages sent so far.
@@ -73,6 +74,8 @@ class ServedConsumer:
         wish: frames.Subscribe,
         begin: Begin,
         on_end: Callable[[ServedConsumer], None],
+        *,
+        program: Hashable,
     ) -> None:
         self.number = wish.consumer
         self.vcid = wish.vcid
@@ -103,7 +106,7 @@ class ServedConsumer:
         self._task: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._is_turn_scheduled = False
-        self._quota = Reader(self._on_quota_turn)
+        self._quota = Reader(self._on_quota_turn, program)
         self.sent = 0
 
     def start(self) -> None:
