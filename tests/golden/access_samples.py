@@ -17,3 +17,5 @@ ACCESS_RULES = Rules(
     ),
 )
 READ_QUOTA_RULES = Rules(quotas={"pay.*": Quota(bytes_s=1_000, read_bytes_s=5_000)})
+# This one belongs to feature level 7.
+MODE_QUOTA_RULES = Rules(quotas={"a*": Quota(modes=("object", "file")), "b*": Quota(modes=())})

@@ -22,7 +22,7 @@ from tests.golden import (
     subscription_samples,
     txn_samples,
 )
-from tests.golden.access_samples import ACCESS_RULES, READ_QUOTA_RULES
+from tests.golden.access_samples import ACCESS_RULES, MODE_QUOTA_RULES, READ_QUOTA_RULES
 from tests.golden.catalog_samples import (
     CATALOG_HEAD,
     CATALOG_PAGE,
@@ -545,6 +545,11 @@ JSON = [
         file="stream-access-read-quota.v3.json",
         make=lambda: stream_records.encode(READ_QUOTA_RULES, nonce="5" * 32),
         value=READ_QUOTA_RULES,
+    ),
+    Golden(
+        file="stream-access-mode-quota.v4.json",
+        make=lambda: stream_records.encode(MODE_QUOTA_RULES, nonce="5" * 32),
+        value=MODE_QUOTA_RULES,
     ),
     Golden(
         file="stream-catalog-head.v1.json",

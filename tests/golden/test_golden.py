@@ -55,6 +55,7 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "proof.v1.json": records.decode_tokens,
     "stream-access.v2.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-access-read-quota.v3.json": partial(stream_records.decode, type_=Rules, where="golden"),
+    "stream-access-mode-quota.v4.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-catalog-head.v1.json": partial(
         stream_records.decode, type_=CatalogHead, where="golden"
     ),

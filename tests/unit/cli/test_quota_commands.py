@@ -30,6 +30,16 @@ def test_a_rate_for_reading_is_set_listed_and_removed(cli):
     assert cli.json("quota", "list")[0]["read_bytes_s"] is None
 
 
+def test_modes_are_set_listed_and_removed(cli):
+    for given, stored in ("file, Object", ["object", "file"]), ("none", []):
+        cli.ok("quota", "set", "q", "--modes", given)
+        assert cli.json("quota", "list")[0]["modes"] == stored
+    for wrong in ("", "fast", "none,file", "file,"):
+        assert "--modes" in cli.fails(3, "quota", "set", "q", "--modes", wrong)
+    assert "removed: modes none\n" in cli("quota", "set", "q", "--rate", "1KiB/s").stderr
+    assert cli.json("quota", "list")[0]["modes"] is None
+
+
 def test_removing_a_quota_needs_no_warning(cli):
     cli.ok("quota", "set", "q", "--consumers", "2")
     cli.ok("quota", "remove", "q")
@@ -37,7 +47,9 @@ def test_removing_a_quota_needs_no_warning(cli):
 
 
 def test_a_new_quota_without_limits_asks_for_one(cli):
-    assert "--rate, --kept, --channels or --consumers" in cli.fails(4, "quota", "set", "w*")
+    assert "--rate, --kept, --channels, --consumers or --modes" in cli.fails(
+        4, "quota", "set", "w*"
+    )
 
 
 @pytest.mark.parametrize("line", ["quota set q --kept", "plan --rate 1MB/s --entry"])

@@ -113,7 +113,12 @@ def test_a_drained_journal_does_not_count_for_mode_quorum():
         for name, state in zip("abc", states, strict=True)
     ]
     cluster = status.Cluster(
-        members=(), records=(), journals=journals, answering=frozenset("abc"), pchannels=()
+        members=(),
+        records=(),
+        journals=journals,
+        answering=frozenset("abc"),
+        refusals={},
+        pchannels=(),
     )
     with pytest.raises(wp.InvalidRequest, match=r"there are 2.*cancel-drain"):
         status.check_journals(cluster, is_sure=True)

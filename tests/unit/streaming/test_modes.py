@@ -284,3 +284,18 @@ async def test_a_mirror_keeps_it_or_says_how_to_do_without(journals):
         assert (channel.partitions, channel.mode) == (2, "quorum" if journals else None)
         assert await modes_of(here, channel) == {"quorum" if journals else "object"}
         assert await pair.messages("t") == {0: b"1"}
+
+
+@simulated
+async def test_a_quota_limits_the_modes_of_new_channels_for_every_client():
+    async with store_with_journals() as (store, _), service_on(store) as service:
+        client = service.native
+        await client.create_channel("t.old", mode="quorum")
+        await service.set_quota("t.*", modes=("object",))
+        with pytest.raises(wp.Overloaded, match="only mode object"):
+            await client.create_channel("t.new", mode="quorum")
+        refused = await service.connect().create("t.new", {MODE: " Quorum"})
+        assert refused.error_code == Error.POLICY_VIOLATION
+        await client.create_channel("t.old", mode="quorum", exist_ok=True)
+        for name, mode in ("t.plain", None), ("t.cheap", "object"), ("other", "quorum"):
+            await client.create_channel(name, mode=mode)

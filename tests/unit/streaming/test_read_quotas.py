@@ -131,7 +131,7 @@ async def test_it_is_refused_by_name_below_its_feature_level():
 
 
 def test_older_versions_refuse_only_the_rules_that_they_would_damage():
-    for quota, number in (Quota(bytes_s=1), 1), (Quota(read_bytes_s=1), 3):
+    for quota, number in (Quota(bytes_s=1), 1), (Quota(read_bytes_s=1), 3), (Quota(modes=()), 4):
         assert b'"format":%d' % number in records.encode(Rules(quotas={"a": quota}), nonce="")
 
 

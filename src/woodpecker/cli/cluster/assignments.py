@@ -66,9 +66,9 @@ async def cluster_state(admin: AdminClient) -> ClusterState:
 
 
 def _with_journals(session: Session, state: ClusterState) -> ClusterState:
-    """The journals' records are in the store, which is unknown if an address names the service."""
+    """Add what a coordinator of version 0.2.0 leaves out, unless there is no store to ask."""
     from woodpecker.metadata.node_records import NodeRecords
-    from woodpecker.streaming.core.cluster.draining import with_journals
+    from woodpecker.streaming.core.cluster.draining import is_leaving, with_journals
 
     async def work(client: Client) -> ClusterState:
         env = client.environment
@@ -76,8 +76,7 @@ def _with_journals(session: Session, state: ClusterState) -> ClusterState:
         return with_journals(state, (one.record for one in journals))
 
     has_store = session.config.text("streaming.address") is None
-    is_leaving = any(node.draining or node.safe_to_terminate for node in state.nodes)
-    return session.with_client(work, reads=True) if has_store and is_leaving else state
+    return session.with_client(work, reads=True) if has_store and is_leaving(state.nodes) else state
 
 
 def status(ctx: typer.Context) -> None:

@@ -131,7 +131,7 @@ def _row(facts: dict[str, Any]) -> tuple[object, ...]:
     return (
         facts["node"], facts["role"],
         facts["state"] if facts["up"] else f"{facts['state']}, stopped",
-        "yes" if facts["answers"] else "no", facts["address"], facts["zone"],
+        "yes" if facts["answers"] else "refuses" if facts["refusal"] else "no", facts["address"], facts["zone"],
         facts.get("group"), holds, facts.get("pressure"),
     )  # fmt: skip
 
@@ -199,7 +199,7 @@ def drain(
         states = set()
         if Role.STREAMING in roles:
             info = await stream_nodes.drain(session, nodes.client, node, on=True, wait=wait)
-            states.add(NodeState.DRAINED if info.safe_to_terminate else NodeState.DRAINING)
+            states.add(NodeState.DRAINED if stream_nodes.is_drained(info) else NodeState.DRAINING)
         if Role.LOGSTORE in roles:
             record = await nodes.records.drain(node)
             states.add((await _watch_drain(nodes.records, node) if wait else record).state)
@@ -283,7 +283,12 @@ def _with_nodes(
 
 
 async def _check_last_journals(nodes: Nodes, node: str) -> None:
-    """Raises: InvalidRequest: channels write to journals, and too few would be left."""
+    """Take empty pinned logs off the journals if too few of those would be left.
+
+    Raises: InvalidRequest: channels need the journals.
+    """
+    from woodpecker.cli.cluster.status import release_empty_logs
+
     others = [
         stored.record
         for stored in await nodes.records.all()
@@ -295,7 +300,8 @@ async def _check_last_journals(nodes: Nodes, node: str) -> None:
     catalog = nodes.client.environment.catalog
     manifests = await asyncio.gather(*(catalog.read(each.log) for each in pchannels))
     needing = [manifest.name for manifest in manifests if manifest.options.mode is Kind.QUORUM]
-    if needing:
+    logs = [each for each in pchannels if each.log in needing]
+    if logs and not await release_empty_logs(nodes.session, nodes.client, logs):
         flag = " --all" if any(each.mode and each.log in needing for each in pchannels) else ""
         raise InvalidRequest(
             f"node {node} keeps one of the last {len(others) + 1} journals, and "
@@ -312,12 +318,14 @@ async def _known(records: NodeRecords, node: str) -> NodeRecord:
 
 
 async def journal_facts(record: NodeRecord, cluster: Cluster) -> dict[str, Any]:
+    answers, refusal = await reach(record, cluster)
     return {
         "node": record.node,
         "role": Role.LOGSTORE,
         "state": record.state,
         "up": record.is_up,
-        "answers": await answers(record, cluster),
+        "answers": answers,
+        "refusal": refusal or None,
         "address": record.address,
         "http": record.http,
         "zone": record.zone,
@@ -334,16 +342,18 @@ async def journal_facts(record: NodeRecord, cluster: Cluster) -> dict[str, Any]:
     }
 
 
-async def answers(record: NodeRecord, cluster: Cluster) -> bool:
-    """Whether the node can be reached from here, as the one it says it is."""
+async def reach(record: NodeRecord, cluster: Cluster) -> tuple[bool, str]:
+    """Return whether the node answers under its name, and why it refuses this client, if it does."""
     if not record.is_up:
-        return False
+        return False, ""
     try:
         link = await cluster.transport.connect(record.address, timeout_ms=ANSWER_TIMEOUT_MS)
+    except InvalidRequest as error:
+        return False, str(error)
     except WoodpeckerError:
-        return False
+        return False, ""
     try:
-        return link.welcome.node == record.node
+        return link.welcome.node == record.node, ""
     finally:
         await link.close()
 

@@ -26,7 +26,7 @@ Names = Annotated[
 def add_to(app: typer.Typer) -> None:
     """Register the commands of this file."""
     group = CommandGroup(
-        help="Limit throughput, storage, channels and consumers.\n\nAll channels that match a "
+        help="Limit throughput, storage, channels, consumers and modes.\n\nAll channels that match a "
         "quota's name share its limits."
     )
     group.command("set")(set_quota)
@@ -59,6 +59,12 @@ def set_quota(
     consumers: Annotated[
         int | None, typer.Option(min=1, help="The maximum number of concurrent consumers.")
     ] = None,
+    modes: Annotated[
+        str | None,
+        typer.Option(
+            metavar="MODE,...|none", help="The modes that a new channel may choose. [default: all]"
+        ),
+    ] = None,
 ) -> None:
     """Set the limits that all matching channels share.
 
@@ -72,10 +78,12 @@ def set_quota(
         channels=channels or 0,
         consumers=consumers or 0,
         read_bytes_s=_limit(read_rate, "--read-rate"),
+        modes=_modes(modes),
     )
-    hint = "to set one, give --read-rate, --rate, --kept, --channels or --consumers"
+    hint = "to set one, give --read-rate, --rate, --kept, --channels, --consumers or --modes"
     before = _change(ctx, names, quota, f"the quota of {names} is {_text(quota)}", hint)
-    removed = replace(before, **{name: 0 for name, limit in asdict(quota).items() if limit})
+    unset, given = asdict(Quota()), asdict(quota)
+    removed = replace(before, **{name: unset[name] for name in unset if given[name] != unset[name]})
     if removed != Quota():
         warn(f"limits that were not given again are removed: {_text(removed)}")
 
@@ -88,6 +96,17 @@ def _limit(text: str | None, flag: str) -> int:
     if not 1 <= size <= MOST_BYTES:
         raise InvalidRequest(f"{flag} {text!r}: must be between 1 byte and 1,000,000 TB, as in 5MB")
     return int(size)
+
+
+def _modes(text: str | None) -> tuple[str, ...] | None:
+    from woodpecker.streaming.core.channels.modes import CHOICES, MODES
+
+    if text is None:
+        return None
+    given = {one.strip().lower() for one in text.split(",")}
+    if given != {"none"} and not given.issubset(MODES):
+        raise InvalidRequest(f"--modes {text!r}: give some of {CHOICES}, with commas, or none")
+    return tuple(one for one in MODES if one in given)
 
 
 def remove(ctx: typer.Context, names: Names) -> None:
@@ -113,10 +132,15 @@ def list_quotas(ctx: typer.Context) -> None:
             quota.channels or "",
             quota.consumers or "",
             f"{bytes_text(quota.read_bytes_s)}/s" if quota.read_bytes_s else "",
+            _modes_text(quota),
         )
         for names, quota in quotas.items()
     ]
-    print_table(("names", "rate", "kept", "channels", "consumers", "read rate"), rows)
+    print_table(("names", "rate", "kept", "channels", "consumers", "read rate", "modes"), rows)
+
+
+def _modes_text(quota: Quota) -> str:
+    return "" if quota.modes is None else ",".join(quota.modes) or "none"
 
 
 def _facts(names: str, quota: Quota) -> dict[str, object]:
@@ -127,6 +151,7 @@ def _facts(names: str, quota: Quota) -> dict[str, object]:
         "channels": quota.channels or None,
         "consumers": quota.consumers or None,
         "read_bytes_s": quota.read_bytes_s or None,
+        "modes": quota.modes,
     }
 
 
@@ -137,6 +162,7 @@ def _text(quota: Quota) -> str:
         f"{bytes_text(quota.bytes_kept)} kept" if quota.bytes_kept else "",
         f"{quota.channels} channels" if quota.channels else "",
         f"{quota.consumers} consumers" if quota.consumers else "",
+        "" if quota.modes is None else f"modes {_modes_text(quota)}",
     ]
     return ", ".join(part for part in found if part) or "none"
 

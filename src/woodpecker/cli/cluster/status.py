@@ -62,7 +62,8 @@ class Cluster:
     members: Sequence[dict[str, Any]]  # as ``stream_nodes.facts``
     records: Sequence[NodeRecord]
     journals: Sequence[JournalRecord]
-    answering: frozenset[str]  # names of journals
+    answering: frozenset[str]  # names of journals, also of running ones that refuse this client
+    refusals: Mapping[str, str]  # by the name of a journal
     pchannels: Sequence[PchannelRecord]
 
     @property
@@ -96,14 +97,25 @@ async def look(session: Session, client: Client) -> Cluster:
     there = cluster_of(client)
     # first: loading gRPC holds up the loop.
     members = await stream_nodes.facts(session, client, records)
-    answers = await asyncio.gather(*(nodes.answers(record, there) for record in journals))
+    reached = await asyncio.gather(*(nodes.reach(record, there) for record in journals))
+    of_members, now_ms = (
+        {one["node"]: one["refusal"] for one in members},
+        env.runtime.now_us() // 1000,
+    )
+    answering, refusals = set(), {}
+    for record, (answers, refusal) in zip(journals, reached, strict=True):
+        # Whatever refuses this client may be another process, so only a heartbeat proves life.
+        is_beating = record.is_up and now_ms - record.beat_at_ms < record.dead_after_ms
+        if not answers and is_beating and (why := refusal or of_members.get(record.node)):
+            refusals[record.node] = why
+        if answers or record.node in refusals:
+            answering.add(record.node)
     return Cluster(
         members=members,
         records=records,
         journals=journals,
-        answering=frozenset(
-            record.node for record, is_there in zip(journals, answers, strict=True) if is_there
-        ),
+        answering=frozenset(answering),
+        refusals=refusals,
         pchannels=await stream_nodes.pchannels(client),
     )
 
@@ -135,7 +147,11 @@ def status(ctx: typer.Context) -> None:
         cluster = await look(session, client)
         manifests = await _manifests(client, [record.log for record in cluster.pchannels])
         state, of_mirrors = await _ask_leader(session, client, cluster)
-        more = [*of_mirrors, *await open_ports(session, client, cluster.members)]
+        more = [
+            *_refusing(cluster),
+            *of_mirrors,
+            *await open_ports(session, client, cluster.members),
+        ]
         facts = _facts(client, cluster, _parts(cluster, manifests, state), state, more)
         backup = await load_last_backup(client.environment.catalog.store)
         return {**facts, "last_backup_at_ms": backup and backup.started_ms}
@@ -222,6 +238,23 @@ def _shared_machine(cluster: Cluster, parts: Sequence[Part]) -> list[Need]:
     return [need] if is_used and _share_a_machine(cluster) else []
 
 
+def _refusing(cluster: Cluster) -> list[Need]:
+    from woodpecker.server.console.answers import Need
+    from woodpecker.server.console.attention import NOTICE
+
+    members = {one["node"]: one["refusal"] for one in cluster.members if one["refusal"]}
+    return [
+        Need(
+            level=NOTICE,
+            text=f"This client is refused by {counted(len(refusals), what)}, which is no outage: "
+            f"{next(iter(refusals.values()))}.",
+            command="woodpecker docs security",
+        )
+        for what, refusals in (("member", members), ("journal", cluster.refusals))
+        if refusals
+    ]
+
+
 async def _ask_leader(
     session: Session, client: Client, cluster: Cluster
 ) -> tuple[ClusterState | None, list[Need]]:
@@ -266,11 +299,12 @@ def _facts(
             "address": member["address"].rpartition(":")[0],
             "zone": member["zone"],
             "answers": member["answers"],
+            "refusal": member["refusal"],
             "leads": state is not None and state.coordinator == member["address"],
             "pchannels": None
             if member["pchannels"] is None
             else stream_nodes.held(member["pchannels"]),
-            "journal": _journal(journals.pop(member["node"], None), cluster.answering),
+            "journal": _journal(journals.pop(member["node"], None), cluster),
         }
         for member in cluster.members
         if member["up"] or member["node"] in journals
@@ -293,10 +327,10 @@ def _facts(
     }
 
 
-def _journal(record: JournalRecord | None, answering: frozenset[str]) -> str | None:
+def _journal(record: JournalRecord | None, cluster: Cluster) -> str | None:
     if record is None:
         return None
-    if record.node not in answering:
+    if record.node not in cluster.answering:
         return "does not answer"
     full = ("", ", fills up", ", is full")[min(record.load.pressure, 2)]
     return f"{bytes_text(record.load.unsealed_bytes)}{full}"
@@ -312,7 +346,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
         return ["No service runs on this store: start one with `woodpecker up`.", *backup]
     names = {member_of(each["name"]) for each in members}
     count = f"{len(names)} member{'s' if len(names) > 1 else ''}"
-    up = {member_of(each["name"]) for each in members if each["answers"]}
+    up = {member_of(each["name"]) for each in members if each["answers"] or each["refusal"]}
     if up != names:
         count = f"{len(up)} of {count} up"
     elif len(members) > len(names):
@@ -381,6 +415,8 @@ def _cost_lines(found: dict[str, Any]) -> list[str]:
 
 
 def _does(member: dict[str, Any]) -> str:
+    if member["refusal"]:
+        return "refuses this client"
     if not member["answers"]:
         return (
             "unreachable: start it again"
@@ -507,6 +543,29 @@ def _kind(client: Client, wanted: Mode) -> Kind:
     if wanted is Mode.QUORUM:
         return Kind.QUORUM
     return Kind.FILE if client.environment.url.startswith("file:") else Kind.OBJECT
+
+
+async def release_empty_logs(
+    session: Session, client: Client, logs: Sequence[PchannelRecord]
+) -> bool:
+    """Switch these logs to mode object if all are pinned and have no partition. Raises: as ``_roll``.
+
+    Returns: whether they were switched.
+    """
+    from woodpecker.streaming.core.channels.modes import RESUME
+
+    if not all(one.mode for one in logs):
+        return False
+    state, _ = await _ask_leader(session, client, await look(session, client))
+    statuses = {one.pchannel: one.status for one in state.pchannels} if state else {}
+    if not all((status := statuses.get(one.name)) and not status.vchannels for one in logs):
+        return False
+    await _switch(session, client, logs, {one.mode: _kind(client, Mode.OBJECT) for one in logs})
+    warn(
+        f"{counted(len(logs), 'log')} without channels no longer use the journals. Before a "
+        f"channel can have mode quorum again, run `{RESUME}`"
+    )
+    return True
 
 
 async def _switch_all(

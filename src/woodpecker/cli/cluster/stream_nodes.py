@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
     from woodpecker.streaming.frames import NodeStatus
-    from woodpecker.streaming.ports import Dialer
     from woodpecker.streaming.requests import NodeInfo
+    from woodpecker.streaming.transport.grpc_client import GrpcDialer
 
 ROLE = "streaming"
 ANSWER_TIMEOUT_S = 2.0
@@ -69,7 +69,7 @@ async def facts(session: Session, client: Client, found: list[NodeRecord]) -> li
             await dialer.close()
 
 
-async def _dialer(session: Session, client: Client) -> Dialer | None:
+async def _dialer(session: Session, client: Client) -> GrpcDialer | None:
     """None: the extra is not installed, so nobody can be asked."""
     from woodpecker.app.streaming import make_dialer
     from woodpecker.cli.common.stream_session import access_from_store
@@ -80,17 +80,20 @@ async def _dialer(session: Session, client: Client) -> Dialer | None:
     return None
 
 
-async def _facts(record: NodeRecord, dialer: Dialer | None) -> dict[str, Any]:
-    status = None if dialer is None or not record.is_up else await _status(record, dialer)
+async def _facts(record: NodeRecord, dialer: GrpcDialer | None) -> dict[str, Any]:
+    status, refusal = None, ""
+    if dialer is not None and record.is_up:
+        status, refusal = await _status(record, dialer)
     answers = status is not None and status.incarnation == record.incarnation
     # Without a dialer nobody was asked.
-    is_gone = not answers and not (record.is_up and dialer is None)
+    is_gone = not answers and not refusal and not (record.is_up and dialer is None)
     return {
         "node": record.node,
         "role": ROLE,
         "state": node_state(is_alive=not is_gone, draining=record.draining, frozen=record.frozen),
         "up": record.is_up,
         "answers": answers,
+        "refusal": refusal or None,
         "address": record.address,
         "zone": record.zone,
         "incarnation": record.incarnation,
@@ -107,17 +110,22 @@ def held(pchannels: list[dict[str, Any]]) -> int:
     return sum(each["state"] in HOLDING for each in pchannels)
 
 
-async def _status(record: NodeRecord, dialer: Dialer) -> NodeStatus | None:
-    from woodpecker.streaming.core.refusals import Refused
+async def _status(record: NodeRecord, dialer: GrpcDialer) -> tuple[NodeStatus | None, str]:
+    """Return what the node says of itself, or else why it refuses this client, if it does."""
+    from woodpecker.streaming.core.refusals import ErrorCode, Refused
     from woodpecker.streaming.frames import WatchStatus
 
     stream = dialer.endpoint(record.address).status()
     try:
         async with asyncio.timeout(ANSWER_TIMEOUT_S):
             await stream.send(WatchStatus(epoch=0))
-            return await stream.receive()
-    except (TimeoutError, Refused):
-        return None
+            return await stream.receive(), ""
+    except TimeoutError:
+        return None, ""
+    except Refused as error:
+        if error.refusal.kind is ErrorCode.DENIED:
+            return None, error.refusal.message
+        return None, await dialer.why_refused(record.address, error.refusal.message)
     finally:
         stream.cut()
 
@@ -163,6 +171,11 @@ async def forget(session: Session, client: Client, node: str) -> None:
     await forget_workers(streams, node, above=1)
 
 
+def is_drained(info: NodeInfo) -> bool:
+    """Whether the streaming role holds nothing. Older coordinators set only the first field."""
+    return info.safe_to_terminate or info.streaming_is_drained
+
+
 async def _watch(admin: AdminClient, node: str) -> NodeInfo:
     """Until it has nothing left, with a line on stderr for each change."""
     from woodpecker.cli.cluster.assignments import cluster_state
@@ -174,7 +187,7 @@ async def _watch(admin: AdminClient, node: str) -> NodeInfo:
         if not found:
             raise NotFound(f"no streaming node {node!r} is known to the coordinator")
         info = found[0]
-        if info.safe_to_terminate:
+        if is_drained(info):
             return info
         if not info.draining:
             raise Unavailable(f"node {node} is not draining: the drain was cancelled")

@@ -34,7 +34,7 @@ class Acl(Answer):
 
 
 class Quota(Answer):
-    """The limits that all matching channels share. 0 means no limit."""
+    """The limits that all matching channels share. 0 or null means no limit."""
 
     names: str
     bytes_s: int
@@ -42,6 +42,7 @@ class Quota(Answer):
     bytes_kept: int
     channels: int
     consumers: int
+    modes: tuple[str, ...] | None
 
 
 class Users(Answer):

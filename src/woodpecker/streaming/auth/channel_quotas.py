@@ -1,4 +1,4 @@
-"""Enforces the quotas on the number of channels, in which every partition counts."""
+"""Enforces the quotas on the modes of new channels, and on their number with every partition."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from woodpecker.streaming.core.access.grants import Rules
-from woodpecker.streaming.core.access.quotas import channels_problem, limited
+from woodpecker.streaming.core.access.quotas import channels_problem, limited, mode_problem
+from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.requests import (
     ChangeChannel,
@@ -37,6 +38,10 @@ class ChannelQuotas:
 
     async def run(self, rules: Rules, request: Adding, ask: Ask) -> Any:  # noqa: ANN401  the request's reply
         """Run the request if the quotas allow it. Raises: Refused."""
+        if isinstance(request, CreateChannel):
+            refusal = mode_problem(rules, request.name, asked_mode(request.attributes))
+            if refusal and not (await ask(Locate(names=(request.name,)))).channels:
+                raise Refused(refusal)
         limits, wanted = limited(rules, request.name), request.partitions
         if not limits or wanted is None:
             return await ask(request)

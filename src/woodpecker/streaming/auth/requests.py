@@ -18,6 +18,7 @@ from woodpecker.streaming.auth.channel_quotas import Adding, Ask
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access.grants import Grant, Right
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
 from woodpecker.streaming.core.channels.topic_policy import policy_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
@@ -100,6 +101,8 @@ async def ask_as(
         raise
     if kind in ACTS and not (isinstance(request, Rebalance | RevertMirror) and request.dry_run):
         authorizer.note(ACTS[kind], about, principal=principal)
+    if isinstance(request, requests.CreateChannel) and (mode := asked_mode(request.attributes)):
+        authorizer.note(f"choose mode {mode[:20]} for", about, principal=principal)
     if principal.who.is_member or authorizer.is_open:
         return reply
     return _visible_part(authorizer, principal, reply)

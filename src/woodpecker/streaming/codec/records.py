@@ -41,6 +41,7 @@ MAX_RECORD_BYTES = 1 << 20  # what a metadata store takes as one value
 ARCHIVE_FORMAT = 2  # of the checkpoints record of a log that has an archive
 ACLS_FORMAT = 2  # of access rules with ACLs or passwords, which older commands would drop
 READ_QUOTAS_FORMAT = 3  # of access rules with a quota on reading, for the same reason
+LEVEL_7_FORMAT = 4  # of access rules with anything that feature level 7 adds
 PINNED_FORMAT = 2  # of a pchannel with a mode, which older commands would change or drop
 ROOT = "stream/"
 ALIVE = f"{ROOT}alive/"
@@ -70,7 +71,7 @@ _KINDS: dict[type[object], str] = {
 }
 _NEWEST_FORMATS: dict[type[object], int] = {
     CheckpointsRecord: ARCHIVE_FORMAT,
-    Rules: READ_QUOTAS_FORMAT,
+    Rules: LEVEL_7_FORMAT,
     PchannelRecord: PINNED_FORMAT,
 }
 
@@ -163,6 +164,8 @@ def encode(record: object, *, nonce: str) -> bytes:
         number = ACLS_FORMAT
     if isinstance(record, Rules) and record.has_read_quotas:
         number = READ_QUOTAS_FORMAT
+    if isinstance(record, Rules) and record.has_limits_on_modes:
+        number = LEVEL_7_FORMAT
     if isinstance(record, PchannelRecord) and record.mode:
         number = PINNED_FORMAT
     return envelope.encode(_KINDS[type(record)], body, MAX_RECORD_BYTES, format_number=number)

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
+from woodpecker.errors import WoodpeckerError
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.codec.records import NODES, POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
+from woodpecker.streaming.core.cluster import draining
 from woodpecker.streaming.core.cluster.assignment import HOLDING
 from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.workers import member_of
@@ -29,6 +34,9 @@ from woodpecker.streaming.requests import (
     PchannelInfo,
     SetPolicy,
 )
+
+# The state of the cluster is needed most while its store does not answer.
+JOURNALS_TIMEOUT_S = 2.0
 
 
 class Operations:
@@ -62,7 +70,7 @@ class Operations:
             epoch=self._epoch,
             features=self._balancer.level,
             bill=self._membership.bill(),
-            nodes=list(self._node_infos().values()),
+            nodes=await self._nodes(),
             pchannels=[
                 self._pchannel_info(record)
                 for _, record in sorted(self._assigner.records().items())
@@ -108,7 +116,7 @@ class Operations:
     async def drain(self, request: Drain) -> NodeInfo:
         """Ask for the node's pchannels to be moved; how far that is. Raises: Refused(NOT_FOUND)."""
         await self._change(request.node, lambda record: replace(record, draining=request.draining))
-        return self._node_infos()[request.node]
+        return next(one for one in await self._nodes() if one.node == request.node)
 
     async def set_policy(self, request: SetPolicy) -> Done:
         """What a person wants of balancing. Raises: Unavailable, OutcomeUnknown: ask again."""
@@ -126,6 +134,21 @@ class Operations:
         await self._membership.look()
 
     # --- what is shown ---
+
+    async def _nodes(self) -> list[NodeInfo]:
+        """Describe all nodes. The journals' records are read only while a node is leaving."""
+        nodes = [
+            replace(one, streaming_is_drained=one.safe_to_terminate)
+            for one in self._node_infos().values()
+        ]
+        if not draining.is_leaving(nodes):
+            return nodes
+        journals = None
+        with suppress(WoodpeckerError, TimeoutError):
+            async with asyncio.timeout(JOURNALS_TIMEOUT_S):
+                stored = await NodeRecords(self._records.store, self._runtime).all()
+            journals = [one.record for one in stored]
+        return draining.nodes_with_journals(nodes, journals)
 
     def _node_infos(self) -> dict[str, NodeInfo]:
         """Describe all nodes. Stopping a member stops its workers, so it waits for them too."""

@@ -12,7 +12,8 @@
        the deleted vcids that a log remembers; newer versions of CreateTopics and ListOffsets
 6      protected channels; reverting the promotion of a mirror;
        copied offsets of groups that have moved; a mode for each channel; quotas on reading
-7      restoring a channel into a running service; an empty cleanup policy
+7      restoring a channel into a running service; an empty cleanup policy;
+       quotas that limit the modes
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -54,6 +55,8 @@ COPIES_BY_PARTITION = 6
 PARTIAL_RESTORES = 7
 # Older members would take an empty cleanup policy for `delete`.
 EMPTY_POLICY = 7
+# Older members would let a channel have any mode.
+LIMITS_ON_MODES = 7
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

@@ -15,7 +15,12 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.codec.records import ACCESS, NODES
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Rules
-from woodpecker.streaming.core.features import ACLS_AND_PASSWORDS, READ_QUOTAS, needs_level
+from woodpecker.streaming.core.features import (
+    ACLS_AND_PASSWORDS,
+    LIMITS_ON_MODES,
+    READ_QUOTAS,
+    needs_level,
+)
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
@@ -65,6 +70,8 @@ class AccessRecords:
                 raise InvalidRequest(NEEDS_UPGRADE)
             if after.has_read_quotas and await find_level(self._records) < READ_QUOTAS:
                 raise InvalidRequest(needs_level("a quota on reading (--read-rate)", READ_QUOTAS))
+            if after.has_limits_on_modes and await find_level(self._records) < LIMITS_ON_MODES:
+                raise InvalidRequest(needs_level("a quota on modes (--modes)", LIMITS_ON_MODES))
 
         async with self._applying:
             stored = await self._records.change(ACCESS, decided, before_write=check_level)

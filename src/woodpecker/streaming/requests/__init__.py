@@ -390,7 +390,12 @@ class DescribeCluster(Request["ClusterState"]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeInfo:
-    """One streaming node as the coordinator sees it."""
+    """One streaming node as the coordinator sees it.
+
+    Attributes:
+        safe_to_terminate: neither it, nor its workers, nor its journal hold anything.
+        streaming_is_drained: the same, apart from its journal.
+    """
 
     node: str
     incarnation: str
@@ -404,6 +409,7 @@ class NodeInfo:
     safe_to_terminate: bool = False
     waits_for: str = ""
     pacing: Pacing | None = None  # None until the node has reported it
+    streaming_is_drained: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

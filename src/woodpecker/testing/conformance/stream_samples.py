@@ -265,6 +265,7 @@ _NODE = requests.NodeInfo(
     pchannels=["p0", "p1"],
     version="1",
     safe_to_terminate=True,
+    streaming_is_drained=True,
     waits_for="p0",
     pacing=PACING,
 )

@@ -8,6 +8,8 @@ from dataclasses import replace
 import pytest
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
+from woodpecker.errors import Unavailable
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.core.records import Assignment
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import AddPchannels, Assign, Drain, Freeze, Move, SetPolicy
@@ -198,6 +200,21 @@ async def test_a_former_owner_that_does_not_close_is_not_waited_for_for_ever() -
     await world.ask(Move(pchannel=name, node="n2"))
     took = await world.until(lambda: name in world.nodes["n2"].serving)
     assert 5 <= took < 7
+    await world.stop()
+
+
+@on_virtual_time
+async def test_no_node_is_safe_to_stop_while_the_journals_are_unknown(monkeypatch) -> None:
+    async def fail(_):
+        raise Unavailable("the store does not answer")
+
+    world = await running("n1", "n2", pchannels=2)
+    await world.ask(Drain(node="n1"))
+    await world.sleep(10)
+    monkeypatch.setattr(NodeRecords, "all", fail)
+    info = await world.node_info("n1")
+    assert (info.safe_to_terminate, info.streaming_is_drained) == (False, True)
+    assert "its journal" in info.waits_for
     await world.stop()
 
 

@@ -53,6 +53,7 @@ const QuotaTable = ({ rows }) => html`<${Table}
     ["Kept", (quota) => (quota.bytes_kept ? bytes(quota.bytes_kept) : "")],
     ["Partitions", (quota) => (quota.channels ? count(quota.channels) : "")],
     ["Consumers", (quota) => (quota.consumers ? count(quota.consumers) : "")],
+    ["Modes", (quota) => (quota.modes ? quota.modes.join(", ") || "none" : "")],
   ]}
 />`;
 

@@ -139,6 +139,7 @@ class Quota:
         consumers: the number of consumers that are open at once.
         bytes_kept: the size of the retained messages.
         read_bytes_s: the bytes that all clients together read per second.
+        modes: the modes that a new channel may ask for. With None, it may ask for any.
     """
 
     bytes_s: int = 0
@@ -146,6 +147,7 @@ class Quota:
     consumers: int = 0
     bytes_kept: int = 0
     read_bytes_s: int = 0
+    modes: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,6 +176,11 @@ class Rules:
     def has_read_quotas(self) -> bool:
         """Whether a quota limits reading, which older versions would ignore and drop [C314]."""
         return any(quota.read_bytes_s for quota in self.quotas.values())
+
+    @property
+    def has_limits_on_modes(self) -> bool:
+        """Whether a quota limits the modes, which older versions would ignore and drop [C314]."""
+        return any(quota.modes is not None for quota in self.quotas.values())
 
     @property
     def is_open(self) -> bool:

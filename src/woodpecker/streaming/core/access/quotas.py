@@ -183,6 +183,19 @@ def channels_problem(names: str, most: int) -> Refusal:
     return _over(names, f"{most} channels, and each partition counts: delete some, or raise it")
 
 
+def mode_problem(rules: Rules, name: str, mode: str) -> Refusal | None:
+    """Say why a new channel may not ask for this mode."""
+    for names, quota in quotas_of(rules, name) if mode else ():
+        if quota.modes is not None and mode not in quota.modes:
+            allowed = f"only mode {' or '.join(quota.modes)}" if quota.modes else "no mode"
+            text = (
+                f"the quota of {names!r} lets a channel choose {allowed}: leave the mode out, or "
+                "have it allowed with `woodpecker quota set --modes`"
+            )
+            return Refusal(kind=ErrorCode.INVALID, message=text, reason=QUOTA)
+    return None
+
+
 def fitting(rules: Rules, names: str, counts: Mapping[Named, int]) -> int:
     """The sum of the counts of channels that the quota of ``names`` is about."""
     return sum(

@@ -49,6 +49,11 @@ def asks_for_mode(attributes: Attributes) -> bool:
     return _VALUE in dict(attributes)
 
 
+def asked_mode(attributes: Attributes) -> str:
+    """Return the mode that a request for a new channel asks for, or ""."""
+    return dict(attributes).get(_VALUE, "").strip().lower()
+
+
 def with_mark(given: Attributes) -> Attributes:
     """Return the attributes of a new channel, with the mark if they name a mode [C290].
 

@@ -1,4 +1,4 @@
-"""Whether a whole member can be stopped. The coordinator knows its workers, but not its journal."""
+"""Decides whether a whole member can be stopped, which also depends on its journal."""
 
 from __future__ import annotations
 
@@ -8,18 +8,38 @@ from dataclasses import replace
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.streaming.requests import ClusterState, NodeInfo
 
+_JOURNAL = "its journal"
+
+
+def is_leaving(nodes: Iterable[NodeInfo]) -> bool:
+    """Whether the journals' records matter for any of these nodes."""
+    return any(node.draining or node.safe_to_terminate for node in nodes)
+
 
 def with_journals(state: ClusterState, journals: Iterable[NodeRecord]) -> ClusterState:
-    """Return the state in which no member is safe to terminate before its journal is drained."""
+    """Return the state in which no member is safe to terminate before its journal is drained.
+
+    A coordinator has done this already, unless it is of version 0.2.0 or older.
+    """
+    return replace(state, nodes=nodes_with_journals(state.nodes, journals))
+
+
+def nodes_with_journals(
+    nodes: Iterable[NodeInfo], journals: Iterable[NodeRecord] | None
+) -> list[NodeInfo]:
+    """Do the same for nodes. ``journals`` is None if their records cannot be read."""
+    if journals is None:
+        return [_waiting(one, f"the record of {_JOURNAL} to be readable") for one in nodes]
     needed = {
-        one.node: one for one in journals if one.state in (NodeState.ACTIVE, NodeState.DRAINING)
+        one.node: _wait_for(one)
+        for one in journals
+        if one.state in (NodeState.ACTIVE, NodeState.DRAINING)
     }
-    nodes = [_waiting(one, needed[one.node]) if one.node in needed else one for one in state.nodes]
-    return replace(state, nodes=nodes)
+    return [_waiting(one, needed[one.node]) if one.node in needed else one for one in nodes]
 
 
-def _waiting(node: NodeInfo, journal: NodeRecord) -> NodeInfo:
-    waits = [node.waits_for, _wait_for(journal) if node.draining else ""]
+def _waiting(node: NodeInfo, what: str) -> NodeInfo:
+    waits = [node.waits_for, what if node.draining and _JOURNAL not in node.waits_for else ""]
     return replace(node, safe_to_terminate=False, waits_for=", ".join(filter(None, waits)))
 
 
