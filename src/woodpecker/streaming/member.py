@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from woodpecker.client.client import Client
 from woodpecker.core.ids import Kind
+from woodpecker.core.membership import NodeRecord as JournalRecord
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.node_records import NodeRecords
@@ -129,6 +130,7 @@ class Member:
                 observer=observer,
                 refuses=refuses,
                 mode_problem=logs.mode_problem,
+                journals=logs.journals,
                 rules=lambda: self.authorizer.rules,
             )
         if roles.node:
@@ -242,13 +244,16 @@ class PchannelLogs:
         log = await self._client.create_log(name, exist_ok=True, **options)
         return log.log_id
 
+    async def journals(self) -> list[JournalRecord]:
+        """Read the records of the LogStore nodes. Raises: Unavailable."""
+        env = self._client.environment
+        return [one.record for one in await NodeRecords(env.catalog.store, env.runtime).all()]
+
     async def mode_problem(self, mode: str) -> str:
         """Say why a new channel cannot have this mode, or return "". Raises: Unavailable."""
         env, kind = self._client.environment, Kind(mode)
-        if kind is Kind.QUORUM:
-            journals = await NodeRecords(env.catalog.store, env.runtime).all()
-            if problem := journals_problem(one.record for one in journals):
-                return problem
+        if kind is Kind.QUORUM and (problem := journals_problem(await self.journals())):
+            return problem
         try:
             env.places.check_kind(kind, "")
         except InvalidRequest as error:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
+from woodpecker.core.membership import NodeRecord as JournalRecord
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import Runtime
@@ -15,6 +16,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 MakeLog = Callable[[str], Awaitable[str]]
 ModeProblem = Callable[[str], Awaitable[str]]
+Journals = Callable[[], Awaitable[Sequence[JournalRecord]]]
 Refuses = Callable[[str], Awaitable[bool]]
 """Returns whether an address refuses connections, which means that no process listens there.
 
@@ -32,6 +34,11 @@ async def no_problem(_mode: str) -> str:
     return ""
 
 
+async def no_journals() -> Sequence[JournalRecord]:
+    """The ``Journals`` of a coordinator whose store has none."""
+    return ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinatorContext:
     """Holds the services and callbacks that the parts of a ``CoordinatorTerm`` use.
@@ -46,6 +53,7 @@ class CoordinatorContext:
         probe: asks other members whether they reach a node.
         refuses: detects nodes that are certainly gone.
         mode_problem: says why the store cannot serve a mode, or returns "".
+        journals: reads the records of the LogStore nodes. It raises WoodpeckerError.
         rules: returns the users and quotas as this process last read them.
     """
 
@@ -62,4 +70,5 @@ class CoordinatorContext:
     probe: ReachabilityProbe
     refuses: Refuses = never
     mode_problem: ModeProblem = no_problem
+    journals: Journals = no_journals
     rules: Callable[[], Rules | None] = Rules

@@ -9,7 +9,6 @@ from contextlib import suppress
 from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError
-from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.codec.records import NODES, POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
@@ -55,6 +54,7 @@ class Operations:
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
+        self._journals = context.journals
         self._address = context.address
         self._epoch = context.epoch
         self._membership = membership
@@ -146,8 +146,7 @@ class Operations:
         journals = None
         with suppress(WoodpeckerError, TimeoutError):
             async with asyncio.timeout(JOURNALS_TIMEOUT_S):
-                stored = await NodeRecords(self._records.store, self._runtime).all()
-            journals = [one.record for one in stored]
+                journals = await self._journals()
         return draining.nodes_with_journals(nodes, journals)
 
     def _node_infos(self) -> dict[str, NodeInfo]:

@@ -29,10 +29,12 @@ from woodpecker.streaming import requests
 from woodpecker.streaming.codec.records import COORDINATOR
 from woodpecker.streaming.coordinator.context import (
     CoordinatorContext,
+    Journals,
     MakeLog,
     ModeProblem,
     Refuses,
     never,
+    no_journals,
     no_problem,
 )
 from woodpecker.streaming.coordinator.term import CoordinatorTerm
@@ -71,6 +73,7 @@ class Coordinator:
         address: where this process serves, for others to be sent to.
         refuses: tells that a leader or node is surely gone.
         mode_problem: says why the store cannot serve a mode.
+        journals: reads the records of the LogStore nodes.
         rules: returns the current quotas, for broadcasts.
 
     Attributes:
@@ -90,6 +93,7 @@ class Coordinator:
         observer: Observer = SILENT,
         refuses: Refuses = never,
         mode_problem: ModeProblem = no_problem,
+        journals: Journals = no_journals,
         rules: Callable[[], Rules | None] = Rules,
     ) -> None:
         self._records = StreamRecords(store, runtime)
@@ -106,6 +110,7 @@ class Coordinator:
         self._probe = ReachabilityProbe(self._records, dialer, address)
         self._refuses = refuses
         self._mode_problem = mode_problem
+        self._journals = journals
         self._rules = rules
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
@@ -343,6 +348,7 @@ class Coordinator:
             probe=self._probe,
             refuses=self._refuses,
             mode_problem=self._mode_problem,
+            journals=self._journals,
             rules=self._rules,
         )
         leadership = CoordinatorTerm(context)

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
 from woodpecker.errors import Unavailable
-from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.records import Assignment
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import AddPchannels, Assign, Drain, Freeze, Move, SetPolicy
@@ -205,13 +205,13 @@ async def test_a_former_owner_that_does_not_close_is_not_waited_for_for_ever() -
 
 @on_virtual_time
 async def test_no_node_is_safe_to_stop_while_the_journals_are_unknown(monkeypatch) -> None:
-    async def fail(_):
+    async def fail():
         raise Unavailable("the store does not answer")
 
+    monkeypatch.setitem(Coordinator.__init__.__kwdefaults__, "journals", fail)
     world = await running("n1", "n2", pchannels=2)
     await world.ask(Drain(node="n1"))
     await world.sleep(10)
-    monkeypatch.setattr(NodeRecords, "all", fail)
     info = await world.node_info("n1")
     assert (info.safe_to_terminate, info.streaming_is_drained) == (False, True)
     assert "its journal" in info.waits_for
