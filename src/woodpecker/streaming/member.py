@@ -105,10 +105,9 @@ class Member:
         refuses: Refuses = never,
         spent: Spent | None = None,
     ) -> None:
-        env = client.environment
+        env, self._roles = client.environment, roles
         dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
         records = self._records = StreamRecords(env.catalog.store, env.runtime)
-        self._roles = roles
         self._probe = ReachabilityProbe(records, dialer, address, leads=self._leads)
         self._proofs = ProofDesk(env.catalog.store, env.runtime, _process_name(roles))
         keyring = keyring or Keyring(runtime=env.runtime)

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import typer
 
-from woodpecker.cli.cluster import stream_nodes
+from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table, time_text
 from woodpecker.cli.common.session import Session
 from woodpecker.core.durability import COPIES
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeState
-from woodpecker.errors import InvalidRequest, NotFound, Unavailable, WoodpeckerError
+from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 
 if TYPE_CHECKING:
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 NodeName = Annotated[str, typer.Argument(metavar="NODE", help="The name of the node.")]
-ANSWER_TIMEOUT_MS = 2_000
 LOOK_MS = 500.0
 
 
@@ -108,7 +107,9 @@ def list_nodes(
         streaming = await stream_nodes.records(nodes.client)
         # Members first: loading gRPC holds up the loop.
         members = await stream_nodes.facts(session, nodes.client, streaming)
-        journals = await asyncio.gather(*(journal_facts(each, nodes.cluster) for each in shown))
+        journals = await asyncio.gather(
+            *(journal_nodes.facts(each, nodes.cluster) for each in shown)
+        )
         return [*journals, *members]
 
     found = _with_nodes(session, work, reads=True)
@@ -147,8 +148,8 @@ def show(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
                 raise NotFound(f"no streaming node {node!r} has ever registered")
             return (await stream_nodes.facts(session, nodes.client, known))[0]
         record = await _known(nodes.records, node)
-        status = await _status(record, nodes.cluster)
-        return {**await journal_facts(record, nodes.cluster), "status": status}
+        status = await journal_nodes.status(record, nodes.cluster)
+        return {**await journal_nodes.facts(record, nodes.cluster), "status": status}
 
     found = _with_nodes(session, work, reads=True)
     if session.is_json:
@@ -315,69 +316,6 @@ async def _known(records: NodeRecords, node: str) -> NodeRecord:
     if seen is None:
         raise NotFound(f"no node {node!r} has ever registered: see `woodpecker node list`")
     return seen.record
-
-
-async def journal_facts(record: NodeRecord, cluster: Cluster) -> dict[str, Any]:
-    answers, refusal = await reach(record, cluster)
-    return {
-        "node": record.node,
-        "role": Role.LOGSTORE,
-        "state": record.state,
-        "up": record.is_up,
-        "answers": answers,
-        "refusal": refusal or None,
-        "address": record.address,
-        "http": record.http,
-        "zone": record.zone,
-        "group": record.group,
-        "incarnation": record.incarnation,
-        "boot": record.boot,
-        "version": record.version,
-        "pressure": record.load.pressure,
-        "unsealed_segments": record.load.unsealed_segments,
-        "unsealed_bytes": record.load.unsealed_bytes,
-        "safe_to_terminate": record.state is NodeState.DRAINED,
-        "started_at_ms": record.started_at_ms,
-        "beat_at_ms": record.beat_at_ms,
-    }
-
-
-async def reach(record: NodeRecord, cluster: Cluster) -> tuple[bool, str]:
-    """Return whether the node answers under its name, and why it refuses this client, if it does."""
-    if not record.is_up:
-        return False, ""
-    try:
-        link = await cluster.transport.connect(record.address, timeout_ms=ANSWER_TIMEOUT_MS)
-    except InvalidRequest as error:
-        return False, str(error)
-    except WoodpeckerError:
-        return False, ""
-    try:
-        return link.welcome.node == record.node, ""
-    finally:
-        await link.close()
-
-
-async def _status(record: NodeRecord, cluster: Cluster) -> dict[str, Any] | None:
-    """What the node says of itself; None: it does not answer."""
-    import msgspec
-
-    from woodpecker.codec.messages import GetStatus, Status
-
-    try:
-        link = await cluster.transport.connect(record.address, timeout_ms=ANSWER_TIMEOUT_MS)
-    except WoodpeckerError:
-        return None
-    try:
-        message = (await link.send(GetStatus(), timeout_ms=ANSWER_TIMEOUT_MS)).message
-    except Unavailable:
-        return None
-    finally:
-        await link.close()
-    if not isinstance(message, Status):
-        return None
-    found: dict[str, Any] = msgspec.json.decode(message.text)
-    return found
 
 
 async def _watch_drain(records: NodeRecords, node: str) -> NodeRecord:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.cluster import nodes, stream_nodes
+from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.cluster.open_ports import open_ports
 from woodpecker.cli.cluster.upgrade import upgrade
 from woodpecker.cli.common.output import bytes_text, counted, print_json, time_text, warn
@@ -97,7 +97,7 @@ async def look(session: Session, client: Client) -> Cluster:
     there = cluster_of(client)
     # first: loading gRPC holds up the loop.
     members = await stream_nodes.facts(session, client, records)
-    reached = await asyncio.gather(*(nodes.reach(record, there) for record in journals))
+    reached = await asyncio.gather(*(journal_nodes.reach(record, there) for record in journals))
     of_members, now_ms = (
         {one["node"]: one["refusal"] for one in members},
         env.runtime.now_us() // 1000,
