@@ -156,13 +156,18 @@ _FLAT: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {  # of plain values:
         groups.Committed,
     )
 }
-_WITH_SLICES = (Archive, Extension, Replacement)
 
 
 def _slice_row(one: Slice) -> tuple[Any, ...]:
     """Leave out an unknown ``end_index``, which the formats below feature level 5 do not have."""
     row = msgspec.structs.astuple(one)
     return row if one.end_index else row[:-1]
+
+
+def _row_with_slices(one: Archive | Extension | Replacement) -> tuple[Any, ...]:
+    """Leave out an unset ``tombstones_end``, which the formats below feature level 7 do not have."""
+    row = tuple(map(to_wire, msgspec.structs.astuple(one)))
+    return row if isinstance(one, Extension) or any(one.tombstones_end) else row[:-1]
 
 
 def _object_row(one: ArchiveObject) -> tuple[Any, ...]:
@@ -182,6 +187,7 @@ _AS_TUPLE: dict[type[Any], Callable[[Any], tuple[Any, ...]]] = {
     groups.Group: _group_row,
     Slice: _slice_row,
     ArchiveObject: _object_row,
+    **dict.fromkeys((Archive, Extension, Replacement), _row_with_slices),
 }
 
 
@@ -196,8 +202,6 @@ def to_wire(value: Any) -> Any:  # noqa: ANN401 - rows of any table
     row = _ROWS.get(type(value))
     if row is not None:
         return row(*(to_wire(getattr(value, name)) for name in row.__struct_fields__))
-    if type(value) in _WITH_SLICES:
-        value = msgspec.structs.astuple(value)
     if isinstance(value, set):
         return sorted(value)
     if isinstance(value, tuple):

@@ -49,7 +49,7 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
 
     Raises: Refused (MOVED, GONE, UNAVAILABLE).
     """
-    await channel_of(leader, request.vcid)
+    channel = await channel_of(leader, request.vcid)
     position = leader.position
     stable = await stable_position(leader, request.vcid)
     await leader.prove()
@@ -58,13 +58,16 @@ async def read_point(leader: PchannelLeader, request: requests.GetReadPoint) -> 
     sliced = leader.slices.read_bytes[request.vcid]
     read_bytes, own_bytes = read_bytes + sliced, own_bytes + sliced
     fold = leader.sequencer.fold
+    archive = fold.archives.of(request.vcid)
     return requests.ReadPoint(
         position=position,
         read_bytes=read_bytes,
         own_bytes=own_bytes,
         stable=stable,
         stored_bytes=occupied_bytes(fold, request.vcid, earliest=leader.earliest),
-        archived_bytes=fold.archives.of(request.vcid).content_bytes,
+        archived_bytes=archive.content_bytes,
+        created_tick=channel.tick,
+        tombstones_end=Position(*archive.tombstones_end) if any(archive.tombstones_end) else None,
     )
 
 

@@ -50,6 +50,8 @@ class ReadPoint:
     stable: Position | None = None
     stored_bytes: int = 0  # the size of the messages that the channel keeps
     archived_bytes: int = 0  # the part of them that is in its archive
+    created_tick: int = 0  # tells it from channels of the same name; a restore keeps it
+    tombstones_end: Position | None = None  # after the last tombstone that compaction has removed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -404,20 +404,24 @@ class GetReadPointRequest(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcid: _Optional[int] = ...) -> None: ...
 
 class ReadPoint(_message.Message):
-    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes")
+    __slots__ = ("position", "read_bytes", "own_bytes", "stable", "stored_bytes", "archived_bytes", "created_tick", "tombstones_end")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     READ_BYTES_FIELD_NUMBER: _ClassVar[int]
     OWN_BYTES_FIELD_NUMBER: _ClassVar[int]
     STABLE_FIELD_NUMBER: _ClassVar[int]
     STORED_BYTES_FIELD_NUMBER: _ClassVar[int]
     ARCHIVED_BYTES_FIELD_NUMBER: _ClassVar[int]
+    CREATED_TICK_FIELD_NUMBER: _ClassVar[int]
+    TOMBSTONES_END_FIELD_NUMBER: _ClassVar[int]
     position: _values_pb2.Position
     read_bytes: int
     own_bytes: int
     stable: _values_pb2.Position
     stored_bytes: int
     archived_bytes: int
-    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ...) -> None: ...
+    created_tick: int
+    tombstones_end: _values_pb2.Position
+    def __init__(self, position: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., read_bytes: _Optional[int] = ..., own_bytes: _Optional[int] = ..., stable: _Optional[_Union[_values_pb2.Position, _Mapping]] = ..., stored_bytes: _Optional[int] = ..., archived_bytes: _Optional[int] = ..., created_tick: _Optional[int] = ..., tombstones_end: _Optional[_Union[_values_pb2.Position, _Mapping]] = ...) -> None: ...
 
 class DescribeTransactionRequest(_message.Message):
     __slots__ = ("pchannel", "producer", "epoch", "txn_number", "vcid")

@@ -316,6 +316,8 @@ EXCHANGES: tuple[tuple[Request[Any], Any], ...] = (
             stable=PLACE,
             stored_bytes=8,
             archived_bytes=5,
+            created_tick=4,
+            tombstones_end=PLACE,
         ),
     ),
     (

@@ -22,6 +22,8 @@ from woodpecker.streaming.core.batch_meta import Trim
 from woodpecker.streaming.core.values import TOMBSTONE, Start, StartForm, is_tombstone
 from woodpecker.streaming.node.archive import keyed_entries
 from woodpecker.streaming.node.archive.store import ArchiveStore
+from woodpecker.streaming.node.subscriptions.requests import commit_cursor, open_cursor
+from woodpecker.streaming.requests import CommitCursor, OpenCursor
 from woodpecker.testing.virtual import on_virtual_time
 
 QUICK = {"archive_interval_ms": 1000, "archive_min_age_ms": 0, "archive_block_bytes": 100}
@@ -313,3 +315,33 @@ async def test_a_damaged_slice_is_counted_and_compaction_resumes_once_it_is_rest
         await objects.put(name, data)
         assert await topic.settled(12) == [(1, b"a", b"1")]
         assert leader.archive.figures.damaged_slices == 0
+
+
+async def subscribe(topic, name):
+    request = OpenCursor(
+        pchannel="p0", vcid=VCID, cursor=name, start=Start(form=StartForm.EARLIEST)
+    )
+    return await open_cursor(topic.member.leader, request)
+
+
+@pytest.mark.parametrize("send", [Topic.native, Topic.transaction, Topic.kafka])
+@pytest.mark.parametrize("has_committed", [False, True])
+@on_virtual_time
+async def test_a_tombstone_waits_for_a_sink_as_long_as_retention_does(send, has_committed):
+    async with a_topic(cursor_hold_s=100) as topic:
+        await subscribe(topic, "billing")
+        sink = await subscribe(topic, "iceberg:shop.users:1")
+        await send(topic, (b"a", b"0"), (b"a", None), (b"b", b"1"))
+        await topic.set_policy(delete_retention_ms=0)
+        assert await topic.settled(60) == [(1, b"a", None), (2, b"b", b"1")]
+        assert topic.archive.tombstones_end == (0, 0)
+        tombstone, last = (position for *_, (position, _) in await topic.natively())
+        if has_committed:
+            where = {"pchannel": "p0", "vcid": VCID, "cursor": sink.cursor}
+            commit = CommitCursor(**where, generation=sink.generation, done=last.after())
+            await commit_cursor(topic.member.leader, commit)
+        assert await topic.settled(5 if has_committed else 45) == [(2, b"b", b"1")]
+        await send(topic, (b"c", b"2"))
+        await topic.settled()
+        await topic.change_leader()
+        assert topic.archive.tombstones_end == (tombstone.seq, tombstone.index + 1)

@@ -8,15 +8,38 @@ the dirty part to its newest offset. It then rewrites the slices, and moves that
 - [C63] A tombstone is removed only by a later compaction than the one that removed the older values
   of its key, and ``delete.retention.ms`` after it. A batch that cannot be unpacked is kept, and so
   are all later tombstones, because it may hold a value that they delete.
+- [C327] A tombstone that an Iceberg sink has not committed stays for as long as retention would wait
+  for that sink. The record that removes tombstones says where the last of them ended.
 """
 
 from __future__ import annotations
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.archive.expiry import NOT_HELD, cut_after
 from woodpecker.streaming.core.archive.records import Policy, Slice
 from woodpecker.streaming.core.tables.archive import Archive
 
 NEVER = 0  # the time on a slice that holds no tombstone which could be removed
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """Says which tombstones of a channel its sinks still need [C327].
+
+    Attributes:
+        position: the seq and index from which the slowest sink has yet to commit.
+        tick: no older message is held.
+    """
+
+    position: tuple[int, int] = (NOT_HELD, 0)
+    tick: int = 0
+
+    def keeps(self, end: tuple[int, int], last_tick: int) -> bool:
+        """Whether the tombstones stay among messages that end at this position and tick."""
+        return self.position < end and last_tick >= self.tick
+
+
+NO_HOLD = Hold()
 
 
 def is_superseded(offset: int, newest: int) -> bool:
@@ -79,7 +102,7 @@ class Due:
     to_read: tuple[Slice, ...]
 
 
-def what_is_due(archive: Archive, policy: Policy, now_us: int) -> Due | None:
+def what_is_due(archive: Archive, policy: Policy, now_us: int, hold: Hold = NO_HOLD) -> Due | None:
     """Decide by the clock whether a channel is compacted now."""
     if not policy.compact:
         return None
@@ -97,17 +120,17 @@ def what_is_due(archive: Archive, policy: Policy, now_us: int) -> Due | None:
         max_lag_ms=policy.max_compaction_lag_ms,
     ):
         return Due(dirty, older)
-    expired = tuple(one for one in archive.slices if has_expired(one, policy, now_us))
+    expired = tuple(one for one in archive.slices if has_expired(one, policy, now_us, hold))
     return Due((), expired) if expired else None
 
 
-def has_expired(of: Slice, policy: Policy, now_us: int) -> bool:
-    """Whether the clean tombstones of a slice have been kept for as long as the policy asks."""
+def has_expired(of: Slice, policy: Policy, now_us: int, hold: Hold) -> bool:
+    """Whether neither the policy nor a sink needs the clean tombstones of a slice any longer."""
     return tombstones_expired(
         of.tombstones_us // 1000,
         now_ms=now_us // 1000,
         delete_retention_ms=policy.delete_retention_ms,
-    )
+    ) and not hold.keeps(cut_after(of).removed_end, of.last_tick)
 
 
 def _dirty_bytes(of: Slice, clean_offset: int) -> int:

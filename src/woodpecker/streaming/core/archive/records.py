@@ -135,12 +135,14 @@ class Replacement(Struct, frozen=True, array_like=True):
     Attributes:
         old: the ``place`` of each slice that is replaced, in order.
         clean_offset: everything below this offset is compacted now. A lower value changes nothing.
+        tombstones_end: the seq and index after the last tombstone that this removes [C327].
     """
 
     vcid: int
     old: tuple[tuple[int, int], ...]
     slices: tuple[Slice, ...]
     clean_offset: int = 0
+    tombstones_end: tuple[int, int] = (0, 0)
 
 
 class SetPolicy(Struct, frozen=True, kw_only=True):

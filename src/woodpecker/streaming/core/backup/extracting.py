@@ -145,5 +145,7 @@ def add_messages(
     fold.offsets[vcid] = offsets
     fold.archive_objects.add_slices(slices, objects, fold.last_tick)
     fold.archives.extend(Extension(vcid, 0, seq, offsets.next, seq, tuple(slices)))
-    clean_offset = source.archives.of(old).clean_offset
-    fold.archives[vcid] = structs.replace(fold.archives[vcid], clean_offset=clean_offset)
+    before = source.archives.of(old)
+    fold.archives[vcid] = structs.replace(
+        fold.archives[vcid], clean_offset=before.clean_offset, tombstones_end=before.tombstones_end
+    )

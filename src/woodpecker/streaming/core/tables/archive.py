@@ -30,6 +30,7 @@ class Archive(Struct, frozen=True, array_like=True):
         end_offset: the channel's next offset at ``end_seq``.
         clean_offset: everything below this offset has been compacted.
         content_bytes: the sum over its slices.
+        tombstones_end: the seq and index after the last tombstone that was removed [C327].
     """
 
     end_seq: int = 0
@@ -37,6 +38,7 @@ class Archive(Struct, frozen=True, array_like=True):
     clean_offset: int = 0
     content_bytes: int = 0
     slices: tuple[Slice, ...] = ()
+    tombstones_end: tuple[int, int] = (0, 0)
 
     def at_seq(self, seq: int) -> int:
         """Return the number of the first slice with a message at ``seq`` or later."""
@@ -130,6 +132,7 @@ class ArchiveTable(VcidTable[Archive]):
             before.clean_offset,
             before.content_bytes + _content_of(change.slices),
             before.slices + change.slices,
+            before.tombstones_end,
         )
 
     def replace(self, change: Replacement) -> tuple[Slice, ...]:
@@ -142,6 +145,7 @@ class ArchiveTable(VcidTable[Archive]):
         self[change.vcid] = structs.replace(
             before,
             clean_offset=max(before.clean_offset, change.clean_offset),
+            tombstones_end=max(before.tombstones_end, change.tombstones_end),
             content_bytes=before.content_bytes + _content_of(change.slices) - _content_of(old),
             slices=before.slices[:first] + change.slices + before.slices[end:],
         )

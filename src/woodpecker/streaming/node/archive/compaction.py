@@ -6,10 +6,13 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 
 from woodpecker.errors import Corrupt, NotFound
+from woodpecker.iceberg.core.names import table_of
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.codec.slices import Entry, SliceWriter, decode_block, stored_blocks
+from woodpecker.streaming.codec.slices import PLAIN, Entry, SliceWriter, decode_block, stored_blocks
 from woodpecker.streaming.core.archive.compaction import (
+    NO_HOLD,
     Due,
+    Hold,
     has_expired,
     is_superseded,
     may_drop_tombstone,
@@ -40,6 +43,7 @@ class Cleaned:
         writer: the remaining messages, or None if none was removed.
         has_new_tombstones: this compaction removed the older values of a tombstone that stays.
         has_old_tombstones: an earlier compaction did so, and the tombstone has not expired yet.
+        tombstones_end: the seq and index after the last tombstone that was removed.
     """
 
     old: Slice
@@ -47,6 +51,16 @@ class Cleaned:
     has_new_tombstones: bool = False
     has_old_tombstones: bool = False
     has_unreadable: bool = False
+    tombstones_end: tuple[int, int] = (0, 0)
+
+
+def hold_of(leader: PchannelLeader, vcid: int) -> Hold:
+    """Return what the sinks of a channel need now. The subscriptions must be loaded."""
+    named = leader.subscriptions.positions.of(vcid)
+    if not (held := [(done.seq, done.index) for name, done in named.items() if table_of(name)]):
+        return NO_HOLD
+    hold_us = leader.settings.cursor_hold_s * 1_000_000
+    return Hold(min(held), leader.sequencer.age_clock_us - hold_us)
 
 
 class CompactionPass:
@@ -137,7 +151,8 @@ class CompactionPass:
 
     async def _clean_slice(self, of: Slice, keys: KeyMap) -> Cleaned:
         cleaned, writer = Cleaned(of), self._leader.archive.new_slice(self._vcid)
-        is_expired = has_expired(of, self._policy, self._leader.sequencer.age_clock_us)
+        hold = hold_of(self._leader, self._vcid)
+        is_expired = has_expired(of, self._policy, self._leader.sequencer.age_clock_us, hold)
         async with aclosing(self._entries(of)) as blocks:
             async for entries in blocks:
                 for entry in entries:
@@ -166,11 +181,11 @@ class CompactionPass:
                     kept.append(True)
                 elif is_superseded(offset, keys.get(record.key)):
                     kept.append(False)
+                elif not record.is_tombstone or self._keeps(offset, cleaned, is_expired=is_expired):
+                    kept.append(True)
                 else:
-                    kept.append(
-                        not record.is_tombstone
-                        or self._keeps(offset, cleaned, is_expired=is_expired)
-                    )
+                    kept.append(False)
+                    cleaned.tombstones_end = _position_after(entry, record.offset_delta)
             await self._worked(len(records))
         if all(kept):
             return entry
@@ -224,3 +239,7 @@ class CompactionPass:
         if self._work >= RECORDS_A_TURN:
             self._work = 0
             await self._pace.rest()
+
+
+def _position_after(entry: Entry, index: int) -> tuple[int, int]:
+    return (entry.seq + index, 1) if entry.kind == PLAIN else (entry.seq, index + 1)

@@ -13,7 +13,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.archive.compaction import NEVER, Due, what_is_due
 from woodpecker.streaming.core.archive.records import Policy, Replacement, Slice
 from woodpecker.streaming.core.archive.rules import MOST_SLICES
-from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged
+from woodpecker.streaming.node.archive.compaction import Cleaned, CompactionPass, Damaged, hold_of
 from woodpecker.streaming.node.archive.merging import in_portions
 from woodpecker.streaming.node.archive.pace import ArchivePace
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -59,12 +59,21 @@ class Compactor:
         sequencer, jobs = self._leader.sequencer, []
         self._pace.start()
         for number, (vcid, policy) in enumerate(list(sequencer.fold.policies.items()), 1):
-            due = what_is_due(sequencer.fold.archives.of(vcid), policy, sequencer.age_clock_us)
+            due = await self._due(vcid, policy)
             if due is not None and not self._leader.archive.damaged.any_of(due.to_read):
                 jobs.append(_Job(vcid, policy, due))
             if number % CHANNELS_A_TURN == 0:
                 await self._pace.rest()
         return sorted(jobs, key=lambda job: job.size_bytes)
+
+    async def _due(self, vcid: int, policy: Policy) -> Due | None:
+        leader = self._leader
+        archives, now_us = leader.sequencer.fold.archives, leader.sequencer.age_clock_us
+        # Loading the subscriptions may cost a request, which an idle channel must not cause.
+        if what_is_due(archives.of(vcid), policy, now_us) is None:
+            return None
+        await leader.subscriptions.load()
+        return what_is_due(archives.of(vcid), policy, now_us, hold_of(leader, vcid))
 
     async def _compact(
         self, job: _Job, loaded: Mapping[tuple[int, int], memoryview], output: _Output
@@ -89,11 +98,13 @@ class _Pending:
 
     Attributes:
         slices: for each old slice its successor, if it has one, and whether that gets a new time.
+        tombstones_ends: for each old slice, where the last tombstone that it loses ends.
     """
 
     policy: Policy
     clean_offset: int = 0
     slices: dict[tuple[int, int], tuple[Slice | None, bool]] = field(default_factory=dict)
+    tombstones_ends: dict[tuple[int, int], tuple[int, int]] = field(default_factory=dict)
 
 
 class _Output(ExitStack):
@@ -120,6 +131,7 @@ class _Output(ExitStack):
             )
         if made != old or cleaned.has_new_tombstones:
             pending.slices[old.place] = made, cleaned.has_new_tombstones
+            pending.tombstones_ends[old.place] = cleaned.tombstones_end
         most_bytes = self._leader.settings.archive_object_bytes // 2
         self.is_full = self._new.size_bytes >= most_bytes or len(pending.slices) >= MOST_SLICES
 
@@ -153,6 +165,8 @@ class _Output(ExitStack):
             )
             # They may go into several records, of which a crash can leave only the first.
             clean_offset = min(pending.clean_offset, run[-1].end_offset)
-            yield Replacement(vcid, tuple(old.place for old in run), made, clean_offset)
+            places = tuple(old.place for old in run)
+            tombstones_end = max(pending.tombstones_ends[place] for place in places)
+            yield Replacement(vcid, places, made, clean_offset, tombstones_end)
         if clean_offset < pending.clean_offset:
             yield Replacement(vcid, (), (), pending.clean_offset)
