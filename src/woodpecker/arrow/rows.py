@@ -9,10 +9,11 @@ from typing import Any, Protocol, TypeAlias
 
 import pyarrow as pa
 
-from woodpecker.codec.columns import Headers
 from woodpecker.lazy_dataclasses import dataclass
 
 Column: TypeAlias = "pa.Array[Any]"
+# Only a Kafka record can have a header whose value is null.
+Headers: TypeAlias = Sequence[tuple[bytes, bytes | None]]
 
 # A record batch ends with the block or frame that reaches one of these limits.
 BATCH_BYTES = 4 << 20
@@ -96,4 +97,4 @@ def headers_column(count: int, headers: Sequence[Headers]) -> Column:
 def headers_bytes(headers: Sequence[Headers]) -> int:
     """Return roughly how much memory these headers take before they become a column."""
     parts = list(chain.from_iterable(chain.from_iterable(headers)))
-    return sum(map(len, parts)) + 64 * len(parts)
+    return sum(map(len, filter(None, parts))) + 64 * len(parts)

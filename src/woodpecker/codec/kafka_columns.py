@@ -32,7 +32,7 @@ class RecordColumns(Struct, kw_only=True):
 
 
 def unpack_columns(batch: bytes | memoryview) -> RecordColumns:
-    """Return what ``kafka_records.unpack`` does, but with null for empty keys. Raises: Corrupt."""
+    """Return what ``kafka_records.unpack`` does, as columns. Raises: Corrupt."""
     head, data = _opened(batch, UNPACKED_MAX_BYTES)
     try:
         found = _read(data, head.count, head.base_ms)
@@ -61,10 +61,7 @@ def _read(data: bytes, count: int, base_ms: int) -> RecordColumns:
         index, at = _varint(data, at)
         indexes.append(index)
         size, at = _varint(data, at)
-        if size > 0:
-            keys.append(data[at : (at := at + size)])
-        else:
-            keys.append(None)
+        keys.append(None if size < 0 else data[at : (at := at + size)])
         size, at = _varint(data, at)
         values.append(None if size < 0 else data[at : (at := at + size)])
         # This also raises IndexError if the key or the value has reached beyond the data.

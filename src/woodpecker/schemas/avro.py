@@ -38,6 +38,7 @@ class AvroSchema:
         named_root: the same type, in which even a single record has its name.
         record_names: the full names of the records that a whole value may be.
         name_fields: the keys under which ``named_root`` has these names.
+        is_decimal: whether a whole value is a decimal in bytes.
 
     Raises: ValueError: the schema is invalid. InvalidRequest: fastavro is not installed.
     """
@@ -78,9 +79,9 @@ class AvroSchema:
             parsed | {"fields": [{"name": "value", "type": root}]}
             for root in (self.root, self.named_root)
         )
-        # A decimal without its length cannot be told from one with it, so the standard holds.
         root = self.root if isinstance(self.root, dict) else {"type": self.root}
-        self._is_bytes = root["type"] == "bytes" and logical_type(root) != "decimal"
+        self._is_bytes = root["type"] == "bytes"
+        self.is_decimal = self._is_bytes and logical_type(root) == "decimal"
         # A deeply nested value would overflow the compiled reader's stack and end the process.
         reader = import_module("fastavro._read_py") if self._is_recursive() else fastavro
         self._read = reader.schemaless_reader
@@ -104,6 +105,11 @@ class AvroSchema:
         if left := len(body) - stream.tell():
             raise ValueError(f"{left} bytes are left over")
         return value
+
+    def is_ambiguous(self, body: bytes) -> bool:
+        """Return whether a decimal would be another one if its writer had put its length first."""
+        rest = body[1:]
+        return self.is_decimal and bool(rest) and body[:1] == _encoded_length(len(rest))
 
     def branches(self, kind: AvroType) -> list[dict[str, Any]]:
         """Return the definitions of the types, other than null, that a value may have."""

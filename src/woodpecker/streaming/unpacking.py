@@ -67,13 +67,13 @@ def indexed(batch: bytes | memoryview) -> tuple[Messages, Sequence[int]]:
     return messages, [record.offset_delta for record in records]
 
 
-def own_properties(headers: RecordHeaders) -> Properties:
-    """Return the headers of a record as properties, without the one that holds its type."""
-    return tuple((name, value or b"") for name, value in headers if name != TYPE_HEADER)
+def own_headers(headers: RecordHeaders) -> RecordHeaders:
+    """Return the headers of a record without the one that holds its type."""
+    return tuple(header for header in headers if header[0] != TYPE_HEADER)
 
 
 def _properties_of(record: Record) -> Properties:
-    own = own_properties(record.headers)
+    own = [(name, value or b"") for name, value in record.headers if name != TYPE_HEADER]
     told = (TIME, b"%d" % record.time_ms)
     return (*own, told) if record.value is not None else (*own, told, (TOMBSTONE, b""))
 

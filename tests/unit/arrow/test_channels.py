@@ -56,6 +56,15 @@ def row_of(message, partition):
     }
 
 
+def natively(table):
+    """A native message has neither an empty key nor a header whose value is null."""
+    rows = table.to_pylist()
+    for row in rows:
+        row["key"] = row["key"] or None
+        row["headers"] = [(one["name"], one["value"] or b"") for one in row["headers"]]
+    return rows
+
+
 async def assert_same(channel, start="earliest", end="tail", **more):
     table = await channel.to_arrow(start, end=end, **more).read_all()
     table.validate(full=True)
@@ -65,7 +74,8 @@ async def assert_same(channel, start="earliest", end="tail", **more):
         for part in parts
         async for message in part.consume(start, end=end, **more)
     ]
-    assert table.equals(pa.Table.from_pylist(rows, table.schema)), (start, end, more)
+    expected = pa.Table.from_pylist(rows, table.schema)
+    assert natively(table) == natively(expected), (start, end, more)
     return table
 
 
@@ -229,7 +239,7 @@ def test_columns_agree_with_records_even_in_a_damaged_batch(data, changes):
         return
     found = unpack_columns(data)
     assert list(found.indexes) == list(indexed(data)[1])
-    assert [(one.time_ms, one.key or None, one.value, one.headers) for one in records] == [
+    assert [(one.time_ms, one.key, one.value, one.headers) for one in records] == [
         (*fields, found.headers.get(row, ()))
         for row, fields in enumerate(zip(found.times_ms, found.keys, found.values, strict=True))
     ]

@@ -68,9 +68,11 @@ async def test_what_plays_no_part_in_reading_does_not_refuse_a_schema(registry):
     assert (await table_of(registry, message)).select(list(value)).to_pylist() == [value]
 
 
-async def test_a_bare_decimal_has_its_length(registry):
+@pytest.mark.parametrize(("unscaled", "text"), [(1234, b"12.34"), (517, b"5.17"), (-1, b"-0.01")])
+async def test_a_bare_decimal_has_no_length(registry, unscaled, text):
     schema = logical("bytes", "decimal", precision=10, scale=2)
-    assert await decoded(registry.url, written(registry, schema, "bytes", b"\x04\xd2")) == b"12.34"
+    message = registry.avro(schema, unscaled.to_bytes(2, signed=True))
+    assert await decoded(registry.url, message) == text
 
 
 async def test_a_given_schema_gains_no_second_names(registry, caplog):

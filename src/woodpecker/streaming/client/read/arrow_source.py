@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from woodpecker.arrow import rows as columns
 from woodpecker.arrow.rows import BATCH_BYTES, HEADERS, TIME, Rows
-from woodpecker.codec.kafka_columns import RecordColumns, unpack_columns
+from woodpecker.codec.kafka_columns import RecordColumns, RecordHeaders, unpack_columns
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -132,14 +132,17 @@ class Gathered:
     """Joins consecutive frames of one partition. Every list has one item for each message."""
 
     def __init__(self, partition: int) -> None:
-        self.size_bytes = 0
         self._partition = partition
+        self._clear()
+
+    def _clear(self) -> None:
+        self.size_bytes = 0
         self._seqs, self._indexes, self._ticks = array("q"), array("q"), array("q")
         self._offsets: list[int | None] = []
         self._kafka_times: list[int | None] = []
         self._keys: list[bytes | None] = []
         self._types: list[str | None] = []
-        self._headers: list[Properties] = []
+        self._headers: list[RecordHeaders] = []
         self._payloads: list[bytes | None] = []
 
     def __len__(self) -> int:
@@ -163,14 +166,16 @@ class Gathered:
         self._add_positions(frame, [*frame.seqs] * count, records.indexes)
         self._ticks += array("q", frame.ticks) * count
         # Nobody has validated a producer's times, and -1 means that there is none.
-        self._kafka_times += [ms if 0 <= ms < NO_TICK else None for ms in records.times_ms]
+        self._kafka_times += [
+            ms if -NO_TICK <= ms < NO_TICK and ms != -1 else None for ms in records.times_ms
+        ]
         self._keys += records.keys
         self._payloads += records.values
         self._types += repeat(None, count)
         self._headers += repeat((), count)
         for row, headers in records.headers.items():
             self._types[first + row] = unpacking.type_of(headers) or None
-            self._headers[first + row] = unpacking.own_properties(headers)
+            self._headers[first + row] = unpacking.own_headers(headers)
         self._count_bytes(first)
 
     def _add_messages(self, frame: Data) -> None:
@@ -208,7 +213,7 @@ class Gathered:
             at -= 1
         if at >= 0 and properties[at][0] == unpacking.TIME:
             text = properties[at][1]
-            if text == b"-1" or (text.isdigit() and len(text) < 19):
+            if text.removeprefix(b"-").isdigit() and len(text) < 19:
                 self._kafka_times[row] = None if text == b"-1" else int(text)
                 properties = (*properties[:at], *properties[at + 1 :])
         self._headers[row] = properties
@@ -218,6 +223,12 @@ class Gathered:
             self.size_bytes += sum(map(len, filter(None, column[first:])))
         if any(headers := self._headers[first:]):
             self.size_bytes += columns.headers_bytes(headers)
+
+    def take(self) -> Rows:
+        """Return all messages, and forget them."""
+        rows = self.rows()
+        self._clear()
+        return rows
 
     def rows(self, from_tick: int = 0, below_tick: int = NO_TICK) -> Rows:
         """Return the messages within these times."""
