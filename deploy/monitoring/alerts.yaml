@@ -123,6 +123,21 @@ groups:
         annotations:
           summary: "The mirror of {{ $labels.topic }} has not been complete for {{ $value | humanizeDuration }}"
 
+      # --- Iceberg tables ---
+
+      - alert: WoodpeckerIcebergSinkStopped
+        expr: max by (job, table, topic) (woodpecker_iceberg_sink_stopped) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The sink from {{ $labels.topic }} into table {{ $labels.table }} has stopped"
+      # The rise may last for only one commit, so the alert stays for half an hour.
+      - alert: WoodpeckerIcebergMisfitsRise
+        expr: max by (job, table, topic) (max_over_time(woodpecker_iceberg_misfits_rising[30m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "More and more messages of {{ $labels.topic }} do not fit table {{ $labels.table }}"
+
       # --- consumers ---
 
       - record: woodpecker:kafka_group_lag_messages:sum

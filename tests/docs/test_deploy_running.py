@@ -123,6 +123,10 @@ def test_the_image_serves_kafka_and_keeps_its_messages_in_the_volume(debian, tmp
             produce_and_consume(KAFKA, "orders")
             assert "member-1" in run(*inside, "woodpecker", "status")
             assert "orders" in run(*inside, "woodpecker", "channel", "list")
+            lake = "PYICEBERG_CATALOG__DEFAULT_"
+            catalog = f"{lake}_URI=sqlite:////tmp/lake.db", f"{lake}_WAREHOUSE=file:///tmp/lake"
+            sink = "woodpecker", "iceberg", "run", "*", "--table=raw.{channel}", "--once"
+            assert "raw.orders: committed" in run(*inside, "env", *catalog, *sink)
         with default_command():
             consume(KAFKA, "orders", group="after the restart")
     own = "cd /tmp && echo 'store = \"/tmp/own\"' >woodpecker.toml && woodpecker log create a"

@@ -3,8 +3,8 @@
 ``python -m woodpecker.testing.model stream-produce`` (stream-ticks, stream-read, stream-tail,
 stream-cursors, stream-groups, stream-consumers, stream-records, stream-compact, stream-archive,
 stream-starts, stream-growth, stream-catalog, stream-defaults, stream-mirrors,
-stream-subscriptions, stream-queues, stream-restores, stream-splits, stream-sinks) shows the
-numbers, with ``--stories`` the counter-examples.
+stream-subscriptions, stream-queues, stream-restores, stream-splits, stream-sinks,
+stream-sink-tombstones) shows the numbers, with ``--stories`` the counter-examples.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 import asyncio
 import shlex
 from contextlib import AsyncExitStack, closing
+from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from pyiceberg.catalog import load_catalog
@@ -15,6 +17,9 @@ from tests.unit.kafka.acl_kit import acls
 
 import woodpecker as wp
 from woodpecker.app import backup
+from woodpecker.app.backup.parts import Parts, restore_parts
+from woodpecker.app.backup.restoring import Choices
+from woodpecker.app.backup.sources import DirectorySource
 from woodpecker.app.streaming import access_of
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.client import StreamingClient
@@ -37,6 +42,7 @@ class Service:
     def __init__(self, stack, directory):
         self._stack, self._backup = stack, directory / "backup"
         self.store = self.network = self.member = self.native = self._server = None
+        self.settings = SETTINGS
 
     async def open(self):
         self.store = await self._stack.enter_async_context(wp.connect("memory://"))
@@ -44,7 +50,7 @@ class Service:
 
     async def start(self):
         roles, dialer = Roles(coordinator=True, node=NODE), self.network.dialer(NODE)
-        self.member = Member(self.store, dialer, roles, address=NODE, settings=SETTINGS)
+        self.member = Member(self.store, dialer, roles, address=NODE, settings=self.settings)
         self._server = self.network.serve(NODE, self.member.services)
         await self.member.start()
 
@@ -61,6 +67,11 @@ class Service:
 
     async def back_up(self):
         await backup.back_up(self.store, self._backup, lambda *_: None)
+
+    async def bring_back(self, client):
+        source, parts = DirectorySource(self._backup), Parts(channels={"orders": "orders"})
+        choices = Choices(keeps_expired=False)
+        await restore_parts(self.store, client.environment, source, parts, lambda *_: None, choices)
 
     async def restored(self):
         store = await self._stack.enter_async_context(wp.connect("memory://"))
@@ -172,6 +183,112 @@ async def test_a_restore_that_loses_nothing_is_no_gap(shop, caplog):
     await shop.copy()
     shop.assert_complete()
     assert not [one for one in caplog.records if one.name == "woodpecker.iceberg"]
+
+
+@pytest.mark.parametrize("is_trimmed", [False, True])
+async def test_a_restore_that_loses_only_messages_of_another_channel_is_no_gap(shop, is_trimmed):
+    other = await shop.client.create_channel("other")
+    await shop.send_numbers(1)
+    await shop.copy()
+    await shop.send_numbers(1)
+    if is_trimmed:
+        await shop.copy()
+        await shop.channel.trim("latest")
+    await shop.service.back_up()
+    async with other.producer() as producer:
+        await producer.send(b"lost")
+    with patch("woodpecker.iceberg.sink.IDLE_COMMIT_US", 0):
+        await shop.copy()
+    await restore(shop)
+    for partition in (0, 1):
+        await shop.send_numbers(1, partition)
+    await shop.copy()
+    shop.assert_complete()
+
+
+async def bring_back(shop):
+    await shop.client.delete_channel("orders")
+    await shop.service.bring_back(shop.client)
+    shop.channel = await shop.client.open_channel("orders")
+
+
+async def test_a_table_continues_with_a_channel_that_was_brought_back_whole(shop):
+    await shop.send_numbers(2, 1)
+    await shop.copy()
+    await shop.channel.trim("latest")
+    await shop.send_numbers(2)
+    await shop.service.back_up()
+    await shop.copy()
+    for _ in range(2):
+        await bring_back(shop)
+        assert (await shop.copy()).rows == 0
+    for partition in (0, 1):
+        await shop.send_numbers(2, partition)
+    await shop.copy()
+    shop.assert_complete()
+
+
+@pytest.mark.parametrize("own_log", [False, True])
+async def test_a_channel_that_was_brought_back_without_copied_messages_has_a_gap(shop, own_log):
+    await shop.client.delete_channel("orders")
+    shop.channel = await shop.client.create_channel("orders", partitions=2, own_log=own_log)
+    await shop.send_numbers(1)
+    await shop.copy()
+    # With a log for each partition, the new log begins beyond the lost positions of the short one.
+    await shop.send_numbers(50, 1)
+    await shop.service.back_up()
+    await shop.send_numbers(2)
+    await shop.copy()
+    await bring_back(shop)
+    for partition in (0, 1):
+        await shop.send_numbers(5, partition)
+    with pytest.raises(wp.OutOfRange, match=r"kind restore.*partition 0"):
+        await shop.copy(allow=["trim"])
+    assert (await shop.copy(allow=["restore"])).rows == 10
+    await shop.copy()
+    shop.assert_complete()
+
+
+@SLOW
+async def test_a_running_sink_notices_that_its_service_was_set_up_again(shop):
+    await shop.send_numbers(3)
+    store = await shop.service._stack.enter_async_context(wp.connect("memory://"))
+    with pytest.raises(wp.InvalidRequest, match="another channel"):  # noqa: PT012  the sink's task raises it
+        async with shop.copying(allow_gaps=True, commit_after_s=30) as task:
+            await shop.caught_up(task)
+            await shop.service.stop()
+            shop.service.store = store
+            await shop.service.start()
+            await (await shop.service.connect()).create_channel("orders", partitions=2)
+            await shop.wait_for(task.done)
+    shop.assert_complete()
+
+
+@pytest.mark.parametrize("hold_s", [86_400, 0])
+async def test_a_tombstone_reaches_the_table_or_its_loss_is_a_gap(shop, hold_s):
+    async def wait_until_gone(wanted):
+        async with asyncio.timeout(60):
+            while any([wanted(one) async for one in shop.channel.consume("earliest", end="tail")]):
+                await asyncio.sleep(0.05)
+
+    quick = {"archive_interval_ms": 50, "archive_min_age_ms": 0, "cursor_hold_s": hold_s}
+    shop.service.settings = replace(SETTINGS, **quick)
+    await switch_to(shop, shop.service.store)
+    await shop.send(wp.Message(b"{}", key="ada"), wp.Message(b"{}", key="bo"))
+    await shop.copy()
+    eager = wp.streaming.Compaction(min_dirty_ratio=0, delete_retention_ms=0)
+    await shop.client.alter_channel("orders", compact=eager)
+    await shop.send(wp.Message.tombstone("ada"), wp.Message(b"{}", key="cy"))
+    await wait_until_gone(lambda one: one.key == b"ada" and not (hold_s and one.is_tombstone))
+    if not hold_s:
+        with pytest.raises(wp.OutOfRange, match=r"kind compaction.*look alive"):
+            await shop.copy(allow=["trim", "restore"])
+    await shop.copy(allow=[] if hold_s else ["compaction"])
+    assert [row["tombstone"] for row in shop.rows()].count(True) == bool(hold_s)
+    await wait_until_gone(lambda one: one.key == b"ada")
+    await shop.send(wp.Message(b"{}", key="di"))
+    assert (await shop.copy()).rows == 1
+    assert (await shop.copy(table="shop.anew", commit_bytes=1)).rows == 3
 
 
 @SLOW
@@ -387,7 +504,11 @@ def test_the_commands_of_the_manual_and_the_status(shell, monkeypatch, in_a_shel
     cli.ok("channel", "create", "returns")
     cli.ok("produce", "orders", "-m", "{}")
     [found] = cli.json("iceberg", "status", "--check")
-    assert found.keys() == {"channel", "table", "subscription", "lag", "open_transaction_s"}
+    assert found.keys() == {
+        "channel", "table", "subscription", "lag", "open_transaction_s",
+        "state", "reason", "rows", "misfits", "misfit_share", "is_rising",
+    }  # fmt: skip
+    assert (found["state"], found["rows"], found["misfits"]) == ("done", 2, 1)
     assert (found["channel"], found["table"], found["lag"]["messages"]) == ("orders", TABLE, 1)
     assert "behind" in cli.fails(6, "iceberg", "status", "--check", "--max-age", "1ms")
     assert "copied to no table" in cli.fails(6, "iceberg", "status", "returns", "--check")

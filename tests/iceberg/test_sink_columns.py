@@ -63,14 +63,11 @@ async def test_new_fields_add_columns_at_every_depth(shop):
 @pytest.mark.parametrize(
     ("payload", "reason"),
     [
-        (b'{"id": 2, "total": 1.5}', "'total' is 1.5"),
         (b'{"id": 2, "total": "7"}', "'total' is \"7\""),
-        (b'{"id": 2, "total": 9223372036854775808}', "'total' is 9223372036854775808"),
         (b'{"id": 2, "state": 5}', "'state' is 5"),
         (b'{"id": 2, "state": "\\ud800"}', "not valid UTF-8"),
         (b'{"id": 2, "state": "a", "state": "b"}', "occurs twice"),
         (b'{"id": 2, "price": 0.12345678901234567890123}', "'price' is 0.1234"),
-        (b'{"id": 2, "tags": []}', "has no type yet"),
     ],
 )
 async def test_a_value_that_does_not_fit_keeps_its_payload_and_the_reason(shop, payload, reason):
@@ -124,7 +121,8 @@ async def test_objects_with_data_as_keys_do_not_use_up_the_columns(shop, monkeyp
     await shop.copy()
     rows = shop.rows()
     assert rows[0]["many"] == '{"a":1,"b":1,"c":1,"d":1}'
-    assert [row["raw_payload"] is not None for row in rows] == [False, True, False, True]
+    assert rows[1]["few"] == {"a": 1, "b": 1, "c": 1, "other_fields": '{"d":1}'}
+    assert [row["other_fields"] for row in rows] == [None, None, None, '{"y":1}']
 
 
 async def test_a_schema_chooses_types_and_allows_partitioning_by_fields(shop):
@@ -263,10 +261,12 @@ async def test_only_types_that_the_user_chose_convert_other_values(shop):
             registry.avro(local, {"at": 0}),
             registry.avro(exact, {"price": Decimal("12345678901234.567")}),
         )
-        assert (await shop.copy(schema_registry=registry.url)).misfits == 6
+        assert (await shop.copy(schema_registry=registry.url)).misfits == 4
         await shop.send(others[3])
         await shop.copy(schema_registry=registry.url, schema={"at": "timestamp[us, tz=UTC]"})
     assert shop.rows(*value)[1:7] == [dict.fromkeys(value)] * 6
+    assert shop.rows()[5]["at_timestamp"] == datetime(1970, 1, 1)  # noqa: DTZ001  a local time
+    assert shop.rows()[6]["price_decimal_3"] == Decimal("12345678901234.567")
     assert shop.rows("at", "error")[7] == {"at": noon, "error": None}
 
 

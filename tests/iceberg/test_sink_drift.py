@@ -6,6 +6,7 @@ The reader below knows only what the manual says about columns, and uses no code
 import json
 import re
 from base64 import b64encode
+from collections import Counter
 from datetime import date, datetime, time
 from decimal import Decimal
 from fractions import Fraction
@@ -28,40 +29,60 @@ SEEDS = [2, 6, *seeds(2)]
 
 
 class Text:
-    """The value in a column of JSON text."""
+    """A value that was stored as JSON text."""
 
-    def __init__(self, text):
-        self.value = read_json(text)
+    def __init__(self, value):
+        self.value = value
 
 
 class Struct(dict):
-    """An object in which a null field and a missing one are the same."""
+    """An object in which a null field and a missing one are the same.
+
+    Attributes:
+        passed_over: for each value in an extra column, the type of its field's own column.
+    """
+
+    def __init__(self):
+        self.passed_over = {}
 
 
 def source_of(column):
-    """Return the field of a column, and whether the column holds it as JSON text."""
-    found = re.match(r'(The|JSON text of the) field (".*)', column.doc or "", re.DOTALL)
-    if found is None:
-        return column.name, False
-    return json.JSONDecoder().raw_decode(found[2])[0], found[1] != "The"
+    """Return the field of a column, whether it holds JSON text, and whether it is an extra one."""
+    if column.doc == "JSON text of the fields that have no column":
+        return None, True, True
+    words = r'(The|JSON text of the|Other values \(\w+\) of the) field (".*)'
+    if (found := re.match(words, column.doc or "", re.DOTALL)) is None:
+        return column.name, False, False
+    name = json.JSONDecoder().raw_decode(found[2])[0]
+    return name, "json" in found[1].lower(), found[1].startswith("Other")
+
+
+def rebuilt_object(cell, kind):
+    sources = [(column, *source_of(column)) for column in kind.fields]
+    own = {name: column.field_type for column, name, _, is_extra in sources if not is_extra}
+    assert len({column.name.casefold() for column in kind.fields}) == len(sources)
+    found = Struct()
+    for column, name, is_json, is_extra in sources:
+        if (value := rebuilt(cell.get(column.name), column.field_type, is_json)) is None:
+            continue
+        values = {name: value} if name is not None else value.value
+        assert not found.keys() & values.keys(), "a value is in two columns"
+        found.update({key: one if name is not None else Text(one) for key, one in values.items()})
+        if is_extra and name is not None and own[name].is_primitive:
+            found.passed_over[name] = own[name]
+    return found
 
 
 def rebuilt(cell, kind, is_json=False):
     if cell is None:
         return None
     if isinstance(kind, types.StructType):
-        sources = [(column, *source_of(column)) for column in kind.fields]
-        assert len({name for _, name, _ in sources}) == len(sources)
-        assert len({column.name.casefold() for column in kind.fields}) == len(sources)
-        return Struct({
-            name: rebuilt(cell.get(column.name), column.field_type, is_json)
-            for column, name, is_json in sources
-        })  # fmt: skip
+        return rebuilt_object(cell, kind)
     if isinstance(kind, types.ListType):
         return [rebuilt(item, kind.element_type, is_json) for item in cell]
     if isinstance(kind, types.MapType):
         return {key: rebuilt(item, kind.value_type, is_json) for key, item in cell}
-    return Text(cell) if is_json else cell
+    return Text(read_json(cell)) if is_json else cell
 
 
 def is_number(value):
@@ -73,6 +94,8 @@ def same(sent, found, in_text=False):
     if isinstance(found, Text):
         return sent is not None and same(sent, found.value, in_text=True)
     if isinstance(sent, dict) and isinstance(found, dict):
+        for name, kind in getattr(found, "passed_over", {}).items():
+            assert not fits(sent[name], kind), f"{name!r} is not in its own column"
         has_keys = isinstance(found, Struct) or sent.keys() == found.keys()
         return has_keys and all(
             same(sent.get(one), found.get(one), in_text) for one in sent | found
@@ -99,7 +122,7 @@ def same_number(sent, found, in_text=False):
     return sent == found
 
 
-# --- which values must be in their cells ---
+# --- which values must be in their own columns ---
 
 
 def fits(value, kind):
@@ -138,86 +161,33 @@ def is_unicode(value):
     return not any(re.search("[\ud800-\udfff]", one) for _, one in parts(value) if type(one) is str)
 
 
-def shows_no_type(value):
-    items = value.values() if isinstance(value, dict) else value
-    return isinstance(value, dict | list) and all(item is None for item in items)
-
-
-class Fitting:
-    """Finds the part of one payload that fits the columns which its file has."""
-
-    def __init__(self, column_ids, untyped_names, is_full):
-        self._ids, self._untyped_names, self._is_full = column_ids, untyped_names, is_full
-        self.lost, self.may_have_error = [], False
-
-    def part(self, value, kind, is_json=False):
-        if value is None:
-            return None
-        if isinstance(kind, types.StructType) and isinstance(value, dict):
-            columns = {source_of(one)[0]: one for one in kind.fields if one.field_id in self._ids}
-            return {name: self._field(name, item, columns) for name, item in value.items()}
-        if isinstance(kind, types.MapType) and isinstance(value, dict):
-            return {key: self.part(item, kind.value_type, is_json) for key, item in value.items()}
-        if isinstance(kind, types.ListType) and isinstance(value, list):
-            return [self.part(item, kind.element_type, is_json) for item in value]
-        if kind.is_primitive and (is_unicode(value) if is_json else fits(value, kind)):
-            return value
-        self.lost.append((value, kind))
-        return None
-
-    def _field(self, name, value, columns):
-        if (column := columns.get(name)) is not None:
-            return self.part(value, column.field_type, source_of(column)[1])
-        has_no_room = self._is_full or len(columns) >= 200 or len(name) > 230
-        self.may_have_error |= has_no_room
-        if value is not None:
-            has_no_type = name in self._untyped_names or not is_unicode(value)
-            assert has_no_room or has_no_type, f"{name!r} has got no column"
-            self.lost.append((value, name))
-        return None
-
-
 def stored_rows(table):
-    """Return each row, the ids of the columns that its file has, and whether those are at the limit.
-
-    The files are read directly, because pyiceberg's scan turns a null list of structs into ``[]``.
-    """
-
-    def ids(field):
-        yield int((field.metadata or {}).get(b"PARQUET:field_id", -1))
-        for at in range(field.type.num_fields):
-            yield from ids(field.type.field(at))
-
+    """Read the files directly, because pyiceberg's scan turns a null list of structs into ``[]``."""
     found = []
     for task in table.scan().plan_files():
         with pq.ParquetFile(task.file.file_path.removeprefix("file://")) as file:
-            columns = {one for field in file.schema_arrow for one in ids(field)}
-            is_full = file.metadata.num_columns >= 1_000 + OWN_COLUMNS
-            found += [(row, columns, is_full) for row in file.read().to_pylist()]
-    return sorted(found, key=lambda one: one[0]["offset"])
+            found += file.read().to_pylist()
+    return sorted(found, key=lambda row: row["offset"])
 
 
 def check(table, runs):
     """Compare each row with its message, and return how many have an error."""
-    rows, misfits = stored_rows(table), 0
+    rows, sent = stored_rows(table), [message for run in runs for message in run]
     kind = types.StructType(*table.schema().fields[OWN_COLUMNS:])
-    assert len(rows) == len(table.scan().to_arrow()) == sum(map(len, runs))
-    for run in runs:
-        found = (part for _, value in run for part in parts(value))
-        untyped_names = {name for path, one in found if shows_no_type(one) for name in path}
-        for payload, value in run:
-            row, columns, is_full = rows.pop(0)
-            fitting = Fitting(columns, untyped_names, is_full)
-            expected = fitting.part(value or {}, kind)
-            if row["error"] is None:
-                assert value is not None and not fitting.lost, (payload, fitting.lost)
-                assert same(value, rebuilt(row, kind)) and row["raw_payload"] is None, value
-            else:
-                assert value is None or fitting.lost or fitting.may_have_error, row["error"]
-                assert same(expected, rebuilt(row, kind)), (expected, row["error"])
-                assert row["raw_payload"] == payload
-                misfits += 1
-    return misfits
+    assert len(rows) == len(table.scan().to_arrow())
+    for row, (payload, value) in zip(rows, sent, strict=True):
+        assert row["raw_payload"] == (None if row["error"] is None else payload)
+        if value is None or not is_unicode(value):
+            assert row["error"], payload
+            continue
+        found = rebuilt(row, kind)
+        assert same(value, found), (value, row["error"])
+        if "_record_name" in value:
+            has_never = any(isinstance(one, Never) for _, one in parts(value))
+            assert has_never or row["error"] is None, row["error"]
+        elif row["error"] is not None:
+            assert any(isinstance(one, Text) for _, one in parts(found)), row["error"]
+    return sum(row["error"] is not None for row in rows)
 
 
 async def copy_runs(shop, random, monkeypatch, new_run, **options):
@@ -254,10 +224,27 @@ async def test_drifting_json(shop, monkeypatch, seed):
     )
 
 
+class Lagging(dict):
+    """The pages of a registry that denies some schemas for their first few requests."""
+
+    def __init__(self, random):
+        self._random, self._denials = random, Counter()
+
+    def __setitem__(self, path, page):
+        super().__setitem__(path, page)
+        self._denials[path] = self._random.choice([0, 2, 4])
+
+    def get(self, path):
+        self._denials[path] -= 1
+        return super().get(path) if self._denials[path] < 0 else None
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_drifting_avro_with_some_json(shop, monkeypatch, seed):
     random = Random(seed)
+    monkeypatch.setattr("woodpecker.iceberg.late_schemas.PATIENCE_MS", 60_000.0)
     with serving() as registry:
+        registry.pages = Lagging(Random(seed))
         avro, plain = Avro(random, registry.head), Json(random)
         framed = registry.head({}, schemaType="JSON")
 

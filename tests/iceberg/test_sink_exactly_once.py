@@ -1,6 +1,7 @@
 """Each committed message is in the table once, whatever happens to the sink or the table."""
 
 import asyncio
+import json
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -12,6 +13,7 @@ from tests.unit.kafka.isolation_kit import transactions_in
 import woodpecker as wp
 from woodpecker.cli.channel import iceberg
 from woodpecker.iceberg import sink
+from woodpecker.iceberg.core.progress import PROPERTY
 
 
 def from_thread(coroutine, loop):
@@ -319,13 +321,42 @@ async def test_the_table_decides_and_not_the_subscription(shop, start):
     shop.assert_complete()
 
 
+def as_version_0_2_0_left_it(table):
+    new = "created_tick", "copied", "passed_tombstones", "tally"
+    stored = json.loads(table.properties[PROPERTY])
+    old = {PROPERTY: json.dumps({name: stored[name] for name in stored if name not in new})}
+    with table.transaction() as changes:
+        changes.update_snapshot(old).fast_append().commit()
+        changes.set_properties(old)
+
+
+async def test_a_deleted_subscription_is_a_gap_only_if_nothing_else_names_the_channel(shop):
+    async def lose_the_subscription():
+        await shop.channel.delete_subscription(*await shop.subscriptions())
+        await shop.send_numbers(1)
+
+    await shop.send_numbers(1)
+    await shop.copy()
+    await lose_the_subscription()
+    await shop.copy()
+    as_version_0_2_0_left_it(shop.table)
+    await lose_the_subscription()
+    with pytest.raises(wp.OutOfRange, match=r"lacks the subscription.*subscription:orders"):
+        await shop.copy(allow=["trim"])
+    await shop.copy(allow=["subscription:orders"])
+    shop.assert_complete()
+
+
 async def test_a_channel_of_the_same_name_is_not_taken_for_the_original(shop, tmp_path):
     await shop.send_numbers(2)
     await shop.copy()
     async with a_shop(tmp_path) as elsewhere:
         await elsewhere.send_numbers(9)
-        with pytest.raises(wp.OutOfRange, match="lacks the subscription"):
-            await elsewhere.copy()
+        with pytest.raises(wp.InvalidRequest, match="another channel called 'orders'"):
+            await elsewhere.copy(allow_gaps=True)
+        as_version_0_2_0_left_it(shop.table)
+        with pytest.raises(wp.InvalidRequest, match="another channel called 'orders'"):
+            await elsewhere.copy(allow_gaps=True)
     await shop.client.delete_channel("orders")
     shop.channel = await shop.client.create_channel("orders")
     with pytest.raises(wp.InvalidRequest, match="another channel called 'orders'"):

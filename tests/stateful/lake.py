@@ -13,7 +13,9 @@ from woodpecker.errors import Conflict, OutcomeUnknown
 from woodpecker.iceberg import Appended
 from woodpecker.iceberg.conversion import own_columns
 from woodpecker.iceberg.core import progress as rules
+from woodpecker.iceberg.core.gaps import Kind
 from woodpecker.iceberg.options import Options
+from woodpecker.iceberg.room import Room
 from woodpecker.iceberg.sink import Sink
 from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
 
@@ -69,12 +71,12 @@ class Lake:
             commit_bytes=commit_bytes,
             commit_after_s=COMMIT_AFTER_S,
             once=once,
-            allow_gaps=allow_gaps,
+            allowed=frozenset(Kind if allow_gaps else ()),
             on_commit=None,
         )
         topic = ChannelTopic(channel._env, channel._lanes, channel._layout)
         own, runtime = own_columns(topic.fixed, form), channel._env.runtime
-        sink = Sink(runtime, topic, lambda: MemoryTable(self), own, NO_FIELDS, options)
+        sink = Sink(runtime, topic, lambda: MemoryTable(self), own, NO_FIELDS, options, Room())
         return await sink.run()
 
 
@@ -91,7 +93,10 @@ class MemoryTable:
         await asyncio.sleep(REQUEST_S)
         self._loaded = list(self._lake.snapshots)
         kept = reversed(self._loaded[self._lake.expired :])
-        history = [(0, None if one.is_foreign else rules.encode(one.progress)) for one in kept]
+        history = [
+            (0, None if one.is_foreign else rules.encode(rules.for_summary(one.progress)))
+            for one in kept
+        ]
         progress = rules.stored_progress(history, self._lake.in_property)
         self._row_to_find = rules.row_to_find(history, progress)
         return progress
@@ -131,6 +136,9 @@ class MemoryTable:
 
     async def forget_files(self):
         self._rows, self._ids = [], []
+
+    async def tidy(self):
+        pass
 
     async def close(self):
         pass

@@ -50,8 +50,8 @@ def draw(seed, *, new_features=True, sinks=True):
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
     In every fourth seed the channel begins as a mirror, every third one splits logs, and every
-    fifth one makes a backup under load or protects it. Every seventh one mixes modes, and about
-    every fifth restores the channel alone. All that is left out if ``new_features`` is false. With ``sinks``, two seeds in nine fill an Iceberg table.
+    fifth one makes a backup under load or protects it. Every seventh one mixes modes, and
+    every fourth restores the channel alone. All that is left out if ``new_features`` is false. With ``sinks``, two seeds in nine fill an Iceberg table.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -79,10 +79,10 @@ def draw(seed, *, new_features=True, sinks=True):
         middle = with_busy_backup(middle, rng)
     if new_features and seed % 5 == 4:
         middle.insert(0, Protect)
+    if new_features and seed % 4 == 2:
+        middle = with_single_restores(middle, rng)
     if sinks and seed % 9 in (1, 6):
         middle = with_sinks(middle, rng)
-    elif new_features and seed % 4 == 2:
-        middle = with_single_restores(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]
     takes = [draw_step(Take, name=name, count=ALL) for name in names]
     ending = rng.sample([reads, takes, [KafkaTransaction(count=0)]], 3)

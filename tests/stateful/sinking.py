@@ -118,6 +118,9 @@ class Table:
     def missing(self):
         return [one for one in self._trial.reference.readable() if self.contents.lacks(one)]
 
+    def lacking(self):
+        return [one for one in self._entries if self.contents.lacks(one)]
+
     def missed(self):
         """Return the messages that the table lacks, and that compaction cannot have removed."""
         removed = [one for one in self._entries if one.removed_by and not one.may_be_compacted]
@@ -132,6 +135,14 @@ class Table:
         """Return whether the positions may be newer than a restored backup, or below a start."""
         reference = self._trial.reference
         if self.progress and self.progress.commit not in reference.table_commits:
+            return True
+        # A channel that was brought back cannot always show that it has kept the newest rows.
+        if self.progress and any(
+            one.vcid != self._trial.old_handle.vcid for one in self.progress.places[:1]
+        ):
+            return True
+        # Compaction may have removed a tombstone after a week, or behind a rollback.
+        if any(one.may_be_compacted and one.row.value is None for one in self.lacking()):
             return True
         removed = (one.entries[: one.start] for one in reference.partitions)
         return any(some and _identity(some[-1]) not in self.contents.rows for some in removed)
@@ -260,7 +271,8 @@ class RunningSinks:
 
     async def close(self):
         for task in self._tasks:
-            if task.done():
+            # A step that deletes the channel stops the sinks only afterwards.
+            if task.done() and not isinstance(task.exception(), wp.NotFound):
                 task.result()
         await cancel_and_wait(*self._tasks)
 

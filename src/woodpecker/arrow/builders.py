@@ -75,6 +75,11 @@ def _builder(kind: pa.DataType, path: str, options: Options) -> _Builder:
             return _MapBuilder(kind, path, options)
     elif isinstance(kind, pa.ListType):
         return _ListBuilder(kind, path, options)
+    return scalar_builder(kind, path, options)
+
+
+def scalar_builder(kind: pa.DataType, path: str, options: Options) -> ScalarBuilder:
+    """Return the builder for a column of single values. Raises: InvalidRequest."""
     return ScalarBuilder(
         kind,
         path,

@@ -29,6 +29,7 @@ class RegistryDecoder:
 
     Attributes:
         columns: builds the columns, once ``declared_fields`` has found that the range is all Avro.
+        framed: holds the schemas.
     """
 
     def __init__(
@@ -39,7 +40,7 @@ class RegistryDecoder:
         names_records: bool = False,
     ) -> None:
         self.columns: AvroColumns | None = None
-        self._decoder = Decoder(registry, topic)
+        self.framed = Decoder(registry, topic)
         self._json = JsonDecoder()
         self._names_records = names_records
         self._first_names = frozenset[str]()
@@ -53,7 +54,7 @@ class RegistryDecoder:
 
     def avro_schemas(self, payloads: Sequence[bytes | None]) -> list[AvroSchema]:
         """Return the Avro schemas of payloads that have been decoded, in the order of their ids."""
-        found = map(self._decoder.schemas.get, sorted(_schema_ids(payloads)))
+        found = map(self.framed.schemas.get, sorted(_schema_ids(payloads)))
         return [schema for schema in found if isinstance(schema, AvroSchema)]
 
     def with_keys(self, source: Source) -> Source:
@@ -63,14 +64,25 @@ class RegistryDecoder:
     async def with_decoded_keys(self, rows: Rows) -> Rows:
         """Return these rows with the column ``decoded_key``. Raises: as ``decode``."""
         keys = rows.fixed.column("key").to_pylist()
-        await self._decoder.load((), keys)
-        texts = {key: self._decoder.key(key) for key in set(keys)}
+        await self.framed.load((), keys)
+        texts = {key: self.framed.key(key) for key in set(keys)}
         column = pa.array([texts[key] for key in keys], pa.string())
         return Rows(rows.fixed.append_column(DECODED_KEY, column), rows.payloads)
 
-    def forget_failures(self) -> None:
-        """Ask again for the schemas that were missing, when they are next needed."""
-        self._decoder.forget_failures()
+    def avro_schema(self, payload: bytes | None) -> AvroSchema | None:
+        """Return the schema of a payload that has been decoded, if it is Avro."""
+        schema = self.framed.schemas.get(schema_id_of(payload) or 0)
+        return schema if isinstance(schema, AvroSchema) else None
+
+    def ambiguous_rows(self, payloads: Sequence[bytes | None]) -> list[int]:
+        """Return the rows whose decimal another serializer would have meant differently."""
+        if not any(schema.is_decimal for schema in self.avro_schemas(payloads)):
+            return []
+        return [
+            row
+            for row, one in enumerate(payloads)
+            if one and (schema := self.avro_schema(one)) and schema.is_ambiguous(one[HEAD_BYTES:])
+        ]
 
     async def declared_fields(self, source: Source, limit: int | None) -> Fields | None:
         """Merge the schemas of the first ``limit`` rows, or return None if some rows are JSON.
@@ -80,10 +92,10 @@ class RegistryDecoder:
         used: dict[int, AvroSchema] = {}
         async with aclosing(_payloads(source, limit)) as batches:
             async for payloads in batches:
-                await self._decoder.load(payloads)
+                await self.framed.load(payloads)
                 for head in {payload[:HEAD_BYTES] for payload in payloads if payload}:
                     schema_id = schema_id_of(head) or 0
-                    schema = self._decoder.schemas.get(schema_id)
+                    schema = self.framed.schemas.get(schema_id)
                     if isinstance(schema, AvroSchema):
                         used[schema_id] = schema
                     elif schema is not None or head.startswith(b"{"):
@@ -93,13 +105,13 @@ class RegistryDecoder:
         schemas = [used[schema_id] for schema_id in sorted(used)]
         if names := confusable_records(schemas):
             schemas = [schema.naming(names) for schema in schemas]
-            self._decoder.schemas.update(zip(sorted(used), schemas, strict=True))
+            self.framed.schemas.update(zip(sorted(used), schemas, strict=True))
         self.columns = AvroColumns(schemas)
         return Fields(pa.schema(self.columns.fields))
 
     async def decode(self, payloads: Sequence[bytes | None]) -> Decoded:
         """Decode each payload in its own format. Raises: Unavailable, InvalidRequest."""
-        await self._decoder.load(payloads)
+        await self.framed.load(payloads)
         decoded = Decoded([None] * len(payloads))
         texts: dict[int, bytes] = {}
         named = set(filter(self._is_named, _schema_ids(payloads)))
@@ -109,11 +121,11 @@ class RegistryDecoder:
             schema_id = schema_id_of(payload)
             if schema_id is None and self.columns is None:
                 texts[row] = payload
-            elif isinstance(self._decoder.schemas.get(schema_id or 0), JsonSchema):
+            elif isinstance(self.framed.schemas.get(schema_id or 0), JsonSchema):
                 texts[row] = payload[HEAD_BYTES:]
             else:
                 try:
-                    value = self._decoder.value(payload, named=schema_id in named)
+                    value = self.framed.value(payload, named=schema_id in named)
                     decoded.values[row] = self._as_row(value, named=schema_id in named)
                 except Undecodable as error:
                     decoded.reasons[row] = str(error)
@@ -125,7 +137,7 @@ class RegistryDecoder:
         return decoded
 
     def _is_named(self, schema_id: int) -> bool:
-        schema = self._decoder.schemas.get(schema_id)
+        schema = self.framed.schemas.get(schema_id)
         if not isinstance(schema, AvroSchema) or not schema.record_names:
             return False
         if self.columns is not None:

@@ -16,7 +16,7 @@ from msgspec import Raw
 
 from woodpecker.arrow import times
 from woodpecker.arrow.floats import are_short, is_rounded
-from woodpecker.arrow.misfits import Misfits, TooPrecise, wrong_value
+from woodpecker.arrow.misfits import Misfit, Misfits, TooPrecise, wrong_value
 from woodpecker.arrow.notices import Notices
 from woodpecker.arrow.rows import Column
 from woodpecker.errors import InvalidRequest
@@ -27,7 +27,7 @@ _BINARIES = (pa.binary(), pa.large_binary(), pa.binary_view())
 _NUMBERS = (int, Raw, float, Decimal)
 # Not every table has a type for these, so text is their exact form.
 _WITHOUT_COLUMN_TYPE = (time, timedelta)
-_REFUSED = (ValueError, TypeError, ArithmeticError, RecursionError, msgspec.MsgspecError)
+REFUSED = (ValueError, TypeError, ArithmeticError, RecursionError, msgspec.MsgspecError)
 _FLOAT32_OVERFLOW = 2.0**128 - 2.0**103
 _encode = msgspec.json.Encoder(decimal_format="number", enc_hook=stored_number).encode
 
@@ -53,7 +53,7 @@ class ScalarBuilder:
         self._is_exact = is_exact
         self._is_strict = is_strict
         # Arrow takes values of the types in ``_plain`` as they are.
-        self._plain, self._convert = self._conversion()
+        self._plain, self.convert = self._conversion()
         self._integers = range(0)
         if pa.types.is_integer(kind) or pa.types.is_temporal(kind):
             lowest = 0 if pa.types.is_unsigned_integer(kind) else -(1 << kind.bit_width - 1)
@@ -64,23 +64,24 @@ class ScalarBuilder:
 
     def build(self, values: list[Any]) -> tuple[Column, Misfits]:
         """Return the column, in which the values that do not fit are null."""
-        with suppress(*_REFUSED):
+        with suppress(*REFUSED):
             return pa.array(self._convert_all(values), self._kind), []
         converted: list[object] = []
         misfits: Misfits = []
         for row, value in enumerate(values):
             try:
-                converted.append(None if value is None else self._convert(value))
-            except _REFUSED as error:
+                converted.append(None if value is None else self.convert(value))
+            except REFUSED as error:
                 converted.append(None)
-                misfit = wrong_value(
-                    self._path, value, self._kind, is_strict=self._is_strict, error=error
-                )
-                misfits.append((row, misfit))
+                misfits.append((row, self.misfit(value, error)))
         return pa.array(converted, self._kind), misfits
 
+    def misfit(self, value: object, error: Exception) -> Misfit:
+        """Explain why ``convert`` has raised ``error``, which is one of ``REFUSED``."""
+        return wrong_value(self._path, value, self._kind, is_strict=self._is_strict, error=error)
+
     def _convert_all(self, values: list[Any]) -> list[Any]:
-        plain, convert = {NoneType, *self._plain}, self._convert
+        plain, convert = {NoneType, *self._plain}, self.convert
         kinds = set(map(type, values))
         others = kinds - plain
         if not others:

@@ -7,13 +7,16 @@ payload such as ``{"items": [{}, {}, ...]}`` can therefore become gigabytes of n
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from msgspec import Raw
 
 from woodpecker.arrow.misfits import Misfits, malformed
 from woodpecker.arrow.rows import Column, from_buffers
+from woodpecker.arrow.scalars import REFUSED, json_text
 from woodpecker.iceberg.fields import item_type, items_in, objects_in, width
 
 MAX_ITEM_CELLS = 5_000_000
@@ -52,7 +55,8 @@ def parsable(payloads: Column, widest: int) -> int:
 def buildable(payloads: list[Any], fields: pa.Schema) -> tuple[list[Any], Misfits]:
     """Return the first decoded payloads that stay within the limit.
 
-    If the first alone exceeds it, return that one without its largest fields, and their misfits.
+    If the first alone exceeds it, return that one with its largest fields as JSON text, and their
+    misfits.
     """
     kind = pa.struct(fields)
     if count := _within_limit(len(payloads), lambda count: _cells(payloads[:count], kind)):
@@ -62,7 +66,9 @@ def buildable(payloads: list[Any], fields: pa.Schema) -> tuple[list[Any], Misfit
     misfits: Misfits = []
     while sum(sizes.values()) > MAX_ITEM_CELLS:
         name = max(sizes, key=sizes.__getitem__)
-        del payload[name]
+        value = payload.pop(name)
+        with suppress(*REFUSED):
+            payload[name] = Raw(json_text(value))
         reason = f"the field {name!r} is too large: its items need {sizes.pop(name):,} cells"
         misfits += malformed({0: reason})
     return [payload], misfits

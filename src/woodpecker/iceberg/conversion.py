@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
 from contextlib import suppress
 from typing import Any
 
@@ -11,7 +12,7 @@ import pyarrow.compute as pc
 
 from woodpecker.arrow.avro_columns import declared_fields
 from woodpecker.arrow.builders import Options, PayloadBuilder
-from woodpecker.arrow.decoding import Decoded, JsonDecoder
+from woodpecker.arrow.decoding import Decoded, Decoder, JsonDecoder
 from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.json_columns import JsonParser
 from woodpecker.arrow.misfits import Cause, Misfits, malformed
@@ -25,6 +26,7 @@ from woodpecker.arrow.times import DAYS
 from woodpecker.iceberg import cells
 from woodpecker.iceberg.fields import (
     LARGE_INTEGER,
+    Origin,
     discovered,
     extended,
     paths_of,
@@ -32,14 +34,18 @@ from woodpecker.iceberg.fields import (
     with_untyped,
     with_values,
 )
+from woodpecker.iceberg.placing import Placer
 from woodpecker.iceberg.ports import Batch, Table
+from woodpecker.iceberg.spreading import spread, without_extras
 from woodpecker.schemas.avro import AvroSchema
 
 RAW_PAYLOAD = "raw_payload"
 KAFKA_TIME = "kafka_time"
-_END_OF_TIME_MS = DAYS.stop * 86_400_000
+_TIMES_MS = range(DAYS.start * 86_400_000, DAYS.stop * 86_400_000)
 _NEEDS_COLUMN = (Cause.UNKNOWN_FIELD, Cause.UNTYPED_FIELD)
 _NO_FIELDS = pa.schema([])
+
+_log = logging.getLogger("woodpecker.iceberg")
 
 
 def own_columns(fixed: pa.Schema, form: Form) -> pa.Schema:
@@ -60,17 +66,18 @@ class Conversion:
     def __init__(
         self,
         form: Form,
+        decoder: Decoder,
         own: pa.Schema,
         given: pa.Schema,
         table: Table,
-        add_fields: Callable[[pa.Schema], Awaitable[None]],
+        add_fields: Callable[[pa.Schema, Origin], Awaitable[None]],
     ) -> None:
         self._form = form
         self._own = own
         self._given = paths_of(given)
         self._table = table
         self._add_fields = add_fields
-        self._decoder = form.decoder(names_records=True)
+        self._decoder = decoder
         self._options = Options(
             notices=Notices("iceberg"),
             is_given=False,
@@ -82,7 +89,10 @@ class Conversion:
         self._found = self._fields = _NO_FIELDS
         self._builder = PayloadBuilder(Fields(_NO_FIELDS), self._options)
         self._parser: JsonParser | None = None
+        self._parsed_names: list[str] = []
+        self._placer: Placer | None = None
         self._widest_item = 0
+        self._has_warned = False
 
     async def batches(self, rows: Rows) -> AsyncGenerator[Batch, None]:
         """Yield one row for each message. Raises: Unavailable: of the registry or the catalog."""
@@ -105,19 +115,35 @@ class Conversion:
                 part = part.head(len(parsed[0]))
                 yield self._batch(part, [], parsed, [])
             else:
-                decoded = await self._decode(part.payloads.to_pylist())
-                try:
-                    columns, misfits = await self._build(decoded)
-                except UnicodeEncodeError:
-                    columns, misfits = await self._build(_only_unicode(decoded))
-                part = part.head(len(columns[0])) if columns else part
-                yield self._batch(part, [], columns, _unread(decoded, len(part)) + misfits)
+                batch = await self._one_by_one(part)
+                part = part.head(len(batch.own))
+                yield batch
             rows = Rows(rows.fixed.slice(len(part)), rows.payloads.slice(len(part)))
 
-    def forget_failures(self) -> None:
-        """Ask the registry again for the schemas that it lacked, which may have arrived since."""
-        if isinstance(self._decoder, RegistryDecoder):
-            self._decoder.forget_failures()
+    async def _one_by_one(self, rows: Rows) -> Batch:
+        """Decode and convert the first of these rows, or all."""
+        payloads = rows.payloads.to_pylist()
+        decoded = await self._decode(payloads)
+        try:
+            columns, misfits = await self._build(decoded, payloads)
+        except UnicodeEncodeError:
+            columns, misfits = await self._build(_only_unicode(decoded), payloads)
+        rows = rows.head(len(columns[0])) if columns else rows
+        misfits = _unread(decoded, len(rows)) + misfits
+        return self._batch(rows, [], columns, misfits, self._doubtful(payloads[: len(rows)]))
+
+    def _doubtful(self, payloads: list[bytes | None]) -> set[int]:
+        """Return the rows that keep their payload although they have no error."""
+        decoder = self._decoder
+        rows = decoder.ambiguous_rows(payloads) if isinstance(decoder, RegistryDecoder) else []
+        if rows and not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "channel %r: a decimal is read without a length, as Confluent's serializers write "
+                "it. Where its first byte could be a length, raw_payload keeps the payload",
+                self._form.topic,
+            )
+        return set(rows)
 
     def _most_rows(self) -> int:
         return max(1, BATCH_CELLS // (len(self._own) + width(pa.struct(self._fields))))
@@ -139,8 +165,7 @@ class Conversion:
         columns: Any = self._parser.parse(payloads.slice(0, count))
         if columns is None:
             return None
-        pairs = zip(columns, self._fields.types, strict=True)
-        return [column if column.type == kind else column.cast(kind) for column, kind in pairs]
+        return spread(dict(zip(self._parsed_names, columns, strict=True)), self._fields, count)
 
     async def _decode(self, payloads: list[bytes | None]) -> Decoded:
         decoded = await self._decoder.decode(payloads)
@@ -150,30 +175,43 @@ class Conversion:
                 # Avro's schema tells a field's type better than its values do, unless it is
                 # hundreds of levels deep.
                 with suppress(RecursionError):
-                    await self._grow(declared_fields(schemas))
+                    await self._grow(declared_fields(schemas), Origin.DECLARED)
                 self._declared.update(schemas)
         return decoded
 
-    async def _build(self, decoded: Decoded) -> tuple[list[Column], Misfits]:
+    async def _build(
+        self, decoded: Decoded, payloads: list[bytes | None]
+    ) -> tuple[list[Column], Misfits]:
         """Build the columns for all values, or for fewer if the table has just become wider."""
-        columns, misfits = self._build_known(decoded)
         # Adding columns reloads the table, which may show that a user has removed others.
-        while any(misfit.cause in _NEEDS_COLUMN for _, misfit in misfits):
-            before, self._found = self._fields, discovered(self._table.fields, decoded.values)
-            await self._grow(self._found)
-            if self._fields == before:
-                break
-            columns, misfits = self._build_known(decoded)
-        return columns, misfits
+        while True:
+            values, too_large = cells.buildable(decoded.values[: self._most_rows()], self._fields)
+            columns, misfits = self._builder.build(values)
+            if not misfits:
+                return columns, too_large
+            if any(misfit.cause in _NEEDS_COLUMN for _, misfit in misfits):
+                before, self._found = self._fields, discovered(self._table.fields, decoded.values)
+                await self._grow(self._found, Origin.INFERRED)
+                if self._fields != before:
+                    continue
+            self._placer = self._placer or Placer(self._table.fields, self._options, self._given)
+            moved: Misfits = []
+            for row in dict.fromkeys(row for row, _ in misfits):
+                is_avro = self._is_avro(payloads[row])
+                values[row], found = self._placer.place(values[row], is_declared=is_avro)
+                moved += [(row, misfit) for misfit in found]
+            if (wanted := self._placer.wanted()) is None:
+                columns, misfits = self._builder.build(values)
+                return columns, too_large + moved + misfits
+            await self._grow(wanted, Origin.EXTRA)
 
-    def _build_known(self, decoded: Decoded) -> tuple[list[Column], Misfits]:
-        values, too_large = cells.buildable(decoded.values[: self._most_rows()], self._fields)
-        columns, misfits = self._builder.build(values)
-        return columns, too_large + misfits
+    def _is_avro(self, payload: bytes | None) -> bool:
+        decoder = self._decoder
+        return isinstance(decoder, RegistryDecoder) and decoder.avro_schema(payload) is not None
 
-    async def _grow(self, found: pa.Schema) -> None:
-        if extended(self._table.fields, found) != self._table.fields:
-            await self._add_fields(found)
+    async def _grow(self, found: pa.Schema, origin: Origin) -> None:
+        if extended(self._table.fields, found, origin) != self._table.fields:
+            await self._add_fields(found, origin)
         self._follow_table()
 
     def _follow_table(self) -> None:
@@ -181,29 +219,41 @@ class Conversion:
         if fields != self._fields:
             self._fields = fields
             self._builder = PayloadBuilder(Fields(fields), self._options)
+            self._placer = None
             # A user may have dropped a column, which must come back with its declared type.
             self._declared.clear()
             if isinstance(self._decoder, JsonDecoder):
-                parsed = with_values(pa.struct(fields), self._parsed_type)
+                plain = without_extras(pa.struct(fields), self._given)
+                parsed = with_values(plain, self._parsed_type)
+                self._parsed_names = parsed.names
                 self._parser = JsonParser(as_schema(parsed), "error", is_exact=True)
-                self._widest_item = cells.widest_item(parsed)
+                self._widest_item = cells.widest_item(pa.struct(fields))
 
     def _batch(
-        self, rows: Rows, payload: list[Column], fields: list[Column], misfits: Misfits
+        self,
+        rows: Rows,
+        payload: list[Column],
+        fields: list[Column],
+        misfits: Misfits,
+        doubtful: Collection[int] = (),
     ) -> Batch:
         count = len(rows)
         fixed = rows.fixed.columns
         at = rows.fixed.schema.get_field_index(KAFKA_TIME)
-        fixed[at], too_late = _kafka_times(fixed[at])
+        fixed[at], bad_times = _kafka_times(fixed[at])
         for name, lowest in self._table.lowest.items():
             at = self._fields.get_field_index(name)
             fields[at], too_low = _from_lowest(name, fields[at], lowest)
             misfits = misfits + too_low
         errors: Any = pa.nulls(count, pa.string())
         raw: Any = pa.nulls(count, pa.binary())
-        if misfits or too_late:
-            errors = error_column(count, too_late + misfits)
+        if misfits or bad_times:
+            errors = error_column(count, bad_times + misfits)
             raw = pc.if_else(errors.is_valid(), rows.payloads, raw)
+        if doubtful:
+            raw = pc.if_else(
+                pa.array([row in doubtful for row in range(count)]), rows.payloads, raw
+            )
         own = pa.RecordBatch.from_arrays([*fixed, *payload, errors, raw], schema=self._own)
         no_nulls: list[Any] = [None]
         kind = pa.struct(self._fields)
@@ -247,13 +297,15 @@ def _from_lowest(name: str, values: Column, lowest: int) -> tuple[Column, Misfit
 def _kafka_times(times: Column) -> tuple[Column, Misfits]:
     """Convert to microseconds. Some producers send another unit, which gives no valid time."""
     counts: Any = times.cast(pa.int64())
-    is_late: Any = pc.greater_equal(counts, pa.scalar(_END_OF_TIME_MS))
-    if not is_late.true_count:
+    is_bad: Any = pc.or_(
+        pc.less(counts, pa.scalar(_TIMES_MS.start)), pc.greater(counts, pa.scalar(_TIMES_MS[-1]))
+    )
+    if not is_bad.true_count:
         return times.cast(TIME), []
     reasons = {
-        row: f"its Kafka timestamp {count} is after the year 9999"
+        row: f"its Kafka timestamp {count} is outside the years 1 to 9999"
         for row, count in enumerate(counts.to_pylist())
-        if count is not None and count >= _END_OF_TIME_MS
+        if count is not None and count not in _TIMES_MS
     }
-    kept: Any = pc.if_else(is_late, pa.scalar(None, times.type), times)
+    kept: Any = pc.if_else(is_bad, pa.scalar(None, times.type), times)
     return kept.cast(TIME), malformed(reasons)

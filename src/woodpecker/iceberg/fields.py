@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from enum import Enum, auto
 from itertools import chain
 from typing import Any
 
@@ -11,16 +12,43 @@ import pyarrow as pa
 from woodpecker.arrow.inference import DECIMAL_DIGITS, Inference
 from woodpecker.arrow.schemas import as_schema
 from woodpecker.errors import InvalidRequest
-from woodpecker.iceberg.core.names import can_name
+from woodpecker.iceberg.core.names import OTHER_FIELDS, can_name, has_short_comment
 
 JSON = pa.json_()
 LARGE_INTEGER = pa.decimal128(DECIMAL_DIGITS, 0)
 MAX_COLUMNS = 1_000
 # An object with more fields probably has data as its keys, and must not use up the columns.
 MAX_OBJECT_FIELDS = 200
+# From this many fields on, the columns inside them count towards that limit too.
+MANY_FIELDS = 16
+# Several such objects still leave one in this many columns to the fields at the top.
+TOP_ONE_IN = 5
+# A full table may gain this many columns for the values that fit no other.
+SPARE_COLUMNS = 100
 MAX_DEPTH = 16
 
-_Adder = Callable[["pa.Field[Any]", int, int], "pa.DataType | None"]
+_Siblings = dict[str, pa.DataType]
+_Adder = Callable[["pa.Field[Any]", int, _Siblings], "pa.DataType | None"]
+_LABELS: dict[pa.DataType, str] = {
+    pa.bool_(): "boolean",
+    pa.int64(): "long",
+    pa.float64(): "double",
+    pa.string(): "string",
+    pa.binary(): "binary",
+    pa.date32(): "date",
+    pa.timestamp("us"): "timestamp",
+    pa.timestamp("us", "UTC"): "timestamptz",
+}
+
+
+class Origin(Enum):
+    """Where the types of new columns come from."""
+
+    INFERRED = auto()
+    # A schema of Avro or of the user has them, so no object has data as its keys.
+    DECLARED = auto()
+    # They are for values that fit no other column.
+    EXTRA = auto()
 
 
 def discovered(known: pa.Schema, payloads: list[Any]) -> pa.Schema:
@@ -65,6 +93,32 @@ def item_type(kind: Any) -> Any:  # noqa: ANN401  any list or map
     return kind.item_type if pa.types.is_map(kind) else kind.field(0).type
 
 
+def leaf_type(kind: pa.DataType) -> pa.DataType:
+    """Return the type of what is inside any lists and maps."""
+    while pa.types.is_list(kind) or pa.types.is_map(kind):
+        kind = item_type(kind)
+    return kind
+
+
+def label_of(kind: pa.DataType) -> str:
+    """Name a type that ``type_to_hold`` has chosen, for the name of its column."""
+    leaf = leaf_type(kind)
+    return f"decimal_{leaf.scale}" if isinstance(leaf, pa.Decimal128Type) else _LABELS[leaf]
+
+
+def type_to_hold(value: object, shape: pa.DataType) -> pa.DataType | None:
+    """Return ``shape`` with another type of single values that suits ``value``, if there is one."""
+    values, kind = [value], shape
+    while pa.types.is_list(kind) or pa.types.is_map(kind):
+        values, kind = items_in(values, kind), item_type(kind)
+    if pa.types.is_struct(kind) or not values:
+        return None
+    inference = Inference(by_majority=False)
+    inference.add([{"": one} for one in values])
+    leaf = _storable_value(inference.open_fields().field(0).type)
+    return None if leaf is None or leaf == JSON else with_values(shape, lambda *_: leaf)
+
+
 def _with_item(kind: pa.DataType, item: pa.DataType) -> pa.DataType:
     container: pa.DataType = pa.map_(pa.string(), item) if pa.types.is_map(kind) else pa.list_(item)
     return container
@@ -87,28 +141,56 @@ def paths_of(fields: pa.Schema) -> frozenset[str]:
     return frozenset(".".join(filter(None, path)) for path, _ in _leaves(pa.struct(fields), ()))
 
 
-def extended(known: pa.Schema, found: pa.Schema) -> pa.Schema:
+def extended(known: pa.Schema, found: pa.Schema, origin: Origin) -> pa.Schema:
     """Return ``known`` with those new fields of ``found`` that have a type and find room."""
     room = MAX_COLUMNS - width(pa.struct(known))
 
-    def add(field: pa.Field[Any], depth: int, siblings: int) -> pa.DataType | None:
+    def add_extra(field: pa.Field[Any], depth: int, _siblings: _Siblings) -> pa.DataType | None:
         nonlocal room
-        if room <= 0 or not can_name(field.name) or (depth > 1 and siblings >= MAX_OBJECT_FIELDS):
+        is_last_resort = depth == 1 and field.name == OTHER_FIELDS
+        # A struct only leads to extra columns, and is new here if a user has just dropped it.
+        if pa.types.is_struct(leaf_type(field.type)) or not has_short_comment(field.name):
             return None
-        kind = _storable(field.type, depth)
+        if room + SPARE_COLUMNS <= 0 and not is_last_resort:
+            return None
+        room -= width(field.type)
+        kind: pa.DataType = field.type
+        return kind
+
+    def add(field: pa.Field[Any], depth: int, siblings: _Siblings) -> pa.DataType | None:
+        nonlocal room
+        inner_room = room - MAX_COLUMNS // TOP_ONE_IN if origin is Origin.INFERRED else room
+        if room <= 0 or not can_name(field.name):
+            return None
+        if depth > 1 and (inner_room <= 0 or _is_full(siblings, origin)):
+            return None
+        kind = _storable(field.type, depth, origin)
         if kind is not None:
-            kind = kind if width(kind) <= room else JSON
+            kind = kind if width(kind) <= max(1, inner_room) else JSON
             room -= width(kind)
         return kind
 
-    return as_schema(_merged(pa.struct(known), pa.struct(found), add, 1))
+    adder = add_extra if origin is Origin.EXTRA else add
+    return as_schema(_merged(pa.struct(known), pa.struct(found), adder, 1))
+
+
+def _is_full(fields: _Siblings, origin: Origin) -> bool:
+    """Return whether an object may have data as its keys, and has enough columns for those."""
+    if origin is not Origin.INFERRED:
+        return False
+    if not MANY_FIELDS <= len(fields) < MAX_OBJECT_FIELDS:
+        return len(fields) >= MAX_OBJECT_FIELDS
+    # The widest field may be such an object itself, which is not the fault of this one.
+    widths = list(map(width, fields.values()))
+    return sum(widths) - max(widths) >= MAX_OBJECT_FIELDS
 
 
 def with_untyped(known: pa.Schema, found: pa.Schema) -> pa.Schema:
     """Add the fields that have only been null or empty, so that a null in them is no misfit."""
 
-    def add(field: pa.Field[Any], depth: int, _siblings: int) -> pa.DataType | None:
-        return pa.null() if _storable(field.type, depth) is None else None
+    def add(field: pa.Field[Any], depth: int, _siblings: _Siblings) -> pa.DataType | None:
+        is_untyped = _storable(field.type, depth, Origin.INFERRED) is None
+        return pa.null() if is_untyped and can_name(field.name) else None
 
     return as_schema(_merged(pa.struct(known), pa.struct(found), add, 1))
 
@@ -125,7 +207,7 @@ def width(kind: Any) -> int:  # noqa: ANN401  any Arrow type
 def check_given(given: pa.Schema, known: pa.Schema) -> None:
     """Raise InvalidRequest unless each field of a caller's schema can get the type that it has."""
     wanted = dict(_leaves(pa.struct(given), ()))
-    stored = dict(_leaves(pa.struct(extended(known, given)), ()))
+    stored = dict(_leaves(pa.struct(extended(known, given, Origin.DECLARED)), ()))
     for path, kind in wanted.items():
         name = ".".join(filter(None, path))
         widened = _storable_value(kind)
@@ -169,7 +251,7 @@ def _merged(known: Any, found: Any, add: _Adder, depth: int) -> Any:  # noqa: AN
         for field in found:
             if field.name in fields:
                 fields[field.name] = _merged(fields[field.name], field.type, add, depth + 1)
-            elif (kind := add(field, depth, len(fields))) is not None:
+            elif (kind := add(field, depth, fields)) is not None:
                 fields[field.name] = kind
         return pa.struct(fields)
     if pa.types.is_map(known) and pa.types.is_map(found):
@@ -179,19 +261,24 @@ def _merged(known: Any, found: Any, add: _Adder, depth: int) -> Any:  # noqa: AN
     return known
 
 
-def _storable(kind: Any, depth: int) -> pa.DataType | None:  # noqa: ANN401  any Arrow type
+def _storable(kind: Any, depth: int, origin: Origin) -> pa.DataType | None:  # noqa: ANN401  any Arrow type
     """Return the type of a new column, or None while the values have not shown theirs."""
     if not pa.types.is_nested(kind):
         return _storable_value(kind)
     if depth >= MAX_DEPTH:
         return JSON
     if pa.types.is_struct(kind):
-        if len(kind) > MAX_OBJECT_FIELDS or not all(can_name(field.name) for field in kind):
+        has_data_as_keys = origin is Origin.INFERRED and len(kind) > MAX_OBJECT_FIELDS
+        if has_data_as_keys or not all(can_name(field.name) for field in kind):
             return JSON
-        pairs = ((field.name, _storable(field.type, depth + 1)) for field in kind)
-        fields = [(name, inner) for name, inner in pairs if inner is not None]
-        return pa.struct(fields) if fields else None
-    item = _storable(item_type(kind), depth + 1)
+        fields: _Siblings = {}
+        for field in kind:
+            if _is_full(fields, origin):
+                break
+            if (inner := _storable(field.type, depth + 1, origin)) is not None:
+                fields[field.name] = inner
+        return pa.struct(fields.items()) if fields else None
+    item = _storable(item_type(kind), depth + 1, origin)
     return None if item is None else _with_item(kind, item)
 
 

@@ -1,15 +1,18 @@
 """Writes rows to the Parquet files of a table, with a bounded amount of memory.
 
 pyiceberg's own ``append`` needs all rows of a commit in memory if the table is partitioned. Each
-open upload would need a buffer too, so a file is built on the local disk and then copied.
+open upload would need a buffer too, so a file is built on the local disk and then copied. Only a few
+partitions with many rows have an open file. The rows of the others are sorted by partition and
+spilled to the local disk, so that each of them gets one file at the end.
 """
 
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import field, replace
+from dataclasses import replace
+from itertools import chain
 from typing import IO, Any
 
 import pyarrow as pa
@@ -28,7 +31,7 @@ from woodpecker.lazy_dataclasses import dataclass
 
 # Rows wait in memory until there are this many bytes, so that row groups are large.
 BUFFER_BYTES = 32 << 20
-MAX_OPEN_FILES = 100
+MAX_OPEN_FILES = 8
 MAX_DIRECTORY_CHARS = 200
 # Even a batch of one row takes about this much memory for each column.
 _ARRAY_BYTES = 256
@@ -37,10 +40,35 @@ _COUNTS = parquet.MetricsMode(parquet.MetricModeTypes.COUNTS)
 _Key = tuple[Any, ...]
 
 
-@dataclass(slots=True)
-class _Buffer:
-    batches: list[pa.RecordBatch] = field(default_factory=list)
-    size_bytes: int = 0
+class _Spill:
+    """Keeps rows on the local disk, by partition."""
+
+    def __init__(self, schema: pa.Schema) -> None:
+        self.pieces: dict[_Key, list[tuple[int, int]]] = {}
+        self._schema = schema
+        self._file: IO[bytes] | None = None
+
+    def add(self, key: _Key, rows: pa.Table) -> None:
+        with _on_local_disk():
+            self._file = file = self._file or tempfile.TemporaryFile()  # noqa: SIM115  see close
+            for batch in rows.combine_chunks().to_batches():
+                data: Any = batch.serialize()
+                self.pieces.setdefault(key, []).append((file.tell(), data.size))
+                file.write(data)
+
+    def take(self, key: _Key) -> Iterator[pa.RecordBatch]:
+        """Yield the rows of a partition. After this, nothing may be added."""
+        for at, size_bytes in self.pieces.pop(key, ()):
+            assert self._file is not None
+            with _on_local_disk():
+                self._file.seek(at)
+                data = pa.py_buffer(self._file.read(size_bytes))
+            yield pa.ipc.read_record_batch(data, self._schema)
+
+    def close(self) -> None:
+        if self._file is not None:
+            with suppress(OSError):
+                self._file.close()
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +83,8 @@ class Files:
 
     Args:
         upload: copies a finished file to a path in the table's storage.
+        announce: is told such paths before they are used.
+        share_bytes: says how much memory the other sinks of the process leave to this one.
     """
 
     def __init__(
@@ -63,8 +93,12 @@ class Files:
         layout: Layout,
         token: Callable[[], str],
         upload: Callable[[IO[bytes], str], None],
+        announce: Callable[[Sequence[str]], None],
+        share_bytes: Callable[[], int],
     ) -> None:
         self._upload = upload
+        self._announce = announce
+        self._share_bytes = share_bytes
         self._metadata = table.metadata
         self._locations = table.location_provider()
         self._layout = layout
@@ -76,52 +110,73 @@ class Files:
                 TableProperties.WRITE_TARGET_FILE_SIZE_BYTES_DEFAULT,
             )
         )
-        self._buffers: dict[_Key, _Buffer] = {}
+        self._ids = parquet.parquet_path_to_id_mapping(table.schema())
+        self._plan = parquet.compute_statistics_plan(table.schema(), table.properties)
+        self._buffer: list[pa.RecordBatch] = []
         self._buffered_bytes = 0
-        # The file that was written to last comes last.
+        self._spill = _Spill(layout.stored)
         self._open: dict[_Key, _OpenFile] = {}
+        self._paths: dict[_Key, str] = {}
         self._done: list[DataFile] = []
 
     def write(self, batch: Batch) -> None:
         """Add rows to the files of their partitions."""
-        for key, rows in self._partitioner.split(self._layout.arrange(batch)):
-            buffer = self._buffers.setdefault(key, _Buffer())
-            size_bytes = rows.get_total_buffer_size() + _ARRAY_BYTES * rows.num_columns
-            buffer.batches.append(rows)
-            buffer.size_bytes += size_bytes
-            self._buffered_bytes += size_bytes
-            while self._buffered_bytes > BUFFER_BYTES:
-                self._flush(max(self._buffers, key=lambda one: self._buffers[one].size_bytes))
+        arranged = self._layout.arrange(batch)
+        self._buffer.append(arranged)
+        self._buffered_bytes += arranged.get_total_buffer_size() + _overhead_bytes(arranged)
+        if self._buffered_bytes > min(BUFFER_BYTES, self._share_bytes()):
+            # A partition gets an open file only if its rows make a large row group.
+            least_bytes = BUFFER_BYTES // MAX_OPEN_FILES
+            # An open file takes memory too, which many sinks cannot all have.
+            may_open = self._share_bytes() >= BUFFER_BYTES
+            for key, rows in self._split():
+                has_room = key in self._open or len(self._open) < MAX_OPEN_FILES
+                if has_room and may_open and rows.nbytes >= least_bytes:
+                    self._write(key, rows)
+                else:
+                    self._spill.add(key, rows)
 
     def finish(self) -> list[DataFile]:
         """Write the remaining rows, close all files, and describe them."""
-        # Open files come first, so that none is closed to make room before it has all its rows.
-        for key in dict.fromkeys([*self._open, *self._buffers]):
-            if key in self._buffers:
-                self._flush(key)
+        last = dict(self._split())
+        if keys := list(dict.fromkeys([*self._open, *self._spill.pieces, *last])):
+            self._choose_paths(keys)
+        for key in keys:
+            newest = last.pop(key).to_batches() if key in last else []
+            group, size_bytes = [], 0
+            for batch in chain(self._spill.take(key), newest):
+                group.append(batch)
+                size_bytes += batch.nbytes + _overhead_bytes(batch)
+                if size_bytes >= BUFFER_BYTES // 2:
+                    self._write(key, pa.Table.from_batches(group))
+                    group, size_bytes = [], 0
+            if group:
+                self._write(key, pa.Table.from_batches(group))
             if key in self._open:
                 self._close(key)
+        self._spill.close()
         return self._done
 
     def abandon(self) -> None:
         """Close the open files, whatever state they are in."""
+        self._spill.close()
         while self._open:
             _, file = self._open.popitem()
             for close in (file.writer.close, file.scratch.close):
                 with suppress(OSError, pa.ArrowException):
                     close()
 
-    def _flush(self, key: _Key) -> None:
-        buffer = self._buffers.pop(key)
-        self._buffered_bytes -= buffer.size_bytes
-        rows = pa.Table.from_batches(buffer.batches)
-        if key not in self._open and len(self._open) >= MAX_OPEN_FILES:
-            self._close(next(iter(self._open)))
+    def _split(self) -> Iterator[tuple[_Key, pa.Table]]:
+        """Empty the buffer. Its batches are freed as soon as the partitioner has copied them."""
+        batches, self._buffer, self._buffered_bytes = self._buffer, [], 0
+        return self._partitioner.split(pa.Table.from_batches(batches)) if batches else iter(())
+
+    def _write(self, key: _Key, rows: pa.Table) -> None:
         with _on_local_disk():
-            file = self._open.pop(key) if key in self._open else self._begin()
-            self._open[key] = file
-            file.writer.write_table(rows)
-        if file.scratch.tell() >= self._target_bytes:
+            if key not in self._open:
+                self._open[key] = self._begin()
+            self._open[key].writer.write_table(rows)
+        if self._open[key].scratch.tell() >= self._target_bytes:
             self._close(key)
 
     def _begin(self) -> _OpenFile:
@@ -142,6 +197,15 @@ class Files:
             scratch, pq.ParquetWriter(scratch, self._layout.stored, **options), footers
         )
 
+    def _path_for(self, key: _Key) -> str:
+        if key not in self._paths:
+            self._choose_paths([key])
+        return self._paths.pop(key)
+
+    def _choose_paths(self, keys: Sequence[_Key]) -> None:
+        self._paths = {key: self._new_path(key) for key in keys} | self._paths
+        self._announce([self._paths[key] for key in keys])
+
     def _new_path(self, key: _Key) -> str:
         spec, schema = self._metadata.spec(), self._metadata.schema()
         values = [PartitionFieldValue(*pair) for pair in zip(spec.fields, key, strict=True)]
@@ -155,7 +219,7 @@ class Files:
         return self._locations.new_data_location(f"{self._token()}.parquet", directory)
 
     def _close(self, key: _Key) -> None:
-        file, path = self._open[key], self._new_path(key)
+        file, path = self._open[key], self._path_for(key)
         with _on_local_disk():
             file.writer.close()
             size_bytes = file.scratch.tell()
@@ -174,9 +238,7 @@ class Files:
         self._done.append(data_file)
 
     def _statistics(self, footer: pq.FileMetaData) -> dict[str, Any]:
-        schema = self._metadata.schema()
-        ids = parquet.parquet_path_to_id_mapping(schema)
-        plan = parquet.compute_statistics_plan(schema, self._metadata.properties)
+        ids, plan = self._ids, dict(self._plan)
 
         def collect(without_bounds: set[int]) -> dict[str, Any]:
             for column in without_bounds:
@@ -190,6 +252,10 @@ class Files:
         except (OverflowError, ValueError):
             # pyiceberg cannot express every bound, such as a time after the year 9999.
             return collect(set(plan))
+
+
+def _overhead_bytes(batch: pa.RecordBatch) -> int:
+    return _ARRAY_BYTES * batch.num_columns
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from inspect import iscoroutinefunction
 from woodpecker.arrow.payloads import Form
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg import Appended
+from woodpecker.iceberg.core.gaps import Kind
 from woodpecker.iceberg.core.progress import Payloads
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -26,29 +27,16 @@ class Options:
     commit_bytes: int
     commit_after_s: float
     once: bool
-    allow_gaps: bool
+    allowed: frozenset[Kind]
     on_commit: Callable[[Appended], object] | None
 
     def __post_init__(self) -> None:
-        parts = self.table.split(".") if isinstance(self.table, str) else []
-        if len(parts) < 2 or not all(
-            part and part == part.strip() and part.isprintable() and _NOT_IN_NAMES.isdisjoint(part)
-            for part in parts
-        ):
-            raise InvalidRequest(
-                f"table {self.table!r}: give its namespace and its name, such as 'shop.orders', "
-                "without quotes, '/', '?' or '#'"
-            )
+        check_table(self.table)
         if type(self.commit_bytes) is not int or self.commit_bytes < 1:
             raise InvalidRequest(
                 f"commit_bytes must be an integer above 0, not {self.commit_bytes!r}"
             )
-        seconds = self.commit_after_s
-        if type(seconds) not in (int, float) or not 0 < seconds <= MAX_COMMIT_AFTER_S:
-            raise InvalidRequest(
-                f"commit_after_s must be a number above 0 and at most {MAX_COMMIT_AFTER_S:,}, "
-                f"not {seconds!r}"
-            )
+        check_commit_after(self.commit_after_s)
         call = self.on_commit
         if call is not None and (not callable(call) or iscoroutinefunction(call)):
             raise InvalidRequest(f"on_commit={call!r}: give a function that is not async")
@@ -59,3 +47,25 @@ class Options:
         if self.form.schema_registry is not None:
             return "registry"
         return self.form.payload if self.form.decode is None else "function"
+
+
+def check_table(table: str) -> None:
+    """Raise InvalidRequest unless this can name a table."""
+    parts = table.split(".") if isinstance(table, str) else []
+    if len(parts) < 2 or not all(
+        part and part == part.strip() and part.isprintable() and _NOT_IN_NAMES.isdisjoint(part)
+        for part in parts
+    ):
+        raise InvalidRequest(
+            f"table {table!r}: give its namespace and its name, such as 'shop.orders', "
+            "without quotes, '/', '?' or '#'"
+        )
+
+
+def check_commit_after(seconds: float) -> None:
+    """Raise InvalidRequest unless rows may wait this long."""
+    if type(seconds) not in (int, float) or not 0 < seconds <= MAX_COMMIT_AFTER_S:
+        raise InvalidRequest(
+            f"commit_after_s must be a number above 0 and at most {MAX_COMMIT_AFTER_S:,}, "
+            f"not {seconds!r}"
+        )

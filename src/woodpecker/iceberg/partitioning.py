@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -21,6 +22,7 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core.names import column_name
 from woodpecker.lazy_dataclasses import dataclass
 
+_HOUR_US = 3_600_000_000
 _TERM = re.compile(
     r"\s*(?:(?P<unit>year|month|day|hour)s?\s*\(\s*(?P<time>\w+)\s*\)"
     r"|(?P<sized>bucket|truncate)\s*\(\s*(?P<size>[1-9][0-9]{0,8})\s*,\s*(?P<value>\w+)\s*\)"
@@ -143,23 +145,50 @@ class Partitioner:
                     f"cannot partition by {term}, because truncating the lowest decimals gives "
                     "more digits than their type has: use bucket"
                 )
-            self._transforms.append((term.column, field.transform.pyarrow_transform(kind)))
+            self._transforms.append((term.column, _function_of(field.transform, kind)))
 
-    def split(self, batch: pa.RecordBatch) -> Iterator[tuple[tuple[Any, ...], pa.RecordBatch]]:
-        """Yield the values of each partition in the batch, with its rows in their order."""
-        keys = [transform(batch.column(name)) for name, transform in self._transforms]
+    def split(self, rows: pa.Table) -> Iterator[tuple[tuple[Any, ...], pa.Table]]:
+        """Yield the values of each partition among the rows, with its rows in their order."""
+        keys = [transform(rows[name].combine_chunks()) for name, transform in self._transforms]
         if all(len(pc.unique(key)) == 1 for key in keys):
-            yield self._values([key[0] for key in keys]), batch
+            yield self._values([key[0] for key in keys]), rows
             return
+        # Taking from several chunks would join them again for each partition.
+        rows = rows.combine_chunks()
         names = [f"key_{number}" for number in range(len(keys))]
-        numbered = pa.table([*keys, pa.arange(0, len(batch))], names=[*names, "row"])  # type: ignore[attr-defined]  # the stubs lack it
+        numbered = pa.table([*keys, pa.arange(0, len(rows))], names=[*names, "row"])  # type: ignore[attr-defined]  # the stubs lack it
         groups: Any = numbered.group_by(names, use_threads=False).aggregate([("row", "list")])
         for at in range(len(groups)):
             values = self._values([groups[name][at] for name in names])
-            yield values, batch.take(groups["row_list"][at].values)
+            yield values, rows.take(groups["row_list"][at].values)
 
     def _values(self, keys: list[Any]) -> tuple[Any, ...]:
         # Iceberg stores times as counts, and Python's own types end with the year 9999.
         values = [key.value if pa.types.is_temporal(key.type) else key.as_py() for key in keys]
         pairs = zip(self._spec.fields, values, strict=True)
         return tuple(partition_record_value(field, value, self._schema) for field, value in pairs)
+
+
+def _function_of(transform: Any, kind: types.IcebergType) -> Callable[[Any], Any]:  # noqa: ANN401  any transform
+    # pyiceberg-core 0.10 puts the last second of a day before 1970 into the next day.
+    if isinstance(transform, transforms.TimeTransform):
+        return partial(_units_since_1970, str(transform))
+    function: Callable[[Any], Any] = transform.pyarrow_transform(kind)
+    return function
+
+
+def _units_since_1970(unit: str, times: Any) -> Any:  # noqa: ANN401  dates or timestamps
+    compute: Any = pc
+    if pa.types.is_timestamp(times.type):
+        counts, size = times.cast(pa.int64()), _HOUR_US if unit == "hour" else 24 * _HOUR_US
+        # Arrow's division rounds towards zero.
+        units = compute.divide(counts, size)
+        is_above = compute.greater(compute.multiply(units, size), counts)
+        times = compute.subtract(units, is_above.cast(pa.int64()))
+    counted = times.cast(pa.int32())
+    if unit in ("hour", "day"):
+        return counted
+    dates = counted.cast(pa.date32())
+    years = compute.subtract(compute.year(dates), 1970)
+    months = compute.add(compute.multiply(years, 12), compute.subtract(compute.month(dates), 1))
+    return years if unit == "year" else months

@@ -8,14 +8,15 @@ from typing import Protocol
 import pyarrow as pa
 
 from woodpecker.arrow.rows import Rows
-from woodpecker.errors import OutOfRange
 from woodpecker.iceberg import Appended
+from woodpecker.iceberg.core.gaps import Gap
 from woodpecker.iceberg.core.progress import PartitionPosition, Progress
+from woodpecker.iceberg.fields import Origin
 from woodpecker.lazy_dataclasses import dataclass
 
 
 class StartOver(Exception):
-    """The table has changed so that the sink must drop its rows, and read the positions again."""
+    """The sink must drop its rows and read the positions again. By default, the table has changed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +48,19 @@ class Topic(Protocol):
     def is_compacted(self) -> bool:
         """Whether older values of a key may be removed before they are read."""
 
+    @property
+    def created_tick(self) -> int:
+        """When the channel was created, or 0 if the server does not say. It needs ``ends``."""
+
+    def tombstones_end(self, partition: int) -> tuple[int, int]:
+        """Return where the removed tombstones ended at the last ``ends`` or ``read``."""
+
+    async def holder(self, subscription: str) -> str | None:
+        """Return the holder of the subscription in partition 0, or None if it does not exist."""
+
+    async def set_holder(self, subscription: str, holder: str) -> None:
+        """Change that holder."""
+
     async def subscriptions(self, wanted: str) -> list[str]:
         """List the subscriptions, after checking that the caller may use the ``wanted`` one."""
 
@@ -68,18 +82,33 @@ class Topic(Protocol):
         """
 
     async def ends(self) -> list[PartitionPosition]:
-        """Return, for each partition that exists now, how far it can be read without waiting."""
+        """Return, for each partition that exists now, how far it can be read without waiting.
 
-    def read(
-        self, partition: int, start: PartitionPosition, end: PartitionPosition
-    ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
-        """Yield the committed messages, and with each batch the place after it.
-
-        Raises: OutOfRange: a trim or a restore has left a gap.
+        Raises: Conflict: another channel has answered than before, so open the table again.
         """
 
-    async def after_gap(self, partition: int, gap: OutOfRange) -> PartitionPosition:
+    def read(
+        self,
+        partition: int,
+        start: PartitionPosition,
+        end: PartitionPosition,
+        passed_tombstones: tuple[int, int] | None,
+    ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
+        """Yield the committed messages, each batch with the place after its last one.
+
+        An empty batch at the end has the place that was reached.
+
+        Raises: Gap; OutOfRange: the place is of another copy of the store; Conflict: as ``ends``.
+        """
+
+    async def after_gap(self, partition: int, gap: Gap) -> PartitionPosition:
         """Return the first place after a gap whose ``earliest`` is known."""
+
+    async def has_kept(self, subscription: str, partition: int, copied: PartitionPosition) -> bool:
+        """Return whether a restore is sure to have kept the message just before this place."""
+
+    async def after_time(self, partition: int, tick: int) -> PartitionPosition:
+        """Return the place of the first message that is newer than ``tick``."""
 
 
 class Table(Protocol):
@@ -102,7 +131,7 @@ class Table(Protocol):
     async def may_be_rolled_back(self) -> bool:
         """Return whether the loaded table has neither a snapshot nor rows of its progress [C326]."""
 
-    async def add_fields(self, found: pa.Schema) -> None:
+    async def add_fields(self, found: pa.Schema, origin: Origin) -> None:
         """Add columns for those of these fields that have none. Raises: Conflict: try again."""
 
     async def write(self, batch: Batch) -> None:
@@ -119,6 +148,9 @@ class Table(Protocol):
 
     async def forget_files(self) -> None:
         """Begin the next commit, because the last one has succeeded."""
+
+    async def tidy(self) -> None:
+        """After a commit, expire snapshots and delete orphans, if that is due."""
 
     async def close(self) -> None:
         """Delete what no commit can refer to."""

@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
 from functools import partial
+from typing import Any
 
 import pyarrow as pa
+from pyiceberg.catalog import Catalog
 
 from woodpecker.arrow.schemas import schema_of
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.iceberg import Appended
-from woodpecker.iceberg.catalogs import CatalogInput
+from woodpecker.iceberg.catalogs import CatalogInput, find_catalog, translated
 from woodpecker.iceberg.conversion import own_columns
 from woodpecker.iceberg.core.progress import Progress
-from woodpecker.iceberg.options import Options
+from woodpecker.iceberg.fields import check_given
+from woodpecker.iceberg.options import Options, check_commit_after, check_table
 from woodpecker.iceberg.partitioning import parse_terms
 from woodpecker.iceberg.ports import Topic
+from woodpecker.iceberg.room import shared_room
 from woodpecker.iceberg.sink import Sink
 from woodpecker.iceberg.table import Wanted
-from woodpecker.iceberg.threaded import ThreadedTable
+from woodpecker.iceberg.threaded import CATALOG_TIMEOUT_S, ThreadedTable
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.threads import Threads
 
 
 async def run_sink(
@@ -42,5 +50,35 @@ async def run_sink(
         terms=None if partition_by is None else parse_terms(partition_by),
         source=Progress(channel=topic.name, subscription="", payloads=options.payloads),
     )
-    new_table = partial(ThreadedTable, wanted, runtime)
-    return await Sink(runtime, topic, new_table, wanted.own, wanted.given, options).run()
+    with shared_room() as room:
+        new_table = partial(ThreadedTable, wanted, runtime, room.share_bytes)
+        return await Sink(runtime, topic, new_table, wanted.own, wanted.given, options, room).run()
+
+
+def check_arguments(table: str, **options: Any) -> None:  # noqa: ANN401  those of Channel.to_iceberg
+    """Raise InvalidRequest for what would fail with every channel."""
+    check_table(table)
+    check_commit_after(options["commit_after_s"])
+    if options["partition_by"] is not None:
+        parse_terms(options["partition_by"])
+    if options["schema"] is not None:
+        if options["payload"] != "json" and options["schema_registry"] is None:
+            raise InvalidRequest("a schema needs payload='json'")
+        check_given(schema_of(options["schema"]), pa.schema([]))
+
+
+@asynccontextmanager
+async def shared_catalog(name: str | None, tables: str) -> AsyncIterator[Catalog]:
+    """Connect to a catalog for many sinks. Raises: NotFound, InvalidRequest, Unavailable."""
+
+    def connect() -> Catalog:
+        with translated(tables):
+            return find_catalog(name)
+
+    try:
+        async with asyncio.timeout(CATALOG_TIMEOUT_S):
+            catalog = await Threads("woodpecker-iceberg", 1).run(connect)
+    except TimeoutError:
+        raise Unavailable("the catalog has not answered: check its configuration") from None
+    with closing(catalog):
+        yield catalog

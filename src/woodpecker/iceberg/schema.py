@@ -19,7 +19,7 @@ from pyiceberg.table.update.schema import UpdateSchema
 from woodpecker.arrow.rows import TIME, Column
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg.core.names import column_name, comment_for, source_of
-from woodpecker.iceberg.fields import JSON
+from woodpecker.iceberg.fields import JSON, leaf_type
 from woodpecker.iceberg.ports import Batch
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -240,10 +240,7 @@ def _new_columns(
 
 
 def _new_column(field: pa.Field[Any], name: str, ids: Iterator[int]) -> types.NestedField:
-    item: Any = field.type
-    while pa.types.is_map(item) or pa.types.is_list(item):
-        item = item.item_type if pa.types.is_map(item) else item.value_type
-    comment = comment_for(field.name, name, is_json=item == JSON)
+    comment = comment_for(field.name, name, is_json=leaf_type(field.type) == JSON)
     kind = _iceberg_type(field.type, ids)
     return types.NestedField(next(ids), name, kind, required=False, doc=comment)
 

@@ -3,30 +3,31 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from typing import IO, Any
 
 import msgspec
 import pyarrow as pa
 from pyiceberg import exceptions
-from pyiceberg.catalog import Catalog, MetastoreCatalog
+from pyiceberg.catalog import Catalog
 from pyiceberg.io import FileIO
 from pyiceberg.manifest import DataFile
-from pyiceberg.table import CommitTableResponse, Table, TableProperties
-from pyiceberg.table.snapshots import Snapshot, ancestors_of
+from pyiceberg.table import Table, TableProperties
+from pyiceberg.table.snapshots import ancestors_of
 
 from woodpecker.errors import Conflict, InvalidRequest, WoodpeckerError
-from woodpecker.iceberg import Appended, partitioning
-from woodpecker.iceberg.catalogs import CatalogInput, find_catalog, translated
+from woodpecker.iceberg import Appended, expiry, orphans, partitioning
+from woodpecker.iceberg.catalogs import CatalogInput, SinkCatalog, find_catalog, translated
+from woodpecker.iceberg.commits import Append
 from woodpecker.iceberg.core import progress as rules
 from woodpecker.iceberg.core.progress import PROPERTY, Progress, RowId
-from woodpecker.iceberg.fields import check_given, extended
+from woodpecker.iceberg.fields import Origin, check_given, extended
 from woodpecker.iceberg.files import Files
 from woodpecker.iceberg.partitioning import Partitioner, Term
 from woodpecker.iceberg.ports import Batch, StartOver
 from woodpecker.iceberg.schema import Layout, add_columns, layout_of, new_schema
-from woodpecker.iceberg.storage import is_local, is_relative, sync_local, unbuffered, upload
+from woodpecker.iceberg.storage import is_relative, sync_local, unbuffered, upload
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 
@@ -35,6 +36,15 @@ OLD_METADATA_FILES = 10
 MANY_SNAPSHOTS = 2_000
 # A REST catalog may send credentials with a table, which soon expire.
 CREDENTIALS_MS = 60_000
+SWEEP_EVERY_MS = 86_400_000
+
+# These keep each commit from leaving one more manifest for queries to read, and a metadata file.
+_NEW_PROPERTIES = {
+    TableProperties.FORMAT_VERSION: str(FORMAT_VERSION),
+    TableProperties.MANIFEST_MERGE_ENABLED: "true",
+    TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED: "true",
+    TableProperties.METADATA_PREVIOUS_VERSIONS_MAX: str(OLD_METADATA_FILES),
+}
 
 _log = logging.getLogger("woodpecker.iceberg")
 
@@ -58,47 +68,23 @@ class Wanted:
     source: Progress
 
 
-class _WithoutRetries:
-    """Stands in for a catalog, so that pyiceberg does not see a conflict.
-
-    It would repeat the commit on top of the newer snapshot, which may hold the same messages [C321].
-    """
-
-    def __init__(self, catalog: Catalog) -> None:
-        self._catalog = catalog
-
-    def __getattr__(self, name: str) -> object:
-        return getattr(self._catalog, name)
-
-    def commit_table(self, *arguments: Any, **options: Any) -> CommitTableResponse:  # noqa: ANN401  passed on
-        try:
-            response = self._catalog.commit_table(*arguments, **options)
-        except (exceptions.CommitFailedException, exceptions.BadRequestError, ValueError) as error:
-            # A commit to another branch breaks no requirement, but takes the sequence number.
-            is_lost = isinstance(error, exceptions.CommitFailedException)
-            if not is_lost and "sequence number" not in str(error):
-                raise
-            raise Conflict(f"other writers keep changing the table: {error}") from error
-        sync_local([response.metadata_location], response.metadata.location)
-        return response
-
-
 class BlockingTable:
     """The blocking form of the port ``Table``, which documents the methods.
 
     Attributes:
-        steps: rises while files are uploaded.
+        steps: rises while files are uploaded, searched or deleted.
     """
 
     layout: Layout
-    _catalog: Catalog
+    _catalog: SinkCatalog
     _table: Table
 
-    def __init__(self, wanted: Wanted, runtime: Runtime) -> None:
+    def __init__(self, wanted: Wanted, runtime: Runtime, share_bytes: Callable[[], int]) -> None:
         self.steps = 0
         self.lowest: dict[str, int] = {}
         self._wanted = wanted
         self._runtime = runtime
+        self._share_bytes = share_bytes
         self._closing = ExitStack()
         self._has_new_table = self._has_new_namespace = self._was_refused = False
         self._has_warned = False
@@ -107,6 +93,10 @@ class BlockingTable:
         self._files: Files | None = None
         self._done: list[DataFile] = []
         self._unoffered: list[str] = []
+        # These name the data files of the next commit, the first of them since ``_noted_ms``.
+        self._notes: list[str] = []
+        self._noted_ms = self._sweep_ms = 0
+        self._is_offered = False
         self._shape: tuple[object, ...] = ()
         self._unfilled: tuple[str, ...] = ()
         self._row_to_find: RowId | None = None
@@ -114,12 +104,12 @@ class BlockingTable:
     def open(self, *, may_create: bool) -> Progress | None:
         wanted = self._wanted
         if isinstance(wanted.catalog, Catalog):
-            self._catalog = wanted.catalog
+            self._catalog = SinkCatalog(wanted.catalog)
         else:
-            self._catalog = find_catalog(wanted.catalog)
+            self._catalog = SinkCatalog(find_catalog(wanted.catalog))
             self._closing.callback(self._catalog.close)
         try:
-            table = self._catalog.load_table(wanted.name)
+            table = self._load()
         except (exceptions.NoSuchTableError, exceptions.NoSuchNamespaceError):
             if not may_create:
                 raise exceptions.NoSuchTableError from None
@@ -142,13 +132,13 @@ class BlockingTable:
     def _create(self) -> Table:
         wanted, catalog = self._wanted, self._catalog
         check_given(wanted.given, pa.schema([]))
-        schema = new_schema(wanted.own, extended(pa.schema([]), wanted.given))
+        schema = new_schema(wanted.own, extended(pa.schema([]), wanted.given, Origin.DECLARED))
         terms = wanted.terms
         spec = partitioning.new_spec(partitioning.DEFAULT if terms is None else terms, schema)
         # This refuses a partitioning that cannot be written, before anything is created.
         Partitioner(spec, schema, layout_of(schema, wanted.own).stored)
         # For a REST catalog, the warehouse may be only a name.
-        warehouse = isinstance(catalog, MetastoreCatalog) and catalog.properties.get("warehouse")
+        warehouse = catalog.is_metastore and catalog.properties.get("warehouse")
         if warehouse and is_relative(warehouse):
             raise InvalidRequest(
                 f"it could be read only in this directory, because the catalog's warehouse is "
@@ -160,16 +150,22 @@ class BlockingTable:
                 catalog.create_namespace(namespace)
                 self._has_new_namespace = True
         try:
-            table = catalog.create_table(
-                wanted.name, schema, partition_spec=spec, properties=_new_properties(catalog)
+            table: Table = catalog.create_table(
+                wanted.name, schema, partition_spec=spec, properties=dict(_NEW_PROPERTIES)
             )
         except exceptions.TableAlreadyExistsError:
-            return catalog.load_table(wanted.name)
+            return self._load()
         self._has_new_table = True
         return table
 
     def refresh(self) -> Progress | None:
-        return self._use(self._catalog.load_table(self._wanted.name))
+        return self._use(self._load())
+
+    def _load(self) -> Table:
+        stand_in: Any = self._catalog
+        table: Table = stand_in.load_table(self._wanted.name)
+        table.catalog = stand_in
+        return table
 
     def _use(self, table: Table) -> Progress | None:
         if table.format_version != FORMAT_VERSION:
@@ -198,13 +194,14 @@ class BlockingTable:
             names = self.layout.field_names
             self.lowest = {names[column]: lowest[column] for column in lowest if column in names}
             self._warn_of_unfilled()
-        stand_in: Any = _WithoutRetries(self._catalog)
-        self._table, table.catalog = table, stand_in
+        self._table = table
+        _forget_history(table)
         self._io, self._io_ms = None, self._runtime.monotonic_ms()
         if len(metadata.snapshots) >= MANY_SNAPSHOTS and not self._has_warned:
             self._has_warned = True
             _log.warning(
-                "table %s has %d snapshots, which make each commit slower: expire the old ones",
+                "table %s has %d snapshots, which make each commit slower. If they stay, lower its "
+                "property history.expire.max-snapshot-age-ms, or commit less often",
                 self._wanted.name, len(metadata.snapshots),
             )  # fmt: skip
         return progress
@@ -234,30 +231,54 @@ class BlockingTable:
             _log.warning("table %s: cannot look for its newest rows: %s", self._wanted.name, error)
             return True
 
-    def add_fields(self, found: pa.Schema) -> None:
+    def add_fields(self, found: pa.Schema, origin: Origin) -> None:
         self.refresh()
-        table, fields = self._table, extended(self.layout.fields, found)
+        table, fields = self._table, extended(self.layout.fields, found, origin)
         if fields != self.layout.fields:
+            before = set(table.schema().column_names)
             taken = [field.name for spec in table.specs().values() for field in spec.fields]
             with table.update_schema() as update:
                 add_columns(update, table.schema(), self._wanted.own, fields, taken)
             self.refresh()
+            if origin is Origin.EXTRA:
+                _log.info(
+                    "table %s: values that fit no other column now go into %s",
+                    self._wanted.name, ", ".join(sorted({*table.schema().column_names} - before)),
+                )  # fmt: skip
 
     def write(self, batch: Batch) -> None:
         self._files = self._files or Files(
-            self._table, self.layout, self._runtime.token, self._upload
+            self._table,
+            self.layout,
+            self._runtime.token,
+            self._upload,
+            self._announce,
+            self._share_bytes,
         )
         self._files.write(batch)
 
+    def _storage(self) -> FileIO:
+        if self._runtime.monotonic_ms() - self._io_ms >= CREDENTIALS_MS:
+            self._io = unbuffered(self._load().io)
+            self._io_ms = self._runtime.monotonic_ms()
+        self._io = self._io or unbuffered(self._table.io)
+        return self._io
+
+    def _announce(self, paths: Sequence[str]) -> None:
+        self._noted_ms = self._noted_ms if self._notes else self._now_ms()
+        token = self._runtime.token()
+        self._notes.append(orphans.write_note(self._table, self._storage(), token, paths))
+
     def _upload(self, source: IO[bytes], path: str) -> None:
         self._unoffered.append(path)
-        if self._runtime.monotonic_ms() - self._io_ms >= CREDENTIALS_MS:
-            self._io = unbuffered(self._catalog.load_table(self._wanted.name).io)
-            self._io_ms = self._runtime.monotonic_ms()
-        if self._io is None:
-            self._io = unbuffered(self._table.io)
-        for _ in upload(source, self._io.new_output(path)):
-            self.steps += 1
+        for _ in upload(source, self._storage().new_output(path)):
+            self._step()
+
+    def _step(self) -> None:
+        self.steps += 1
+
+    def _now_ms(self) -> int:
+        return self._runtime.now_us() // 1000
 
     def finish(self) -> Appended:
         self._finish_files()
@@ -273,8 +294,10 @@ class BlockingTable:
             self._files = None
 
     def append(self, progress: Progress) -> None:
+        if self._notes and self._now_ms() - self._noted_ms > orphans.COMMIT_WITHIN_MS:
+            raise StartOver("the files of its next commit are so old that they may be swept")
         # From here on, a snapshot may refer to the files, whatever the catalog answers [C324].
-        self._unoffered = []
+        self._unoffered, self._is_offered = [], True
         try:
             self._commit(progress)
         except Exception as error:
@@ -282,49 +305,43 @@ class BlockingTable:
             raise
 
     def _commit(self, progress: Progress) -> None:
-        sequence = self._table.metadata.next_sequence_number()
-        stored = {PROPERTY: rules.encode(msgspec.structs.replace(progress, sequence=sequence))}
-        with self._table.transaction() as transaction:
-            update = transaction.update_snapshot(stored)
-            with update.merge_append() if self._can_merge() else update.fast_append() as snapshot:
-                for file in self._done:
-                    snapshot.append_data_file(file)
-            transaction.set_properties(stored)
-            self._sync_new_files(transaction.table_metadata.current_snapshot())
-
-    def _can_merge(self) -> bool:
-        # pyiceberg cannot rewrite the manifests of a partitioning whose column was dropped.
-        columns = self._table.schema().field_ids
-        specs = self._table.specs().values()
-        return all(field.source_id in columns for spec in specs for field in spec.fields)
-
-    def _sync_new_files(self, snapshot: Snapshot | None) -> None:
-        location = self._table.location()
-        if snapshot is not None and is_local(location):
-            manifests = snapshot.manifests(self._table.io)
-            paths = [
-                *(file.file_path for file in self._done),
-                *(
-                    one.manifest_path
-                    for one in manifests
-                    if one.sequence_number == snapshot.sequence_number
-                ),
-                snapshot.manifest_list,
-            ]
-            sync_local(paths, location)
+        table, token = self._table, self._runtime.token()
+        progress = msgspec.structs.replace(progress, sequence=table.metadata.next_sequence_number())
+        append = Append(table, self._done, token)
+        note = orphans.write_note(table, table.io, token, append.paths)
+        written = append.write()
+        sync_local([*(file.file_path for file in self._done), *written], table.location())
+        in_summary = rules.encode(rules.for_summary(progress))
+        append.commit({PROPERTY: in_summary}, {PROPERTY: rules.encode(progress)})
+        # The note of a try that has failed stays for the sweep.
+        self._notes.append(note)
 
     def forget_files(self) -> None:
-        self._done = []
+        notes, self._notes, self._done, self._is_offered = self._notes, [], [], False
         self._has_new_table = self._has_new_namespace = False
+        # The sweep deletes a note that stays, and warns if it cannot.
+        with suppress(WoodpeckerError), translated(self._wanted.name):
+            orphans.delete(self._table.io, notes, self._step)
+
+    def tidy(self) -> None:
+        table, now_ms = self._table, self._now_ms()
+        try:
+            with suppress(Conflict):
+                expiry.expire(table, self._load, now_ms, self._runtime.token(), self._step)
+        finally:
+            _forget_history(table)
+        if now_ms >= self._sweep_ms:
+            self._sweep_ms = now_ms + SWEEP_EVERY_MS
+            orphans.sweep(table, self._load, now_ms, self._step)
 
     def close(self) -> None:
         if self._files is not None:
             self._files.abandon()
         # What cannot be removed now does no harm, and must not hide the reason for closing.
         with suppress(WoodpeckerError), translated(self._wanted.name):
-            for path in self._unoffered:
-                with suppress(FileNotFoundError):
-                    self._table.io.delete(path)
+            if self._notes:
+                notes = [] if self._is_offered else self._notes
+                orphans.delete(self._table.io, [*self._unoffered, *notes], self._step)
         with suppress(WoodpeckerError), translated(self._wanted.name), self._closing:
             self._undo_creation()
 
@@ -345,14 +362,7 @@ def _history(table: Table) -> Iterator[tuple[int, str | None]]:
         yield one.sequence_number or 0, one.summary[PROPERTY] if one.summary else None
 
 
-def _new_properties(catalog: Catalog) -> dict[str, str]:
-    """Keep each commit from leaving one more manifest for queries to read, and a metadata file."""
-    properties = {
-        TableProperties.FORMAT_VERSION: str(FORMAT_VERSION),
-        TableProperties.MANIFEST_MERGE_ENABLED: "true",
-    }
-    # A REST catalog would delete the file itself, and pyiceberg would then warn that it is missing.
-    if isinstance(catalog, MetastoreCatalog):
-        properties[TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED] = "true"
-        properties[TableProperties.METADATA_PREVIOUS_VERSIONS_MAX] = str(OLD_METADATA_FILES)
-    return properties
+def _forget_history(table: Table) -> None:
+    """Keep only the current snapshot in memory, because a process may hold many tables."""
+    current = [one for one in [table.current_snapshot()] if one is not None]
+    table.metadata = table.metadata.model_copy(update={"snapshots": current, "snapshot_log": []})

@@ -15,6 +15,7 @@ from woodpecker.errors import Unavailable
 from woodpecker.iceberg import Appended
 from woodpecker.iceberg.catalogs import translated
 from woodpecker.iceberg.core.progress import Progress
+from woodpecker.iceberg.fields import Origin
 from woodpecker.iceberg.files import BUFFER_BYTES
 from woodpecker.iceberg.ports import Batch
 from woodpecker.iceberg.table import BlockingTable, Wanted
@@ -23,7 +24,7 @@ from woodpecker.runtime.threads import Lane, Threads
 
 T = TypeVar("T")
 
-# pyiceberg sets no time limit on its requests to a catalog.
+# pyiceberg sets no time limit on its requests, and ``rest.py`` adds one only for REST catalogs.
 CATALOG_TIMEOUT_S = 60.0
 FILES_TIMEOUT_S = 300.0
 CLOSE_TIMEOUT_S = 10.0
@@ -32,9 +33,10 @@ CLOSE_TIMEOUT_S = 10.0
 class ThreadedTable:
     """The ``Table`` that pyiceberg provides. Its calls run one after the other, in their order."""
 
-    def __init__(self, wanted: Wanted, runtime: Runtime) -> None:
+    def __init__(self, wanted: Wanted, runtime: Runtime, share_bytes: Callable[[], int]) -> None:
         self._name = wanted.name
-        self._table = BlockingTable(wanted, runtime)
+        self._table = BlockingTable(wanted, runtime, share_bytes)
+        self._share_bytes = share_bytes
         self._threads = Threads("woodpecker-iceberg", 1)
         self._lane = Lane(self._threads)
         self._writes: deque[tuple[asyncio.Future[None], int]] = deque()
@@ -57,12 +59,12 @@ class ThreadedTable:
     async def may_be_rolled_back(self) -> bool:
         return await self._call(self._table.may_be_rolled_back, FILES_TIMEOUT_S)
 
-    async def add_fields(self, found: pa.Schema) -> None:
-        await self._call(partial(self._table.add_fields, found), FILES_TIMEOUT_S)
+    async def add_fields(self, found: pa.Schema, origin: Origin) -> None:
+        await self._call(partial(self._table.add_fields, found, origin), FILES_TIMEOUT_S)
 
     async def write(self, batch: Batch) -> None:
         self._writes.append((self._start(partial(self._table.write, batch)), batch.size_bytes))
-        await self._wait_for_writes(BUFFER_BYTES)
+        await self._wait_for_writes(min(BUFFER_BYTES, self._share_bytes()))
 
     async def finish(self) -> Appended:
         return await self._call(self._table.finish, FILES_TIMEOUT_S)
@@ -72,6 +74,9 @@ class ThreadedTable:
 
     async def forget_files(self) -> None:
         await self._call(self._table.forget_files, CATALOG_TIMEOUT_S)
+
+    async def tidy(self) -> None:
+        await self._call(self._table.tidy, FILES_TIMEOUT_S)
 
     async def close(self) -> None:
         closing = self._start(self._table.close)

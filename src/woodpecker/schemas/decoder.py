@@ -85,8 +85,25 @@ class Decoder:
 
     def forget_failures(self) -> None:
         """Ask again for the schemas that were missing, when they are next needed."""
-        self._payloads.failures.clear()
-        self._keys.failures.clear()
+        for subject in (self._payloads, self._keys):
+            subject.failures.clear()
+            subject.missing.clear()
+
+    def missing(self) -> set[int]:
+        """Return the ids that the registry did not know, except those of keys that are numbers."""
+        are_numbers = len(self._keys.failures) >= MOST_FAILURES_FOR_KEYS
+        return self._payloads.missing | (set() if are_numbers else self._keys.missing)
+
+    async def ask_again(self) -> bool:
+        """Return whether one of the missing schemas is usable now. Raises: as ``load``."""
+        has_arrived = False
+        for subject in (self._payloads, self._keys):
+            for schema_id in sorted(subject.missing):
+                subject.missing.remove(schema_id)
+                del subject.failures[schema_id]
+                await subject.load(schema_id)
+                has_arrived |= schema_id in subject.schemas
+        return has_arrived
 
     def value(self, data: bytes, *, named: bool = False) -> object:
         """Decode a framed payload, which if ``named`` has its record's name. Raises: Undecodable."""
@@ -118,6 +135,7 @@ class _Subject:
     def __init__(self, client: RegistryClient, name: str | None) -> None:
         self.schemas: dict[int, Schema] = {}
         self.failures: dict[int, str] = {}
+        self.missing: set[int] = set()
         self.record_names: set[str] = set()
         self._client = client
         self._name = name
@@ -158,5 +176,6 @@ class _Subject:
                 )
         except NotFound as error:
             self.failures[schema_id] = str(error)
+            self.missing.add(schema_id)
         except (ValueError, RecursionError) as error:
             self.failures[schema_id] = f"schema {schema_id} cannot be used: {error}"

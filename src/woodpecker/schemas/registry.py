@@ -107,6 +107,10 @@ class Registered(msgspec.Struct, rename="camel"):
     subject: str | None = None
 
 
+class ForeignAnswer(InvalidRequest):
+    """Something other than a registry has answered. The URL is wrong, or a gateway has no route."""
+
+
 class _PassingError(Exception):
     """A request failed in a way that is worth another try, after at least ``pause_s``."""
 
@@ -196,7 +200,7 @@ class RegistryClient:
             was_cut = isinstance(reason, ConnectionResetError | BrokenPipeError | IncompleteRead)
             raise (_PassingError(outage) if was_cut else outage) from None
         except (msgspec.DecodeError, UnicodeError):
-            raise InvalidRequest(f"{self} did not respond with a schema: check its URL") from None
+            raise ForeignAnswer(f"{self} did not respond with a schema: check its URL") from None
 
     def _refusal(self, status: int, body: bytes, what: str) -> WoodpeckerError:
         # The registry's own codes, 40401 to 40403, tell a missing schema from a wrong path.
@@ -208,7 +212,7 @@ class RegistryClient:
         is_busy = status in (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
         if is_busy or status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             return Unavailable(f"{text}: try again later")
-        return InvalidRequest(f"{text}: check its URL")
+        return ForeignAnswer(f"{text}: check its URL")
 
 
 def _beside(user: str, subject: str) -> str:

@@ -28,6 +28,12 @@ GAUGES = {
         "time since the mirrored partitions led here had all that their source had",
         ("topic",),
     ),
+    "iceberg_misfit_rows": ("rows of an Iceberg table that have an error", ("table", "topic")),
+    "iceberg_misfits_rising": (
+        "1 if the share of such rows has risen in the last commits, otherwise 0",
+        ("table", "topic"),
+    ),
+    "iceberg_sink_stopped": ("1 if a table's sink has stopped, otherwise 0", ("table", "topic")),
 }
 # These are in the order of ``Totals``.
 COUNTERS = {
@@ -48,6 +54,9 @@ class NamedCollector(Collector):
             meters.subscriptions.lags,
             meters.mirrors.stops,
             meters.mirrors.ages,
+            meters.sinks.misfits,
+            meters.sinks.rises,
+            meters.sinks.stops,
         )
         self._gauges = [(board.current(), board.named) for board in boards]
         self._totals = meters.topics.totals

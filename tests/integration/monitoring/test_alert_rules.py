@@ -91,6 +91,9 @@ SILENT = {
         on("b", "backup_age_seconds"): always(200_000),
     },
     "a mirror that restarts": {MIRROR_STOPPED: always(0), mirror_age("a"): rising(60, 20, 26)},
+    "a sink that restarts": {
+        on("a", "iceberg_sink_stopped", table="s.t", topic="t"): between(20, 23, 1)
+    },
     "a backlog that stays": {GROUP: always(100_000)},
     "a backlog that shrinks": {GROUP: rising(5_000)[::-1]},
     "a burst": {GROUP: between(30, 121, 100_000)},
@@ -120,6 +123,8 @@ FIRING = [
     ("BackupIsOld", {on(name, "backup_age_seconds"): between(20, 60, 95_000, 600) for name in "ab"}),
     ("MirrorStopped", {MIRROR_STOPPED: between(20, 60, 1), mirror_age("b"): rising(60, 20, 60)}),
     ("MirrorIsLate", {MIRROR_STOPPED: always(0), mirror_age("a"): always(30), mirror_age("b"): rising(60, 20, 60)}),
+    ("IcebergSinkStopped", {on("a", "iceberg_sink_stopped", table="s.t", topic="t"): between(20, 60, 1)}),
+    ("IcebergMisfitsRise", {on("a", "iceberg_misfits_rising", table="s.t", topic="t"): between(30, 31, 1)}),
     ("GroupLagGrows", {GROUP: rising(600, 20, 60)}),
     ("GroupLagGrows", {GROUP: rising(1, 20, 60), WRITTEN: rising(1)}),
     ("SubscriptionLagGrows", {subscription(name): rising(200, 20, 60) for name in "ab"}),

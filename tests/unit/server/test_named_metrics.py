@@ -6,12 +6,14 @@ import asyncio
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import woodpecker as wp
+from woodpecker.iceberg.core import reports
 from woodpecker.kafka.backend.groups import LedGroupLog
 from woodpecker.observability.names import Counter as Count
 from woodpecker.server.exposition import of_workers
@@ -21,6 +23,7 @@ from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
+from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.records import partition_name
 from woodpecker.streaming.core.splits.slots import slot_of
@@ -355,3 +358,25 @@ async def test_dead_letters_are_blocked_while_their_channel_is_missing():
         assert await cluster.soon("stream_dead_letters_blocked") == {"": 2}
         await cluster.client.create_channel("failed", exist_ok=True)
         assert await cluster.soon("stream_dead_letters_blocked") == {"": 0}
+
+
+@on_virtual_time
+async def test_the_report_of_a_sink_becomes_metrics_that_outlive_it():
+    async def read(cluster):
+        await asyncio.sleep(16)
+        names = "misfit_rows", "misfits_rising", "sink_stopped"
+        return [cluster.now(f"iceberg_{name}", "table", "topic") for name in names]
+
+    async with a_cluster() as cluster:
+        channel, name = await cluster.fill("t", 1, 1, 1), "iceberg:shop.t:1"
+        topic = ChannelTopic(channel._env, channel._lanes, channel._layout)
+        await topic.subscribe(name)
+        assert await read(cluster) == [{}, {}, {}]
+        at_s, tally = cluster.runtime.now_us() // 10**6, reports.Tally().after(100, 30)
+        report = reports.Report(state="running", at_s=at_s, every_s=300, tally=tally)
+        await topic.set_holder(name, reports.encode(report))
+        assert await read(cluster) == [{"shop.t t": value} for value in (30, 1, 0)]
+        with patch.object(cluster.runtime, "now_us", lambda: (at_s + 901) * 10**6):
+            meter = cluster.meters["a"].sinks
+            await meter.measure(list(cluster.leaders().values()))
+        assert sum(sum(one.values()) for one in meter.stops.current()) == 1

@@ -7,12 +7,15 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from woodpecker.cli.channel.channels import ChannelName
+from woodpecker.cli.channel import iceberg_many as many
 from woodpecker.cli.channel.consume import Decode, Registry, registry_of
+from woodpecker.cli.channel.iceberg_many import PLACEHOLDER
+from woodpecker.cli.channel.mirror_options import selection_of
 from woodpecker.cli.channel.subscriptions import COUNT_FOR_S, Counting, lag_texts
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.output import bytes_text, counted, print_json, print_table
@@ -21,22 +24,38 @@ from woodpecker.cli.common.stream_session import with_streaming
 from woodpecker.cli.common.table_flags import PayloadAs
 from woodpecker.cli.common.table_output import fields_of
 from woodpecker.cli.common.times import amount
+from woodpecker.core.text import one_line
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, OutOfRange
 from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
+from woodpecker.iceberg.core import gaps, reports
 from woodpecker.iceberg.core.names import table_of
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.waves import in_pool
 
 if TYPE_CHECKING:
+    from woodpecker.mirror.core.rules import Selection
     from woodpecker.streaming.client.channel import Channel
     from woodpecker.streaming.client.client import StreamingClient
 
 CHANNELS_AT_ONCE = 16
-MAX_AGE_S = 3 * COMMIT_AFTER_S
 _DURATION = amount("_s", 0, whole=False)
 
+Channels = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME", help="The channel, or several names or patterns, such as 'orders*,users'."
+    ),
+]
 TableName = Annotated[
-    str, typer.Option(metavar="NAMESPACE.NAME", help="The table. It is created if it is missing.")
+    str,
+    typer.Option(
+        metavar="NAMESPACE.NAME",
+        help=f"The table, which is created if it is missing. For patterns, 'shop.{PLACEHOLDER}'.",
+    ),
+]
+Excluded = Annotated[
+    list[str] | None,
+    typer.Option("--exclude", metavar="PATTERN", help="Leave out these channels. Can be repeated."),
 ]
 CatalogName = Annotated[
     str | None,
@@ -86,9 +105,15 @@ Once = Annotated[
         "--once", help="Copy what is committed now, up to any open transaction, and exit."
     ),
 ]
-AllowGaps = Annotated[
-    bool, typer.Option("--allow-gaps", help="Continue after a trim or a restore has left a gap.")
+Allowed = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--allow",
+        metavar="KIND:CHANNEL",
+        help=f"Continue after one kind of gap: {', '.join(gaps.Kind)}. Can be repeated.",
+    ),
 ]
+AllowGaps = Annotated[bool, typer.Option("--allow-gaps", help="Continue after every kind of gap.")]
 
 
 def add_to(app: typer.Typer) -> None:
@@ -101,7 +126,7 @@ def add_to(app: typer.Typer) -> None:
 
 def run(
     ctx: typer.Context,
-    name: ChannelName,
+    name: Channels,
     table: TableName,
     catalog: CatalogName = None,
     payload: Payload = None,
@@ -112,7 +137,9 @@ def run(
     commit_bytes: CommitBytes = None,
     commit_after: CommitAfter = None,
     once: Once = False,
+    allow: Allowed = None,
     allow_gaps: AllowGaps = False,
+    exclude: Excluded = None,
 ) -> None:
     """Append each message of a channel to an Iceberg table, exactly once.
 
@@ -124,31 +151,72 @@ def run(
     registry = registry_of(session, schema_registry, decode=decode)
     if registry is not None and payload not in (None, PayloadAs.JSON):
         raise InvalidRequest(f"give either a schema registry or --payload {payload}")
-    fields: Any = None if schema is None else fields_of(schema)
-    form: Any = str(payload or "binary")
+    options: dict[str, Any] = {
+        "payload": str(payload or "binary"),
+        "schema": None if schema is None else fields_of(schema),
+        "schema_registry": registry,
+        "partition_by": partition_by,
+        "commit_bytes": commit_bytes or COMMIT_BYTES,
+        "commit_after_s": COMMIT_AFTER_S if commit_after is None else commit_after,
+        "once": once,
+        "allow_gaps": allow_gaps,
+    }
+    if PLACEHOLDER in table:
+        selection = selection_of([name], exclude)
+        work = partial(_copy_many, session, selection, table, catalog, allow or [], options)
+    elif exclude or set(name) & set("*?[,"):
+        raise InvalidRequest(f"each channel needs a table: give --table 'NAMESPACE.{PLACEHOLDER}'")
+    else:
+        work = partial(
+            _copy, session, name, table, options | {"catalog": catalog, "allow": allow or ()}
+        )
+    with nullcontext() if session.is_json else _telling_steps():
+        with_streaming(session, work)
 
+
+async def _copy(
+    session: Session,
+    name: str,
+    table: str,
+    options: dict[str, Any],
+    client: StreamingClient,
+    *,
+    is_one_of_many: bool = False,
+) -> None:
     def report(appended: Appended) -> None:
-        session.report(asdict(appended), f"{table}: {_text(appended)}")
+        names = {"channel": name, "table": table} if is_one_of_many else {}
+        session.report(names | asdict(appended), f"{table}: {_text(appended)}")
         sys.stdout.flush()
 
-    async def work(client: StreamingClient) -> Appended:
-        return await (await client.open_channel(name)).to_iceberg(
-            table,
-            catalog=catalog,
-            payload=form,
-            schema=fields,
-            schema_registry=registry,
-            partition_by=partition_by,
-            commit_bytes=commit_bytes or COMMIT_BYTES,
-            commit_after_s=COMMIT_AFTER_S if commit_after is None else commit_after,
-            once=once,
-            allow_gaps=allow_gaps,
-            on_commit=report,
-        )
+    channel = await client.open_channel(name)
+    if not (await channel.to_iceberg(table, on_commit=report, **options)).commits:
+        report(Appended())
 
-    with nullcontext() if session.is_json else _telling_steps():
-        if not with_streaming(session, work).commits:
-            report(Appended())
+
+async def _copy_many(
+    session: Session,
+    selection: Selection,
+    template: str,
+    catalog: str | None,
+    allow: list[str],
+    options: dict[str, Any],
+    client: StreamingClient,
+) -> None:
+    from woodpecker.iceberg.run import check_arguments, shared_catalog
+
+    allowed = list(map(gaps.parse, allow))
+    for kind, named in allowed:
+        if named is not None and named not in selection:
+            raise InvalidRequest(f"--allow {kind}:{named} names none of the selected channels")
+    check_arguments(many.table_for(template, "CHANNEL"), **options)
+    async with shared_catalog(catalog, template) as shared:
+
+        async def copy(name: str) -> None:
+            own = {"catalog": shared, "allow": [kind for kind, of in allowed if of in (None, name)]}
+            table = many.table_for(template, name)
+            await _copy(session, name, table, options | own, client, is_one_of_many=True)
+
+        await (many.copy_once if options["once"] else many.keep_copying)(client, selection, copy)
 
 
 @contextmanager
@@ -184,30 +252,35 @@ def status(
         typer.Argument(metavar="CHANNEL...", help="The channels to look at. [default: all]"),
     ] = None,
     check: Annotated[
-        bool, typer.Option("--check", help="Exit with code 6 if a table has a gap or is late.")
+        bool,
+        typer.Option(
+            "--check",
+            help="Exit with code 6 if a sink has stopped or is late, or if its misfits rise.",
+        ),
     ] = False,
     max_age: Annotated[
         float | None,
         typer.Option(
             parser=_DURATION,
             metavar="DURATION",
-            help="For --check, how long a message may have waited. [default: 15m]",
+            help="For --check, how long a message or a heartbeat may be late. [default: 15m]",
         ),
     ] = None,
     count_for_s: Counting = COUNT_FOR_S,
 ) -> None:
-    """Show how far each table lags behind its channel.
+    """Show how far each table lags behind its channel, and how many rows do not fit.
 
     This needs no access to the catalog.
     """
     session: Session = ctx.obj
     if max_age is not None and not check:
         raise InvalidRequest("--max-age sets the limit of --check: add that")
+    max_age_s = reports.MAX_AGE_S if max_age is None else max_age
 
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
         async def look(name: str) -> list[dict[str, Any]]:
             try:
-                return await sinks_of(await client.open_channel(name), count_for_s)
+                return await sinks_of(await client.open_channel(name), count_for_s, max_age_s)
             except (NotFound, InvalidRequest):
                 if names:
                     raise
@@ -221,23 +294,37 @@ def status(
     if session.is_json:
         print_json(sinks)
     elif sinks:
-        head = ("channel", "table", "lag", "size", "behind", "subscription")
-        rows = [(s["channel"], s["table"], *lag_texts(s["lag"]), s["subscription"]) for s in sinks]
-        print_table(head, rows)
-        for sink in sinks:
-            if sink["open_transaction_s"] >= 1:
-                print(_held_up(sink))
+        _print_sinks(sinks)
     else:
         print("no channel is copied to a table: see `woodpecker docs iceberg`")
     if check:
-        check_sinks(sinks, names or [], MAX_AGE_S if max_age is None else max_age)
+        check_sinks(sinks, names or [], max_age_s)
 
 
-async def sinks_of(channel: Channel, count_for_s: float) -> list[dict[str, Any]]:
+def _print_sinks(sinks: list[dict[str, Any]]) -> None:
+    def row(sink: dict[str, Any]) -> tuple[object, ...]:
+        told = ("" if sink[name] is None else sink[name] for name in ("misfits", "state"))
+        return sink["channel"], sink["table"], *lag_texts(sink["lag"]), *told, sink["subscription"]
+
+    head = ("channel", "table", "lag", "size", "behind", "misfits", "sink", "subscription")
+    print_table(head, map(row, sinks))
+    for sink in sinks:
+        if sink["state"] == "stopped":
+            print(_stopped(sink))
+        if sink["is_rising"]:
+            print(_rising(sink))
+        if sink["open_transaction_s"] >= 1:
+            print(_held_up(sink))
+
+
+async def sinks_of(
+    channel: Channel, count_for_s: float, max_age_s: float = reports.MAX_AGE_S
+) -> list[dict[str, Any]]:
     """Describe each sink of a channel, as ``--output json`` prints it."""
-    names = dict.fromkeys(state.name for state in await channel.subscriptions())
+    states = await channel.subscriptions()
+    holders = {state.name: state.holder for state in states if not state.partition}
     sinks = []
-    for name in filter(table_of, names):
+    for name in filter(table_of, dict.fromkeys(state.name for state in states)):
         try:
             lag = await channel.lag(name, count_for_s=count_for_s)
         except OutOfRange:
@@ -249,9 +336,24 @@ async def sinks_of(channel: Channel, count_for_s: float) -> list[dict[str, Any]]
                 "subscription": name,
                 "lag": lag,
                 "open_transaction_s": await _open_transaction_s(channel),
+                **_reported(reports.decode(holders.get(name, "")), max_age_s),
             }
         )
     return sinks
+
+
+def _reported(report: reports.Report | None, max_age_s: float) -> dict[str, Any]:
+    if report is None:
+        return dict.fromkeys(("state", "reason", "rows", "misfits", "misfit_share", "is_rising"))
+    reason, tally = report.stop_reason(SystemRuntime().now_us() / 1e6, max_age_s), report.tally
+    return {
+        "state": report.state if reason is None else "stopped",
+        "reason": reason,
+        "rows": tally.rows,
+        "misfits": tally.misfits,
+        "misfit_share": {"recent": tally.recent_share, "earlier": round(tally.earlier_share, 6)},
+        "is_rising": tally.is_rising,
+    }
 
 
 async def _open_transaction_s(channel: Channel) -> float:
@@ -283,12 +385,35 @@ def check_sinks(sinks: list[dict[str, Any]], names: list[str], max_age_s: float)
             raise Conflict(
                 f"messages were removed before they were in {table}: check whether its sink has stopped"
             )
+        if sink["state"] == "stopped":
+            raise Conflict(_stopped(sink))
+        if sink["is_rising"]:
+            raise Conflict(_rising(sink))
         if sink["lag"].seconds > max_age_s:
             raise Conflict(
-                f"{table} is {sink['lag'].seconds:,.0f} s behind: check that its sink runs"
+                f"{table} is {sink['lag'].seconds:,.0f} s behind: check that its sink runs. "
+                + _to_give_up(sink)
             )
         if sink["open_transaction_s"] > max_age_s:
             raise Conflict(f"{_held_up(sink)}: see `woodpecker transaction list`")
+
+
+def _stopped(sink: dict[str, Any]) -> str:
+    reason = one_line(sink["reason"]).rstrip(".")
+    return f"the sink of table {sink['table']} has stopped: {reason}. {_to_give_up(sink)}"
+
+
+def _to_give_up(sink: dict[str, Any]) -> str:
+    command = f"woodpecker subscription delete {sink['channel']} {sink['subscription']}"
+    return f"If that table is no longer filled, run `{command}`"
+
+
+def _rising(sink: dict[str, Any]) -> str:
+    share = sink["misfit_share"]
+    return (
+        f"{share['recent']:.1%} of the newest rows of table {sink['table']} do not fit, after "
+        f"{share['earlier']:.1%} before: see its column error"
+    )
 
 
 def _held_up(sink: dict[str, Any]) -> str:

@@ -102,7 +102,7 @@ def _print_advice(name: str, behind: tuple[str, ...], queues: set[str], partitio
         elif table := table_of(cursor):
             print(
                 f"the sink of table {table} had not committed all of these messages. If it stops, "
-                "run it once with --allow-gaps"
+                "run it once with --allow trim, or with --allow-gaps"
             )
         else:
             stopped.append(cursor)

@@ -80,7 +80,7 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         yield
         sys.stdout.flush()  # a closed pipe may show only now
     except WoodpeckerError as error:
-        _say(f"{error.code}: {_one_line(error)}")
+        _say(f"{error.code}: {in_shell_words(error)}")
         raise typer.Exit(CODES.get(error.code, INTERNAL)) from None
     except usage.UsageError as error:
         if usage.is_help(error):
@@ -100,12 +100,13 @@ def guarded(typed: Sequence[str]) -> Iterator[None]:
         if is_closed_pipe(error):
             drop_stdout()
             raise typer.Exit(OK) from None
-        _say(f"error: {_one_line(error)}")
+        _say(f"error: {in_shell_words(error)}")
         raise typer.Exit(INTERNAL) from None
 
 
-def _one_line(error: BaseException) -> str:
-    line = " ".join(str(error).split())
+def in_shell_words(error: BaseException) -> str:
+    """Return an error's text as one line, with options in the place of Python's arguments."""
+    line = re.sub(r"\ballow=\['([^']*)'\]", r"--allow \1", " ".join(str(error).split()))
     for python, shell in WORDS.items():
         line = line.replace(python, shell)
     return line

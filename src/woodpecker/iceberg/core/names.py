@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 
 SUBSCRIPTION_PREFIX = "iceberg:"
 TABLE_CHARS = 120
@@ -12,6 +13,12 @@ TABLE_CHARS = 120
 COMMENT_CHARS = 255
 
 _FIELD, _JSON_OF_FIELD = "The field ", "JSON text of the field "
+# An extra column has a name among the fields that no real field has, thanks to these noncharacters.
+_MARK = "\ufdd0extra\ufdd1"
+AS_JSON = "json"
+OTHER_FIELDS = f"other{_MARK}fields"
+_OTHER_FIELDS_COMMENT = "JSON text of the fields that have no column"
+_EXTRA_COMMENT = re.compile(r'Other values \((\w+)\) of the field ("(?:[^"\\]|\\.)*")')
 _COMMENT = re.compile(rf'({_FIELD}|{_JSON_OF_FIELD})("(?:[^"\\]|\\.)*")')
 
 
@@ -27,9 +34,20 @@ def table_of(subscription: str) -> str | None:
     return found[1] if found else None
 
 
+def extra_name(field: str, label: str) -> str:
+    """Name the place for those values of a field that need another type, such as ``double``."""
+    return f"{field}{_MARK}{label}"
+
+
+def parse_extra(name: str) -> tuple[str, str] | None:
+    """Return the field and the label in the name of an extra column, or None for any other name."""
+    field, mark, label = name.partition(_MARK)
+    return (field, label) if mark else None
+
+
 def column_name(field: str, taken: Iterable[str], reserved: Iterable[str] = ()) -> str:
     """Return a name that every SQL engine accepts, and tells from the others despite their case."""
-    name = re.sub(r"\W", "_", field)
+    name = re.sub(r"\W", "_", field.replace(_MARK, "_"))
     if not name[:1].isalpha() and not name.startswith("_"):
         name = f"_{name}"
     if _folded(name) in set(map(_folded, reserved)):
@@ -46,21 +64,32 @@ def _folded(name: str) -> str:
 
 def comment_for(field: str, column: str, *, is_json: bool) -> str | None:
     """Return the comment from which ``source_of`` learns what the name and type do not tell."""
+    if field == OTHER_FIELDS:
+        return _OTHER_FIELDS_COMMENT
+    if extra := parse_extra(field):
+        return f"Other values ({extra[1]}) of the field {json.dumps(extra[0], ensure_ascii=False)}"
     if field == column and not is_json:
         return None
     return (_JSON_OF_FIELD if is_json else _FIELD) + json.dumps(field, ensure_ascii=False)
 
 
 def can_name(field: str) -> bool:
-    """Return whether a field's name is short enough for a column."""
-    return len(f"{_JSON_OF_FIELD}{json.dumps(field, ensure_ascii=False)}") <= COMMENT_CHARS
+    """Return whether the field of a payload can have a column of its name."""
+    return _MARK not in field and has_short_comment(field)
+
+
+def has_short_comment(name: str) -> bool:
+    """Return whether every catalog accepts the comment of a field's column, or of an extra one."""
+    return len(comment_for(name, "", is_json=True) or "") <= COMMENT_CHARS
 
 
 def source_of(column: str, comment: str | None) -> tuple[str, bool]:
     """Return the field that a column holds, and whether it holds it as JSON text."""
-    if found := _COMMENT.match(comment or ""):
-        try:
+    if (comment or "").startswith(_OTHER_FIELDS_COMMENT):
+        return OTHER_FIELDS, True
+    with suppress(ValueError):
+        if found := _EXTRA_COMMENT.match(comment or ""):
+            return extra_name(json.loads(found[2]), found[1]), found[1] == AS_JSON
+        if found := _COMMENT.match(comment or ""):
             return json.loads(found[2]), found[1] == _JSON_OF_FIELD
-        except ValueError:
-            return column, False
     return column, False

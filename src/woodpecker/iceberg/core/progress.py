@@ -9,11 +9,14 @@
 - [C324] A sink deletes only the files that it has never offered to the catalog.
 - [C326] Without that snapshot, nothing shows whether its commit was rolled back. The copy then
   counts only if the table still has a row of the last commit that added any. Otherwise it has a gap.
+- [C328] Positions count only in the channel in which they were read, which is known by the time of
+  its creation. A sink has a gap if compaction has removed a tombstone that it had yet to read.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from enum import Enum, auto
 from typing import Literal
 
@@ -21,6 +24,7 @@ import msgspec
 from msgspec import Struct
 
 from woodpecker.errors import InvalidRequest
+from woodpecker.iceberg.core.reports import Tally
 
 PROPERTY = "woodpecker.progress"
 FORMAT = 1
@@ -64,6 +68,11 @@ class Progress(Struct, frozen=True, kw_only=True):
         sequence: the sequence number of its snapshot.
         places: by partition, where to read on. It lacks the partitions that were never read.
         first_row: that of the last commit that added rows, unless their absence was accepted.
+        created_tick: when the channel was created, or 0 if that is unknown.
+        copied: by partition, the position after the last row, or None if it has given none. It is
+            empty if that is unknown.
+        passed_tombstones: by partition, where removed tombstones end that are no gap. They were
+            removed before the table's first row, or the user has accepted their loss.
     """
 
     format: int = FORMAT
@@ -74,6 +83,10 @@ class Progress(Struct, frozen=True, kw_only=True):
     sequence: int = 0
     places: tuple[PartitionPosition, ...] = ()
     first_row: RowId | None = None
+    created_tick: int = 0
+    copied: tuple[PartitionPosition | None, ...] = ()
+    passed_tombstones: dict[int, tuple[int, int]] = {}
+    tally: Tally = Tally()
 
 
 class _Versioned(Struct):
@@ -83,6 +96,11 @@ class _Versioned(Struct):
 def encode(progress: Progress) -> str:
     """Return the value of the property."""
     return msgspec.json.encode(progress).decode()
+
+
+def for_summary(progress: Progress) -> Progress:
+    """Leave out what only a restore needs, because every commit rewrites all summaries."""
+    return msgspec.structs.replace(progress, copied=())
 
 
 def decode(text: str) -> Progress:
@@ -110,7 +128,11 @@ def stored_progress(
     oldest = 0
     for sequence, in_summary in history:
         if in_summary is not None:
-            return decode(in_summary)
+            progress = decode(in_summary)
+            with suppress(InvalidRequest):
+                if in_property and for_summary(whole := decode(in_property)) == progress:
+                    return whole
+            return progress
         oldest = sequence
     if in_property is None:
         return None
@@ -169,3 +191,30 @@ def same_partitions(places: Sequence[PartitionPosition], ends: Sequence[Partitio
     """Count the stored places, from partition 0 on, whose partitions the channel still has."""
     pairs = enumerate(zip(places, ends, strict=False))
     return next((at for at, (a, b) in pairs if a.vcid != b.vcid), min(len(places), len(ends)))
+
+
+def is_same_channel(
+    stored: Progress, created_tick: int, vcid: int, *, has_subscription: bool
+) -> bool | None:
+    """Return whether positions were read in this channel, or None if nothing tells [C328].
+
+    Version 0.2.0 neither stores the time of a channel's creation nor, as a server, reports it.
+    """
+    if stored.created_tick and created_tick:
+        return stored.created_tick == created_tick
+    if has_subscription:
+        return True
+    is_newer = 0 <= max(place.tick for place in stored.places) < created_tick
+    return False if is_newer or vcid != stored.places[0].vcid else None
+
+
+def misses_tombstone(
+    start: tuple[int, int], removed_end: tuple[int, int], passed: tuple[int, int] | None
+) -> bool:
+    """Return whether a read from ``start`` may have lacked a tombstone [C328].
+
+    Args:
+        removed_end: where the removed tombstones ended when the read was over.
+        passed: the partition's value in ``passed_tombstones``.
+    """
+    return start < removed_end != passed

@@ -18,6 +18,7 @@ from woodpecker.arrow import (
 from woodpecker.core.reading import absolute
 from woodpecker.errors import InvalidRequest
 from woodpecker.iceberg import COMMIT_AFTER_S, COMMIT_BYTES, Appended, require_pyiceberg
+from woodpecker.iceberg.core.gaps import allowed_kinds
 from woodpecker.streaming.client.channel_admin import ChannelAdmin
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.environment import Environment
@@ -318,6 +319,7 @@ class Channel(ChannelAdmin):
         commit_bytes: int = COMMIT_BYTES,
         commit_after_s: float = COMMIT_AFTER_S,
         once: bool = False,
+        allow: Sequence[str] = (),
         allow_gaps: bool = False,
         on_commit: Callable[[Appended], object] | None = None,
     ) -> Appended:
@@ -335,7 +337,9 @@ class Channel(ChannelAdmin):
             commit_bytes: Commit when this many bytes of messages are waiting.
             commit_after_s: Commit when a message has waited this long.
             once: Copy what the channel holds now, and return what was added.
-            allow_gaps: Continue with a warning after a trim or a restore has left a gap.
+            allow: The kinds of gap after which to continue with a warning: ``"trim"``,
+                ``"compaction"``, ``"restore"``, ``"rollback"`` or ``"subscription"``.
+            allow_gaps: Allow every kind.
             on_commit: Called after each commit that adds rows. It must not block.
         Raises:
             InvalidRequest: An argument is invalid, a permission is missing, or the table does not
@@ -367,7 +371,7 @@ class Channel(ChannelAdmin):
             commit_bytes=commit_bytes,
             commit_after_s=commit_after_s,
             once=once,
-            allow_gaps=allow_gaps,
+            allowed=allowed_kinds(allow, self.name, allow_gaps=allow_gaps),
             on_commit=on_commit,
         )
         topic = iceberg_source.ChannelTopic(self._env, self._lanes, self._layout)

@@ -10,6 +10,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.meters.groups import GroupMeter
 from woodpecker.streaming.meters.mirrors import MirrorMeter
+from woodpecker.streaming.meters.sinks import SinkMeter
 from woodpecker.streaming.meters.subscriptions import SubscriptionMeter
 from woodpecker.streaming.meters.topics import TopicMeter
 from woodpecker.streaming.node.leader import PchannelLeader
@@ -34,6 +35,7 @@ class Meters:
         self.groups = GroupMeter(limit, env)
         self.subscriptions = SubscriptionMeter(limit, runtime)
         self.mirrors = MirrorMeter(limit, runtime)
+        self.sinks = SinkMeter(limit, runtime)
         self._node = node
         self._env = env
         self._interval_ms = settings.metrics_interval_ms
@@ -43,6 +45,7 @@ class Meters:
             "locate subscriptions": self.subscriptions.locate,
             "measure subscriptions": self.subscriptions.measure,
             "measure mirrors": self.mirrors.measure,
+            "measure sinks": self.sinks.measure,
         }
         self._tasks: list[asyncio.Task[None]] = [
             runtime.spawn(self._repeat(what, work), what) for what, work in rounds.items()

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
+from functools import partial
 
 from woodpecker.arrow.rows import BATCH_BYTES, BATCH_ROWS, Rows
-from woodpecker.errors import Fenced, NotFound, OutOfRange, Unavailable, WoodpeckerError
+from woodpecker.errors import Conflict, Fenced, NotFound, OutOfRange, Unavailable, WoodpeckerError
+from woodpecker.iceberg.core.gaps import Gap, Kind
 from woodpecker.iceberg.core.names import table_of
-from woodpecker.iceberg.core.progress import PartitionPosition
+from woodpecker.iceberg.core.progress import PartitionPosition, misses_tombstone
 from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.connection.lanes import Lanes
@@ -25,12 +28,18 @@ from woodpecker.streaming.client.subscriptions.partition import EARLIEST
 from woodpecker.streaming.core.backup.history import of_later_copy
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, StartForm
 from woodpecker.streaming.requests import Channel as ChannelInfo
+from woodpecker.streaming.requests import ReadPoint
+
+# What surrounds the reason in the channel's error is meant for consumers.
+_CONSUMER_WORDS = re.compile(r"^(consuming: )?(channel '[^']*': )?|(; |: con(tinue|nect) ).*")
+# Only its text tells this refusal of ``core/backup/history.py`` from that of a trim.
+_CUT_OFF = "is not in the part that was kept"
 
 
 class ChannelTopic:
     """The ``Topic`` of a sink, which documents the methods.
 
-    It never attaches to the subscription, so two sinks do not fence each other.
+    It does not consume from the subscription, so two sinks do not stop each other.
     """
 
     fixed = ChannelSource.fixed
@@ -41,6 +50,25 @@ class ChannelTopic:
         self._env = env
         self._lanes = lanes
         self._layout = layout
+        self._points: dict[int, ReadPoint] = {}
+
+    @property
+    def created_tick(self) -> int:
+        return self._points[self._layout.first.vcid].created_tick
+
+    def tombstones_end(self, partition: int) -> tuple[int, int]:
+        point = self._points.get(self._layout.partitions[partition].vcid)
+        end = Position(0) if point is None else point.tombstones_end or Position(0)
+        return end.seq, end.index
+
+    async def holder(self, subscription: str) -> str | None:
+        try:
+            return (await self._admin(self._layout.first).state(subscription)).holder
+        except NotFound:
+            return None
+
+    async def set_holder(self, subscription: str, holder: str) -> None:
+        await self._admin(self._layout.first).take_over(subscription, ANYTHING, holder)
 
     async def subscriptions(self, wanted: str) -> list[str]:
         admin = self._admin(self._layout.first)
@@ -123,13 +151,26 @@ class ChannelTopic:
 
     async def ends(self) -> list[PartitionPosition]:
         async def end(info: ChannelInfo) -> PartitionPosition:
-            point = await self._layout.read_point(info)
+            point = await self._look_at(info)
             return _place(info, point.stable or point.position)
 
         return await in_pool(end, await self._layout.catch_up(), REFRESHES_AT_ONCE)
 
+    async def _look_at(self, info: ChannelInfo) -> ReadPoint:
+        point = await self._layout.read_point(info)
+        before, self._points[info.vcid] = self._points.get(info.vcid, point), point
+        # A service that was set up again gives its channels the same vcids.
+        if 0 != before.created_tick != point.created_tick != 0:
+            self._points.clear()
+            raise Conflict(f"channel {self.name!r} was replaced by another one of that name")
+        return point
+
     async def read(
-        self, partition: int, start: PartitionPosition, end: PartitionPosition
+        self,
+        partition: int,
+        start: PartitionPosition,
+        end: PartitionPosition,
+        passed_tombstones: tuple[int, int] | None,
     ) -> AsyncGenerator[tuple[Rows, PartitionPosition], None]:
         info = self._layout.partitions[partition]
         reached, stop = _position(start), _position(end)
@@ -146,23 +187,49 @@ class ChannelTopic:
             frames=True,
         )
         deliveries = Deliveries(self._lanes.consume(info.pchannel, has_end=True), asked, None)
-        gathered = Gathered(partition)
-        try:
-            while (delivery := deliveries.poll() or await self._next(deliveries)) is not None:
+        gathered, checked, failure = Gathered(partition), reached, None
+        check = partial(self._check, partition, passed_tombstones)
+        with closing(deliveries):
+            while True:
+                try:
+                    delivery = deliveries.poll() or await self._next(deliveries)
+                except WoodpeckerError as error:
+                    delivery, failure = None, _for_sink(error)
+                if delivery is None:
+                    break
                 if delivery.frame is not None:
                     gathered.add(delivery.frame)
                     reached = delivery.place
                 if len(gathered) >= BATCH_ROWS or gathered.size_bytes >= BATCH_BYTES:
-                    rows, gathered = gathered.rows(), Gathered(partition)
-                    # This sends the credit, so the server reads on while the rows are converted.
-                    await self._env.runtime.sleep_ms(0)
-                    yield rows, _place(info, reached)
-        except WoodpeckerError:
-            yield gathered.rows(), _place(info, reached)
-            raise
-        finally:
-            deliveries.close()
-        yield gathered.rows(), _place(info, max(stop, reached))
+                    # This also sends the credit, so the server reads on during the conversion.
+                    await check(checked)
+                    checked = reached
+                    yield gathered.take(), _place(info, reached)
+        if gathered or (self.is_compacted and not failure):
+            # If the channel is gone, these rows may be the last copy of its messages.
+            with suppress(NotFound):
+                await check(checked)
+        elif not failure:
+            self._check_tombstones(partition, passed_tombstones, checked)
+        yield gathered.take(), _place(info, reached)
+        if failure:
+            raise failure
+        yield gathered.take(), _place(info, max(stop, reached))
+
+    async def _check(self, partition: int, passed: tuple[int, int] | None, start: Position) -> None:
+        """Raise unless what was read from ``start`` on is of this channel, and complete [C328]."""
+        await self._look_at(self._layout.partitions[partition])
+        self._check_tombstones(partition, passed, start)
+
+    def _check_tombstones(
+        self, partition: int, passed: tuple[int, int] | None, start: Position
+    ) -> None:
+        if misses_tombstone((start.seq, start.index), self.tombstones_end(partition), passed):
+            raise Gap(
+                Kind.COMPACTION,
+                "compaction has removed tombstones that the table lacks, so deleted keys may "
+                "look alive in it",
+            )
 
     async def _next(self, deliveries: Deliveries) -> Delivery | None:
         """Wait for a limited time, because a consumer would wait for a leader forever."""
@@ -175,7 +242,7 @@ class ChannelTopic:
                 "check the service with `woodpecker status`"
             ) from None
 
-    async def after_gap(self, partition: int, gap: OutOfRange) -> PartitionPosition:
+    async def after_gap(self, partition: int, gap: Gap) -> PartitionPosition:
         info = self._layout.partitions[partition]
         admin = self._admin(info)
         try:
@@ -184,8 +251,38 @@ class ChannelTopic:
             # Retention has passed that seq meanwhile.
             return _place(info, await admin.first_from(EARLIEST))
 
+    async def has_kept(self, subscription: str, partition: int, copied: PartitionPosition) -> bool:
+        admin = self._admin(self._layout.partitions[partition])
+        # Even a message that has expired was in the backup, if the subscription had passed it there.
+        with suppress(NotFound):
+            done = (await admin.state(subscription)).done
+            is_restored = of_later_copy((await admin.end()).term, done.term) is not None
+            is_later = done.tick >= copied.tick and done.term >= copied.term
+            if is_restored and is_later and done >= _position(copied):
+                return True
+        try:
+            found = await admin.first_from(parse_start(copied.seq))
+        except OutOfRange:
+            found = await admin.first_from(EARLIEST)
+        # A restore uses seqs again, but not ticks.
+        return (found.seq, found.tick) == (copied.seq, copied.tick)
+
+    async def after_time(self, partition: int, tick: int) -> PartitionPosition:
+        info = self._layout.partitions[partition]
+        start = Start(form=StartForm.TICK, value=tick + 1) if tick > 0 else EARLIEST
+        return _place(info, await self._admin(info).first_from(start))
+
     def _admin(self, info: ChannelInfo) -> SubscriptionAdmin:
         return SubscriptionAdmin(self._env, self._lanes.consume(info.pchannel), info)
+
+
+def _for_sink(error: WoodpeckerError) -> WoodpeckerError:
+    if not isinstance(error, OutOfRange):
+        return error
+    reason = _CONSUMER_WORDS.sub("", str(error))
+    if error.earliest is None or error.earliest < 0:
+        return OutOfRange(reason)
+    return Gap(Kind.RESTORE if _CUT_OFF in str(error) else Kind.TRIM, reason, error.earliest)
 
 
 def _place(info: ChannelInfo, at: Position) -> PartitionPosition:

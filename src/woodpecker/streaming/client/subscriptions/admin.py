@@ -218,7 +218,7 @@ class SubscriptionAdmin:
         request = ResetQueue(pchannel=info.pchannel, vcid=info.vcid, name=name, start=start)
         return _done_of(await ask_owner(self._env, info.pchannel, request, what, changes=True))
 
-    async def take_over(self, name: str, where: Where) -> CursorState:
+    async def take_over(self, name: str, where: Where, holder: str = "") -> CursorState:
         """Become the holder of a subscription, which begins at the earliest message if it is new."""
         token = self._env.runtime.token()
         request = OpenCursor(
@@ -226,7 +226,7 @@ class SubscriptionAdmin:
             vcid=self._info.vcid,
             cursor=name,
             start=Start(form=StartForm.EARLIEST),
-            holder=self._env.name or token,
+            holder=holder or self._env.name or token,
             nonce=token,
             where=where,
         )

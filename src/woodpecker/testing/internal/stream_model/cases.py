@@ -16,6 +16,7 @@ from woodpecker.testing.internal.stream_model.queues.cases import QUEUES
 from woodpecker.testing.internal.stream_model.reading import READ
 from woodpecker.testing.internal.stream_model.records import RECORDS
 from woodpecker.testing.internal.stream_model.restores.cases import RESTORES
+from woodpecker.testing.internal.stream_model.sink_tombstones import SINK_TOMBSTONES
 from woodpecker.testing.internal.stream_model.sinks import SINKS
 from woodpecker.testing.internal.stream_model.splits.cases import SPLITS
 from woodpecker.testing.internal.stream_model.starts import STARTS
@@ -46,4 +47,5 @@ PARTS = (
     MIRRORS,
     SPLITS,
     SINKS,
+    SINK_TOMBSTONES,
 )
