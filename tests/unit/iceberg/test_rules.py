@@ -21,7 +21,7 @@ from woodpecker.iceberg.core.progress import (
 
 # Commit e5529a0d introduced this format.
 SAMPLE = Path(__file__).with_name("progress.v1.json").read_text().strip()
-# Commit NEWCOMMIT added the fields from created_tick on.
+# Commit 925e9735 added the fields from created_tick on.
 NEWER = Path(__file__).with_name("progress.v1-tally.json").read_text().strip()
 OLDER = encode(msgspec.structs.replace(decode(SAMPLE), sequence=5))
 
@@ -109,7 +109,7 @@ def test_when_the_share_of_misfits_rises(commits, is_rising):
 
 
 def test_a_stored_report_and_its_heartbeat():
-    # Commit NEWCOMMIT introduced this format.
+    # Commit 925e9735 introduced this format.
     text = "sink running at 1798557000+300, misfits 3/1200, recent 0.020000/100"
     report = reports.decode(text)
     assert (reports.encode(report), report.tally) == (text, reports.Tally(1200, 3, 100, 0.02))
