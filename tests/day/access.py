@@ -105,6 +105,9 @@ class OAuth(UsersWithTls):
 
     def add_user(self, day, name, *grants):
         day.shell.json("user", "add", name, "--no-key", *grants)
+        return self.login_of(day, name)
+
+    def login_of(self, day, name):
         oidc = (
             ("method", "oidc"),
             ("token.endpoint.url", self._issuer.token_url),
@@ -112,6 +115,28 @@ class OAuth(UsersWithTls):
             ("client.secret", self._issuer.SECRET),
         )
         return replace(day.operator, token=self._issuer.token(name), oidc=oidc)
+
+
+class OAuthGroups(OAuth):
+    """The day's user and the outsider are not stored, and have the grants of their groups.
+
+    One ACL lets the reader's group write to the topic, and another one denies that.
+    """
+
+    def prepare(self, day):
+        super().prepare(day)
+        self.flags += ("--oauth-groups-claim", "groups")
+        teams = {name: ["staff", f"team of {name}"] for name in ("shop", "reader", "outsider")}
+        self._issuer.set_groups(teams)
+
+    def add_user(self, day, name, *grants):
+        group = f"Group:team of {name}"
+        for flag, names in zip(grants[::2], grants[1::2], strict=True):
+            day.shell.run("user", "grant", group, flag.removeprefix("--"), names)
+        if not grants:
+            day.shell.run("acl", "add", group, "write", "topic", "shop.*", "--deny")
+            day.shell.run("acl", "add", group, "write", "topic", TOPIC)
+        return self.login_of(day, name)
 
 
 class Quota(Feature):

@@ -3,24 +3,27 @@
 from __future__ import annotations
 
 import pytest
-from tests.day.access import OAuth
+from tests.day.access import OAuth, OAuthGroups
 from tests.day.scenario import live
 from tests.day.table import CHOICES, name_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 USUAL = {choice: next(iter(values)) for choice, values in CHOICES.items()} | {"access": "oauth"}
+GROUPS = USUAL | {"access": "groups"}
 CASES = [
-    USUAL | {"client": "kafka", "service": "three"},
-    USUAL
+    GROUPS | {"client": "kafka", "service": "three"},
+    GROUPS
     | {"client": "cli", "topic": "compacted_partitions", "service": "workers", "logs": "split"},
-    USUAL | {"client": "http"},
+    GROUPS | {"client": "http"},
+    USUAL | {"client": "kafka"},
 ]
 
 
 @pytest.fixture(autouse=True)
 def _with_oauth(monkeypatch):
     monkeypatch.setitem(CHOICES["access"], "oauth", OAuth)
+    monkeypatch.setitem(CHOICES["access"], "groups", OAuthGroups)
 
 
 @pytest.mark.parametrize("case", CASES, ids=name_of)

@@ -13,7 +13,7 @@ from tests.docs.test_deploy import address_of, check_serves_kafka
 from tests.processes import clean_env
 
 from woodpecker.config import SETTINGS
-from woodpecker.streaming.auth import issuer
+from woodpecker.streaming.auth import issuer, issuer_settings
 from woodpecker.testing.servers.certificates import make_certificates
 
 pytestmark = pytest.mark.integration
@@ -99,7 +99,9 @@ def test_an_unsafe_or_ineffective_combination_is_refused(values, said):
 def test_the_values_for_oauth_become_the_members_settings(tmp_path):
     _, _, pod = rendered(
         "tls.existingSecret=certificate,oauth.issuer=login,oauth.audiences={a,b},"
-        "oauth.userClaim=azp,oauth.jwksUrl=https://127.0.0.1:1/keys,oauth.caConfigMap=authority"
+        "oauth.userClaim=azp,oauth.jwksUrl=https://127.0.0.1:1/keys,oauth.caConfigMap=authority,"
+        "oauth.groupsClaim=roles,oauth.audienceClaim=client_id,"
+        "oauth.issuers.pods.issuer=https://127.0.0.1:2,oauth.issuers.pods.audience={c}"
     )
     (container,) = pod["containers"]
     (volume,) = (one for one in pod["volumes"] if one.get("configMap") == {"name": "authority"})
@@ -109,14 +111,19 @@ def test_the_values_for_oauth_become_the_members_settings(tmp_path):
         one["name"]: one.get("value", "").replace(mount["mountPath"], str(tmp_path))
         for one in container["env"]
     }
-    found = issuer.configured(lambda name: env.get(SETTINGS[f"streaming.{name}"].variable))
+    found, pods = issuer_settings.configured(
+        lambda name: env.get(SETTINGS[f"streaming.{name}"].variable)
+    )
     assert found == issuer.IssuerSettings(
         name="login",
         audiences=("a", "b"),
+        audience_claim="client_id",
         user_claim="azp",
+        groups_claim="roles",
         jwks_url="https://127.0.0.1:1/keys",
         ca=str(ca),
     )
+    assert pods == issuer.IssuerSettings(label="pods", name="https://127.0.0.1:2", audiences=("c",))
 
 
 def test_a_certificate_alone_leaves_the_http_port_as_it_was():

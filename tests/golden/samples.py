@@ -22,7 +22,13 @@ from tests.golden import (
     subscription_samples,
     txn_samples,
 )
-from tests.golden.access_samples import ACCESS_RULES, MODE_QUOTA_RULES, READ_QUOTA_RULES
+from tests.golden.access_samples import (
+    ACCESS_RULES,
+    GROUP_RULES,
+    ISSUER_KEYS,
+    MODE_QUOTA_RULES,
+    READ_QUOTA_RULES,
+)
 from tests.golden.catalog_samples import (
     CATALOG_HEAD,
     CATALOG_PAGE,
@@ -536,6 +542,16 @@ JSON = [
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="stream-needs.v1.json", make=lambda: encode_needs(NEEDS), value=NEEDS),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
+    Golden(
+        file="stream-access-groups.v4.json",
+        make=lambda: stream_records.encode(GROUP_RULES, nonce="5" * 32),
+        value=GROUP_RULES,
+    ),
+    Golden(
+        file="stream-issuer-keys.v1.json",
+        make=lambda: stream_records.encode(ISSUER_KEYS, nonce="5" * 32),
+        value=ISSUER_KEYS,
+    ),
     Golden(
         file="stream-access.v2.json",
         make=lambda: stream_records.encode(ACCESS_RULES, nonce="5" * 32),

@@ -31,6 +31,7 @@ from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.needs import decode_needs
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.mirror import health
@@ -53,6 +54,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     "heartbeats.v1.json": records.decode_heartbeats,
     "snapshots.v1.json": records.decode_snapshots,
     "proof.v1.json": records.decode_tokens,
+    "stream-access-groups.v4.json": partial(stream_records.decode, type_=Rules, where="golden"),
+    "stream-issuer-keys.v1.json": partial(stream_records.decode, type_=KeptKeys, where="golden"),
     "stream-access.v2.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-access-read-quota.v3.json": partial(stream_records.decode, type_=Rules, where="golden"),
     "stream-access-mode-quota.v4.json": partial(stream_records.decode, type_=Rules, where="golden"),

@@ -44,12 +44,18 @@ oauth:
   issuer: ""
   # A token must name one of these.
   audiences: []
+  # The claim that names the audience, if that is not aud.
+  audienceClaim: ""
   # The claim that names the user, if that is not sub.
   userClaim: ""
+  # The claim with the user's groups or roles.
+  groupsClaim: ""
   # Where the issuer's keys are, if its discovery document should not be used.
   jwksUrl: ""
   # A ConfigMap whose ca.crt is the issuer's CA, if that is a private one.
   caConfigMap: ""
+  # More issuers by name, each with the settings that a table of oauth_issuers has.
+  issuers: {}
 
 serviceMonitor:
   # Adds a ServiceMonitor for the Prometheus Operator.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from urllib.parse import urlsplit, urlunsplit
 
 import typer
@@ -57,6 +58,10 @@ def _without_secrets(name: str, value: Value) -> Value:
         from woodpecker.schemas.registry import without_login
 
         return without_login(value)
+    if name == "streaming.oauth_proxy" and isinstance(value, str):
+        return re.sub("^([a-z]+://)?.*@", r"\1", value)
+    if name == "streaming.oauth_issuers" and isinstance(value, str):
+        return re.sub(r'("proxy"\s*:\s*"([a-z]+://)?)([^"\\]|\\.)*@', r"\1", value)
     if not isinstance(value, str) or "://" not in value:
         return value
     parts = urlsplit(value)

@@ -8,6 +8,7 @@ options that ``log create`` gives to new logs, table ``[logstore]`` (``WOODPECKE
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import tomllib
@@ -50,7 +51,14 @@ _OF_KUBERNETES = re.compile(
     r"WOODPECKER_(\w+_)?(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
 )
 _OF_ONE_STORE = ("metadata", "buffer")  # these belong to the store named beside them
-_LISTS = ("streaming.address", "streaming.kafka", "streaming.oauth_audience")
+_LISTS = (
+    "streaming.address",
+    "streaming.kafka",
+    "streaming.oauth_audience",
+    "streaming.oauth_user_claim",
+    "streaming.oauth_groups_claim",
+)
+_ISSUERS = "streaming.oauth_issuers"
 _NAMES = ("zone", "logstore.node", "logstore.group", "streaming.node")  # which may be numbers
 
 
@@ -189,10 +197,24 @@ def _from_file(path: Path) -> dict[str, Chosen]:
             found |= {f"{name}.{option}": setting for option, setting in value.items()}
         else:
             found[name] = value
+    if isinstance(found.get(_ISSUERS), dict):
+        found[_ISSUERS] = _issuers_as_json(found[_ISSUERS], path)
     return {
         name: Chosen(value=_checked(name, value, str(path)), source=str(path), rank=2)
         for name, value in found.items()
     }
+
+
+def _issuers_as_json(tables: dict[str, Any], file: Path) -> str:
+    """Convert the tables of named issuers to the text that a flag would have."""
+    for table in tables.values():
+        for part, value in table.items() if isinstance(table, dict) else ():
+            if f"streaming.oauth_{part}" in paths.PATHS and isinstance(value, str) and value:
+                table[part] = str(file.parent / expanded(value))
+            elif part == "proxy" and value is False:
+                table[part] = "off"
+    # A date becomes null, which is refused like any other value that is not text.
+    return json.dumps(tables, default=lambda _: None)
 
 
 def _explained(error: Exception, text: str) -> str:

@@ -15,6 +15,7 @@ from woodpecker.host.local_paths import local_path
 PATHS = (
     "store", "metadata", "buffer", "logstore.dir",
     "secret_file", "key_file", "oauth_token_file", "tls_ca", "tls_cert", "tls_key", "streaming.oauth_ca",
+    "streaming.oauth_jwks_token_file",
     "schema_registry_ca", "schema_registry_cert", "schema_registry_key",
 )  # fmt: skip
 _TAKE_URLS = ("store", "metadata", "buffer")

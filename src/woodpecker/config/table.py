@@ -210,13 +210,35 @@ _STREAMING = (
         text="the audiences of which a token must name one",
         bounds="NAME,NAME",
     ),
-    Setting(name="streaming.oauth_user_claim", text="the claim of a token that names the user", default="sub"),
+    Setting(name="streaming.oauth_audience_claim", text="the claim of a token that names its audience", default="aud"),
+    Setting(
+        name="streaming.oauth_user_claim",
+        text="the claims of a token, of which the first that it has names the user",
+        default="sub",
+        bounds="CLAIM,CLAIM",
+    ),
+    Setting(
+        name="streaming.oauth_groups_claim",
+        text="the claims of a token that name the user's groups or roles",
+        bounds="CLAIM,CLAIM",
+    ),
     Setting(
         name="streaming.oauth_jwks_url",
-        text="where the issuer's keys are; by default its discovery document tells",
+        text="where the issuer's keys are, which may be a file; by default its discovery document tells",
         bounds="URL",
     ),
+    Setting(name="streaming.oauth_jwks_token_file", text="a file with a token for the requests to the issuer"),
     Setting(name="streaming.oauth_ca", text="a PEM file with the CA of the issuer, to trust instead of the system's"),
+    Setting(
+        name="streaming.oauth_proxy",
+        text="the proxy for the requests to the issuer; by default HTTPS_PROXY tells",
+        bounds="URL, off",
+    ),
+    Setting(
+        name="streaming.oauth_issuers",
+        text="more issuers by name, each with its own settings, users and groups",
+        bounds="JSON",
+    ),
     Setting(
         name="streaming.mode",
         text="the mode of new pchannels; by default the store chooses it",

@@ -130,12 +130,12 @@ class ServerStart:
     header: str = _HEADER
 
 
-def begin(text: str) -> ServerStart:
+def begin(text: str, max_chars: int = LONGEST_MESSAGE) -> ServerStart:
     """Parse a client's first message. Raises: ScramError: it is invalid or uses channel binding."""
-    if text[:1] not in ("n", "y") or len(text) > LONGEST_MESSAGE:
+    if text[:1] not in ("n", "y") or len(text) > max_chars:
         raise ScramError("a SCRAM login with channel binding, which is not supported")
     flag, acting_as, bare = [*text.split(",", 2), "", ""][:3]
-    found = _parts(bare, "n", "r")
+    found = _parts(bare, "n", "r", max_chars=max_chars)
     if flag not in ("n", "y") or acting_as not in ("", f"a={found['n']}"):
         raise ScramError("a SCRAM login on behalf of another user, which is not supported")
     user = found["n"].replace("=2C", ",").replace("=3D", "=")
@@ -194,12 +194,12 @@ class Proven:
 # ------------------------------------------------------------------------------------------ inside
 
 
-def _parts(text: str, *names: str) -> Mapping[str, str]:
+def _parts(text: str, *names: str, max_chars: int = LONGEST_MESSAGE) -> Mapping[str, str]:
     """Parse ``a=1,b=2``, allowing extra attributes.
 
     Raises: ScramError: a required one is missing.
     """
-    if len(text) > LONGEST_MESSAGE:
+    if len(text) > max_chars:
         raise ScramError("a SCRAM message that is too long")
     found = {part[0]: part[2:] for part in text.split(",") if part[1:2] == "="}
     if "e" in found and "e" not in names:

@@ -28,7 +28,7 @@ from woodpecker.kafka.wire.topics_api import MetadataRequest
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.rpc.tokens import TokenLogin, check_private
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.access.acls import CLUSTER_USER
+from woodpecker.streaming.core.access.names import CLUSTER_USER
 
 TIMEOUT_S = 30.0
 MECHANISM = "SCRAM-SHA-256"
@@ -57,7 +57,7 @@ class Login:
 def logins_of(key: str, secrets: Sequence[bytes], *, acting_as: str = "") -> list[Login]:
     """Return the logins to try: the user's ``USER:KEY`` if given, else one per cluster secret.
 
-    With ``acting_as``, the secrets are used and give only that user's permissions.
+    With ``acting_as``, the secrets are used and give only the permissions of that ``caller_text``.
 
     Raises:
         InvalidRequest: The key is malformed.

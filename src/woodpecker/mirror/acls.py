@@ -93,7 +93,8 @@ class AclCopier:
         return {
             name: f"--acls: its messages are not copied without `{acl}`, which cannot be stored: {why}"
             for acl, why in failed.items()
-            if acl.resource is Resource.TOPIC and acl.covers(Operation.READ)
+            # A service that has no groups can never store a group's denial.
+            if acl.resource is Resource.TOPIC and acl.covers(Operation.READ) and not acl.group
             for name in filter(acl.matches, topics)
         }
 
@@ -113,6 +114,11 @@ class AclCopier:
 
     async def _create(self, acls: Sequence[Acl]) -> dict[Acl, str]:
         """Create these ACLs, and return the reason for each one that failed."""
+        # A service below the feature level for groups refuses the whole request that has one.
+        of_users = await self._request([one for one in acls if not one.group])
+        return of_users | await self._request([one for one in acls if one.group])
+
+    async def _request(self, acls: Sequence[Acl]) -> dict[Acl, str]:
         if not acls:
             return {}
         request = CreateAclsRequest(creations=[creation_of(one) for one in acls])

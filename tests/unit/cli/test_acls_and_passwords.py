@@ -17,6 +17,7 @@ from woodpecker.cli.main import app
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.core.access import users
+from woodpecker.streaming.core.access.grants import Rules, User
 
 
 @pytest.fixture
@@ -121,3 +122,37 @@ def test_every_acl_that_kafkas_tools_can_store_is_removed(cli):
 @pytest.mark.parametrize("name", ["_cluster", "_cluster:ann", "*", "#ann", "ann ", "a\nb", "zoë"])
 def test_a_name_that_would_be_mistaken_is_refused(cli, name):
     assert "user name" in cli.fails(3, "user", "add", name)
+
+
+def test_a_group_gets_grants_and_acls_without_being_added(cli):
+    first = cli("user", "grant", "Group:/org/Köln", "read", "orders.*")
+    assert (first.exit_code, "refuses clients that do not log in" in first.stderr) == (0, True)
+    cli.ok("acl", "add", "Group:@pods/shop", "all", "topic", "orders.cards", "--deny")
+    assert cli.json("user", "groups") == [
+        {"name": "/org/Köln", "grants": [{"right": "read", "names": "orders.*"}], "acls": 0},
+        {"name": "@pods/shop", "grants": [], "acls": 1},
+    ]
+    assert "/org/Köln" in cli.ok("user", "groups").decode()
+    (listed,) = cli.json("acl", "list", "Group:@pods/shop")
+    assert (listed["user"], listed["is_group"]) == ("Group:@pods/shop", True)
+    assert cli.json("acl", "list", "@pods/shop") == cli.json("user", "list") == []
+    assert "need not be added" in cli.fails(3, "user", "add", "Group:staff", "--no-key")
+    assert "user name" in cli.fails(3, "acl", "add", "%staff", "read", "topic", "t")
+    assert "user revoke" in cli("user", "remove", "Group:/org/Köln").stderr
+    assert "has no grant" in cli("user", "revoke", "Group:/org/Köln", "write", "orders.*").stderr
+    cli.ok("user", "revoke", "Group:/org/Köln", "read", "orders.*")
+    cli.ok("acl", "remove", "Group:@pods/shop", "all", "topic", "orders.cards", "--deny")
+    assert cli.json("user", "groups") == []
+    assert not asyncio.run(authorizer_of(cli)).is_open
+
+
+def test_a_stored_user_whose_name_looks_like_a_group_keeps_it(cli):
+    async def store_as_an_older_version():
+        async with wp.connect(cli.store) as store:
+            await access_of(store).change(lambda _: Rules(users={"Group:a": User(name="Group:a")}))
+
+    asyncio.run(store_as_an_older_version())
+    cli.ok("user", "grant", "Group:a", "read", "t")
+    cli.ok("acl", "add", "Group:a", "write", "topic", "t")
+    assert cli.json("user", "groups") == []
+    assert cli.json("user", "list")[0]["grants"] == [{"right": "read", "names": "t"}]

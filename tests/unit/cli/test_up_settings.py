@@ -63,6 +63,11 @@ ELSEWHERE = {
     "streaming.oauth_user_claim": "with oauth_issuer",
     "streaming.oauth_jwks_url": "with oauth_issuer",
     "streaming.oauth_ca": "with oauth_issuer",
+    "streaming.oauth_audience_claim": "with oauth_issuer",
+    "streaming.oauth_groups_claim": "with oauth_issuer",
+    "streaming.oauth_jwks_token_file": "with oauth_issuer",
+    "streaming.oauth_proxy": "with oauth_issuer",
+    "streaming.oauth_issuers": "tested below",
     "streaming.kafka_client_certificates": "with tls_ca",
     "streaming.http_tls": "with tls_cert",
     "streaming.max_cost_per_month": "of a bucket",
@@ -119,8 +124,30 @@ def test_the_issuer_reaches_every_kind_of_server(cli: Cli, started: list[Process
     cli.ok("coordinator", "serve", *flags)
     worker = decode_settings(encode_settings(worker_settings(started[0], 2)))
     wanted = IssuerSettings(name=flags[1], audiences=("a", "b"), user_claim="azp")
-    assert [one.oauth for one in (*started, worker)] == [wanted] * 4
+    assert [one.oauth for one in (*started, worker)] == [(wanted,)] * 4
     assert "oauth_audience needs oauth_issuer" in cli.fails(3, "up")
+
+
+def test_named_issuers_come_from_tables_or_json(
+    cli: Cli, started: list[ProcessSettings], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    file = Path("settings/woodpecker.toml").resolve()
+    file.parent.mkdir()
+    file.with_name("token").write_text("secret\n")
+    file.write_text(
+        '[streaming.oauth_issuers.pods]\nissuer = "https://127.0.0.1:1"\naudience = ["a", "b"]\n'
+        'jwks_token_file = "token"\nproxy = "http://ann:hid@den@127.0.0.1:2"\n'
+    )
+    monkeypatch.setenv("WOODPECKER_CONFIG", str(file))
+    cli.ok("up")
+    (pods,) = decode_settings(encode_settings(worker_settings(started[0], 2))).oauth
+    assert (pods.label, pods.audiences) == ("pods", ("a", "b"))
+    assert pods.jwks_token_file == str(file.with_name("token"))
+    cli.ok("up", "--oauth-issuers", '{"ci": {"issuer": "https://127.0.0.1:3", "audience": "a"}}')
+    assert [one.label for one in started[1].oauth] == ["ci"]
+    monkeypatch.setenv("WOODPECKER_STREAMING_OAUTH_PROXY", "ann:hid@den@127.0.0.1:2")
+    shown = cli.ok("--output", "json", "config", "explain")
+    assert (shown.count(b"127.0.0.1:2"), shown.count(b"den@")) == (2, 0)
 
 
 def test_what_contradicts_itself_is_refused(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:

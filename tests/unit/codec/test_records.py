@@ -30,6 +30,8 @@ from woodpecker.errors import Corrupt, InvalidRequest
 from woodpecker.streaming.codec import forks, needs
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.access.tokens import KeptKeys
+from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.records import (
     CatalogHead,
@@ -58,7 +60,9 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
     "slayout": partial(stream_records.decode, type_=LayoutRecord, where="record"),
     "saccess": partial(stream_records.decode, type_=Rules, where="record"),
+    "issuerkeys": partial(stream_records.decode, type_=KeptKeys, where="record"),
     "srestore": partial(stream_records.decode, type_=RestoreRecord, where="record"),
+    "restoredlog": partial(stream_records.decode, type_=RestoredLog, where="record"),
     "scut": partial(stream_records.decode, type_=CutRecord, where="record"),
     "cataloghead": partial(stream_records.decode, type_=CatalogHead, where="record"),
     "catalogpage": partial(stream_records.decode, type_=CatalogPage, where="record"),

@@ -84,9 +84,11 @@ async def test_what_is_not_enforced_is_refused_by_name_and_a_refused_deny_stops_
     unsupported = {
         "DelegationToken": {"resource_type": 6},
         "TwoPhaseCommit": {"operation": 15},
-        "Group:staff": {"principal": "Group:staff"},
+        "--oauth-groups-claim": {"principal": "Group:staff"},
+        "Role:staff": {"principal": "Role:staff"},
+        "single *": {"principal": "Group:*"},
         "ANONYMOUS": {"principal": "User:ANONYMOUS"},
-        "-x": {"principal": "User:-x"},
+        "%staff": {"principal": "User:%staff"},
         "192.0.2.0/24": {"host": "192.0.2.0/24"},
         "t:1": {"resource_name": "t:1"},
         "LITERAL or PREFIXED": {"resource_pattern_type": ANY},

@@ -12,12 +12,14 @@ from msgspec import structs
 from tests.unit.kafka.acl_kit import acl, acls, creating, logs_in
 from tests.unit.kafka.service_kit import batch
 from tests.unit.mirror.kit import Connection, a_pair
+from tests.unit.streaming.oauth_kit import PEOPLE
 
 from woodpecker.kafka.api.acls import acl_of, creation_of
 from woodpecker.kafka.routing import Router
 from woodpecker.mirror.acls import AclCopier, acl_findings
 from woodpecker.mirror.core.acls import check_acls, choose_acls, read_acls
 from woodpecker.mirror.source import Source
+from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.acls import AclSet, Operation, Resource
 from woodpecker.testing.virtual import on_virtual_time
@@ -41,9 +43,7 @@ def test_a_grant_comes_with_the_denials_of_topics_that_are_not_mirrored():
         "ann",
         "allow read topic or*; deny read topic organs; allow read topic pay; allow all cluster",
     )
-    source = source_with(
-        grant, denial, *others, for_principal("Group:a", "allow read topic orders")
-    )
+    source = source_with(grant, denial, *others, for_principal("Role:a", "allow read topic orders"))
     chosen = choose_acls(source, [], ["orders"])
     assert (chosen.grants, chosen.denials, len(chosen.notes)) == ([grant], [denial], 2)
 
@@ -69,13 +69,35 @@ def test_a_denial_that_cannot_be_enforced_holds_back_only_what_it_may_limit():
     source = source_with(
         *free,
         acl("ann", "allow read topic or*"),
-        for_principal("Group:interns", "deny read topic orders"),
+        for_principal("Role:interns", "deny read topic orders"),
         for_principal("User:ANONYMOUS", "deny all topic *"),
         for_principal("User:zoë", "deny all topic *"),
     )
     chosen = choose_acls(source, [], ["orders", "organs"])
     assert set(chosen.grants) == {*free, acl("ann", "allow read topic organs")}
     assert keys(source, chosen.grants) == ["missing-acl:*", "missing-acl:ann"]
+
+
+def test_the_acls_of_groups_are_copied_and_each_group_must_be_confirmed():
+    given = [acl("%staff", "allow read topic or*"), acl("ann", "deny read topic orders")]
+    source = source_with(for_principal("Group:staff", "allow read topic or*"), given[1])
+    chosen = choose_acls(source, [], ["orders"])
+    assert [*chosen.grants, *chosen.denials] == given
+    assert keys(source, given) == ["no-user:Group:staff"]
+    assert "missing-acl:ann" in keys(source, given[:1])
+
+
+def test_a_password_is_no_way_around_the_denial_of_a_group():
+    denial = acl("%interns", "deny read topic orders")
+    of_group, of_user = (acl(who, "allow read topic or*") for who in ("%staff", "ann"))
+    source = source_with(denial, of_group, of_user)
+    first = choose_acls(source, [], ["orders", "organs"])
+    assert first.denials == [denial]
+    assert set(first.grants) == {of_group, acl("ann", "allow read topic organs")}
+    here = [*first.denials, *first.grants]
+    assert not choose_acls(source, here, ["orders", "organs"]).grants
+    assert "missing-acl:ann" in keys(source, here)
+    assert "missing-acl:ann" not in keys(source, [*here, acl("ann", "allow read topic orders")])
 
 
 def test_the_source_cannot_stop_the_groups_of_a_promoted_topics_users():
@@ -225,3 +247,16 @@ async def test_a_denial_that_covers_a_promoted_topic_reaches_a_mirror_that_has_s
             grant,
             acl("ann", "deny read topic u"),
         }
+
+
+@on_virtual_time
+async def test_the_acls_of_groups_arrive_once_the_service_takes_groups_from_tokens():
+    given = acls("%Köln/staff", "allow all topic u; deny read topic u")
+    async with with_users() as (pair, copier):
+        await pair.source.context.access.change(lambda rules: users.with_acls(rules, given))
+        assert await copier.copy(["u"]) == {}
+        assert "--oauth-groups-claim" in pair.warnings[-1]
+        assert not (await pair.target.context.access.load()).acls
+        pair.target.context.authorizer.verifier = TokenVerifier([PEOPLE], pair.link.runtime)
+        assert await copier.copy(["u"]) == {}
+        assert set((await pair.target.context.access.load()).acls) == set(given)

@@ -7,7 +7,9 @@ import json
 import time
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from contextlib import asynccontextmanager
+from dataclasses import replace
 
+import pytest
 from joserfc import jwk, jws
 
 from woodpecker.errors import Unavailable
@@ -18,8 +20,11 @@ from woodpecker.streaming.auth.issuer import IssuerSettings
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.refusals import ErrorCode, Refused
 
 SETTINGS = IssuerSettings(name="https://issuer.invalid", audiences=("woodpecker", "kafka"))
+PEOPLE = replace(SETTINGS, groups_claim="groups")
+PODS = replace(PEOPLE, name="https://pods.invalid", label="pods")
 RULES = users.with_user(
     users.with_user(Rules(), "ann", grants=[users.make_grant("operate")]), "CN=bob,O=shop"
 )
@@ -28,7 +33,8 @@ RULES = users.with_user(
 class Issuer:
     """Signs with its newest key."""
 
-    def __init__(self, runtime=None):
+    def __init__(self, runtime=None, settings=SETTINGS):
+        self.settings = settings
         self.runtime = runtime or SystemRuntime()
         self.keys = []
         self.fetches = 0
@@ -47,18 +53,30 @@ class Issuer:
     def token(self, lifetime_s=600, header=(), **changes):
         """A claim or a field of the header that is None is left out."""
         expiry = self.runtime.now_us() / 1e6 + lifetime_s
-        claims = {"iss": SETTINGS.name, "aud": "woodpecker", "sub": "ann", "exp": expiry} | changes
+        claims = {"iss": self.settings.name, "aud": "woodpecker", "sub": "ann", "exp": expiry}
+        claims |= changes
         header = {"alg": "ES256", "kid": self.keys[-1].kid, **dict(header)}
         return signed(_present(header), _present(claims), self.keys[-1])
 
     @asynccontextmanager
-    async def authorizer(self, rules=RULES, settings=SETTINGS):
-        verifier = TokenVerifier(settings, self.runtime, self.fetch)
+    async def authorizer(self, rules=RULES, settings=None, *, others=(), records=None):
+        by_settings = {settings or self.settings: self} | {one.settings: one for one in others}
+        verifier = TokenVerifier(
+            list(by_settings), self.runtime, lambda one: by_settings[one].fetch(), records
+        )
         verifier.start()
         try:
             yield Authorizer(Keyring(), self.runtime, rules, verifier)
         finally:
             await verifier.close()
+
+
+async def refusal(authorizer, token, kind=ErrorCode.DENIED):
+    with pytest.raises(Refused) as caught:
+        await authorizer.oauth(token)
+    assert caught.value.refusal.kind is kind
+    assert len(token) < 20 or token[-20:] not in str(caught.value)
+    return str(caught.value)
 
 
 def _present(fields):

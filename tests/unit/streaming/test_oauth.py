@@ -1,25 +1,15 @@
-"""Which OAuth tokens are accepted, and how the issuer's keys are fetched and followed."""
+"""Which OAuth tokens are accepted, and how the issuer's keys are followed."""
 
 from __future__ import annotations
 
 import asyncio
-import functools
-import json
-import ssl
-import threading
-from contextlib import contextmanager
 from dataclasses import replace
-from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
-from joserfc import jwk
-from tests.unit.streaming.oauth_kit import RULES, SETTINGS, Issuer, encoded, forgeries
+from tests.unit.streaming.oauth_kit import RULES, SETTINGS, Issuer, encoded, forgeries, refusal
 
-from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.rpc.keyring import Keyring
-from woodpecker.streaming.auth import jose
 from woodpecker.streaming.auth.authorizer import Authorizer
-from woodpecker.streaming.auth.issuer import DISCOVERY, configured, fetch_keys
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Rules, User, Who
 from woodpecker.streaming.core.access.tokens import (
@@ -30,7 +20,6 @@ from woodpecker.streaming.core.access.tokens import (
 )
 from woodpecker.streaming.core.refusals import ErrorCode, Refused
 from woodpecker.testing import virtual
-from woodpecker.testing.servers.certificates import make_certificates
 
 
 def in_virtual_time(test):
@@ -46,14 +35,6 @@ def in_virtual_time(test):
 
     run.__doc__ = test.__doc__
     return run
-
-
-async def refusal(authorizer, token, kind=ErrorCode.DENIED):
-    with pytest.raises(Refused) as caught:
-        await authorizer.oauth(token)
-    assert caught.value.refusal.kind is kind
-    assert len(token) < 20 or token[-20:] not in str(caught.value)
-    return str(caught.value)
 
 
 @in_virtual_time
@@ -216,83 +197,25 @@ async def test_the_audit_log_has_one_login_for_many_calls(issuer, authorizer):
     ]
 
 
-def test_only_strong_public_signing_keys_are_used():
-    good = jwk.ECKey.generate_key("P-256").as_dict(private=False)
-    weak = {"kty": "RSA", "e": "AQAB", "n": encoded(b"\xff" * 128)}
-    others = [{"kty": "oct", "k": "c2VjcmV0"}, weak, good | {"use": "enc"}, {}, {"kty": "EC"}]
-    assert len(jose.signing_keys([*others, good])) == 1
+@in_virtual_time
+async def test_the_first_claim_that_a_token_has_names_the_user(issuer, usual):
+    settings = replace(SETTINGS, user_claim="/profile/name, oid")
+    async with issuer.authorizer(settings=settings) as authorizer:
+        for claims in ({"profile": {"name": "ann"}, "oid": "4711"}, {"profile": 7, "oid": "ann"}):
+            assert (await authorizer.oauth(issuer.token(**claims))).who.user == "ann"
+        assert "no claim" in await refusal(authorizer, issuer.token(profile={"name": 7}, oid="ann"))
 
 
-# --- the settings, and the requests to the issuer ---
+@in_virtual_time
+async def test_another_claim_can_name_the_audience_as_in_cognito(issuer, usual):
+    settings = replace(SETTINGS, audience_claim="client_id")
+    async with issuer.authorizer(settings=settings) as authorizer:
+        assert await authorizer.oauth(issuer.token(aud=None, client_id="kafka"))
+        for other in (None, "kafka2", {"kafka": 1}, [["kafka"]]):
+            assert "is refused" in await refusal(authorizer, issuer.token(client_id=other))
 
 
-def settings_with(**given):
-    return configured({f"oauth_{name}": value for name, value in given.items()}.get)
-
-
-@pytest.mark.parametrize(
-    ("given", "reason"),
-    [
-        ({"audience": "a"}, "needs oauth_issuer"),
-        ({"user_claim": "azp"}, "needs oauth_issuer"),
-        ({"issuer": "https://a.invalid", "audience": " ,"}, "needs oauth_audience"),
-        ({"issuer": "http://a.invalid", "audience": "a"}, "https://"),
-        ({"issuer": "http://127.0.0.1@a.invalid", "audience": "a"}, "https://"),
-        ({"issuer": "https://a.invalid:x", "audience": "a"}, "https://"),
-        ({"issuer": "a", "audience": "a", "jwks_url": "file:///keys"}, "oauth_jwks_url"),
-        ({"issuer": "http://[::1]:1", "audience": "a", "ca": __file__}, "needs https://"),
-        ({"issuer": "https://a.invalid", "audience": "a", "ca": __file__}, "oauth_ca"),
-    ],
-)
-def test_unsafe_settings_are_refused(given, reason):
-    with pytest.raises(InvalidRequest, match=reason):
-        settings_with(**given)
-
-
-class Pages(BaseHTTPRequestHandler):
-    def do_GET(self):
-        body = self.server.pages.get(self.path)
-        self.send_response(302 if body is None else 200)
-        self.send_header("Location", "/keys")
-        self.end_headers()
-        self.wfile.write(json.dumps(body).encode())
-
-    def log_message(self, *_):
-        pass
-
-
-@contextmanager
-def serving_over_tls(files):
-    with HTTPServer(("127.0.0.1", 0), Pages) as server:
-        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        tls.load_cert_chain(files.server_certificate_file, files.server_key_file)
-        server.socket = tls.wrap_socket(server.socket, server_side=True)
-        server.pages = {"/keys": {"keys": [{"kty": "EC"}]}, "/other": []}
-        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
-        thread.start()
-        try:
-            yield f"https://127.0.0.1:{server.server_port}", server.pages
-        finally:
-            server.shutdown()
-            thread.join()
-
-
-def test_keys_come_only_from_a_trusted_issuer(tmp_path):
-    files = make_certificates(tmp_path)
-    with serving_over_tls(files) as (url, pages):
-        make = functools.partial(settings_with, issuer=url, audience="a", ca=files.ca_file)
-        pages[DISCOVERY] = {"issuer": url, "jwks_uri": f"{url}/keys"}
-        pages["/moved" + DISCOVERY] = pages[DISCOVERY]
-        plain = url.replace("https", "http")
-        pages["/plain" + DISCOVERY] = {"issuer": f"{url}/plain", "jwks_uri": f"{plain}/keys"}
-        assert fetch_keys(make()) == [{"kty": "EC"}]
-        assert fetch_keys(make(issuer="any name", jwks_url=f"{url}/keys")) == [{"kty": "EC"}]
-        for reason, changes in {
-            "not trusted": {"ca": None},
-            "names the issuer": {"issuer": f"{url}/moved"},
-            "no https:// URL": {"issuer": f"{url}/plain"},
-            "status 302": {"jwks_url": f"{url}/redirected"},
-            "with a key set": {"jwks_url": f"{url}/other"},
-        }.items():
-            with pytest.raises(WoodpeckerError, match=reason):
-                fetch_keys(make(**changes))
+@in_virtual_time
+async def test_a_user_may_begin_with_a_hyphen_as_in_entra(issuer, authorizer):
+    authorizer.follow(users.with_user(RULES, "-Zq8_x"))
+    assert await authorizer.oauth(issuer.token(sub="-Zq8_x"))

@@ -3,13 +3,16 @@
 {{- fail "tls.http needs a certificate: set tls.existingSecret" }}
 {{- end }}
 {{- $oauth := .Values.oauth | default dict }}
-{{- range $name, $value := $oauth }}
+{{- range $name, $value := omit $oauth "issuers" }}
 {{- if and $value (not (and $oauth.issuer $oauth.audiences)) }}
 {{- fail (printf "oauth.%s needs both oauth.issuer and oauth.audiences" $name) }}
 {{- end }}
 {{- end }}
 {{- if and $oauth.issuer (not .Values.tls.existingSecret) }}
 {{- fail "oauth.issuer needs tls.existingSecret, because members accept tokens only over TLS" }}
+{{- end }}
+{{- if and $oauth.issuers (not .Values.tls.existingSecret) }}
+{{- fail "oauth.issuers needs tls.existingSecret, because members accept tokens only over TLS" }}
 {{- end }}
 {{- range .Values.extraArgs }}
 {{- if hasPrefix "--http-tls" . }}
@@ -164,10 +167,13 @@ spec:
             - {name: WOODPECKER_TLS_CERT, value: /etc/woodpecker/tls/tls.crt}
             - {name: WOODPECKER_TLS_KEY, value: /etc/woodpecker/tls/tls.key}
             {{- end }}
-            {{- range $name, $value := dict "ISSUER" $oauth.issuer "AUDIENCE" (join "," $oauth.audiences) "USER_CLAIM" $oauth.userClaim "JWKS_URL" $oauth.jwksUrl }}
+            {{- range $name, $value := dict "ISSUER" $oauth.issuer "AUDIENCE" (join "," $oauth.audiences) "USER_CLAIM" $oauth.userClaim "JWKS_URL" $oauth.jwksUrl "AUDIENCE_CLAIM" $oauth.audienceClaim "GROUPS_CLAIM" $oauth.groupsClaim }}
             {{- if $value }}
             - {name: WOODPECKER_STREAMING_OAUTH_{{ $name }}, value: {{ quote $value }}}
             {{- end }}
+            {{- end }}
+            {{- with $oauth.issuers }}
+            - {name: WOODPECKER_STREAMING_OAUTH_ISSUERS, value: {{ toJson . | quote }}}
             {{- end }}
             {{- if $oauth.caConfigMap }}
             - {name: WOODPECKER_STREAMING_OAUTH_CA, value: /etc/woodpecker/oauth/ca.crt}

@@ -16,7 +16,9 @@ from woodpecker.errors import InvalidRequest, NotFound
 if TYPE_CHECKING:
     from woodpecker.streaming.core.access.acls import Acl
 
-UserName = Annotated[str, typer.Argument(metavar="USER", help="A user, or * for all users.")]
+UserName = Annotated[
+    str, typer.Argument(metavar="USER", help="A user, * for all users, or Group:NAME.")
+]
 OperationName = Annotated[
     str,
     typer.Argument(
@@ -62,12 +64,17 @@ def add(
     from woodpecker.streaming.core.access import users
     from woodpecker.streaming.core.access.permissions import check_effect
 
-    acl = _acl(user, operation, resource, name, host, is_deny=deny)
+    session: Session = ctx.obj
+    acl = _acl(_holder(session, user), operation, resource, name, host, is_deny=deny)
     check_effect(acl)
     change(ctx, lambda before: users.with_acls(before, [acl]), f"added ACL: {acl}", waits=True)
-    session: Session = ctx.obj
-    known = session.with_client(load_rules, reads=True).users
-    if not known:
+    if acl.group:
+        return
+    rules = session.with_client(load_rules, reads=True)
+    known = rules.users
+    if rules.has_groups_or_issuers and acl.user not in (*known, "*"):
+        warn(f"there is no user {acl.user!r}, so this applies only if a group admits that name")
+    elif not known and not rules.has_groups_or_issuers:
         typer.echo("ACLs apply to users, and there are none yet: see `woodpecker user`", err=True)
     elif acl.user not in (*known, "*"):
         warn(f"there is no user {acl.user!r} yet: check the name with `woodpecker user list`")
@@ -91,8 +98,8 @@ def remove(
 
     from woodpecker.streaming.core.access import users
 
-    typed = _acl(user, operation, resource, name, host, is_deny=deny)
     session: Session = ctx.obj
+    typed = _acl(_holder(session, user), operation, resource, name, host, is_deny=deny)
     stored = session.with_client(load_rules, reads=True).acls
     # Kafka's tools can store a name that ends in *, and a user whose name begins with "User:".
     as_literal = structs.replace(typed, name=name, is_prefix=False) if typed.is_prefix else typed
@@ -120,21 +127,20 @@ def _advice(typed: Acl, stored: Iterable[Acl]) -> str:
 def list_acls(
     ctx: typer.Context,
     user: Annotated[
-        str | None, typer.Argument(metavar="USER", help="Show only those that apply to this user.")
+        str | None,
+        typer.Argument(metavar="USER", help="Show only those for this user or Group:NAME."),
     ] = None,
 ) -> None:
     """List the ACLs."""
-    from msgspec import structs
-
     session: Session = ctx.obj
     rules = session.with_client(load_rules, reads=True)
-    acls = [acl for acl in rules.acls if user is None or acl.user in (user, "*")]
+    acls = [acl for acl in rules.acls if user in (None, acl.user, acl.subject) or acl.user == "*"]
     if session.is_json:
-        print_json([structs.asdict(acl) for acl in acls])
+        print_json([acl.facts for acl in acls])
         return
     rows = [
         (
-            acl.user,
+            acl.subject,
             "deny" if acl.is_deny else "allow",
             acl.operation,
             acl.resource,
@@ -145,6 +151,17 @@ def list_acls(
         for acl in acls
     ]
     print_table(("user", "effect", "operation", "type", "name", "match", "host"), sorted(rows))
+
+
+def _holder(session: Session, text: str) -> str:
+    """Return the ``Acl.user`` that an argument means."""
+    from woodpecker.streaming.core.access.acls import user_field
+    from woodpecker.streaming.core.access.names import GROUP, USER
+    from woodpecker.streaming.core.access.users import group_named
+
+    if text.startswith(GROUP) and group_named(session.with_client(load_rules, reads=True), text):
+        return user_field(text)
+    return user_field(USER + text.removeprefix(USER))
 
 
 def _acl(user: str, operation: str, resource: str, name: str, host: str, *, is_deny: bool) -> Acl:
@@ -165,7 +182,6 @@ def _acl(user: str, operation: str, resource: str, name: str, host: str, *, is_d
         raise InvalidRequest(f"name the {resource}, or give '*' for all of them")
     is_prefix = name != "*" and name.endswith("*")
     name = name[:-1] if is_prefix else name or CLUSTER_NAME
-    user = user.removeprefix("User:")
     return check_acl(
         Acl(Resource(resource), name, is_prefix, user, Operation(operation), is_deny, host)
     )

@@ -79,18 +79,19 @@ def _examine_secrets(session: Session, found: Findings) -> None:
 
 
 async def _examine_issuer(session: Session, found: Findings) -> None:
-    """Fetch the keys of the OAuth issuer, if there is one. The store is usable without them."""
-    from woodpecker.streaming.auth import issuer, verifier
+    """Fetch the keys of each OAuth issuer. The store is usable without them."""
+    from woodpecker.streaming.auth import issuer_settings, verifier
 
-    settings = issuer.configured(lambda name: session.config[f"streaming.{name}"])
-    if settings is None:
+    settings = issuer_settings.configured(lambda name: session.config[f"streaming.{name}"])
+    if not settings:
         return
-    checker = verifier.TokenVerifier(settings, SystemRuntime())
-    if trouble := await checker.refresh():
-        found.add("oauth issuer", ok=None, detail=f"no token would be accepted: {trouble}")
-    else:
-        text = f"{settings.name} publishes {len(checker.keys)} signing keys"
-        found.add("oauth issuer", ok=True, detail=text)
+    for one in verifier.TokenVerifier(settings, SystemRuntime()).issuers.values():
+        check = f"oauth issuer {one.issuer.label}".strip()
+        if trouble := await one.refresh():
+            found.add(check, ok=None, detail=f"its keys cannot be fetched: {trouble}")
+        else:
+            text = f"{one.issuer.name} publishes {len(one.keys)} signing keys"
+            found.add(check, ok=True, detail=text)
 
 
 async def _examine_objects(

@@ -24,6 +24,9 @@ if TYPE_CHECKING:
 PASSWORD_MAX_BYTES = 1024
 
 UserName = Annotated[str, typer.Argument(metavar="USER", help="The name of the user.")]
+Holder = Annotated[
+    str, typer.Argument(metavar="USER", help="A user, or Group:NAME for a group that tokens name.")
+]
 RightName = Annotated[
     str, typer.Argument(metavar="RIGHT", help="The permission: read, write, manage or operate.")
 ]
@@ -59,6 +62,7 @@ def add_to(app: typer.Typer) -> None:
     group.command("add")(add)
     group.command("password")(password)
     group.command("list")(list_users)
+    group.command("groups")(list_groups)
     group.command("remove")(remove)
     group.command("grant")(grant)
     group.command("revoke")(revoke)
@@ -220,6 +224,30 @@ def list_users(ctx: typer.Context) -> None:
     print_table(("user", "keys", "certificate", "grants", "passwords", "acls"), rows)
 
 
+def list_groups(ctx: typer.Context) -> None:
+    """List the groups of users that have grants or ACLs.
+
+    The issuer of the OAuth tokens decides who belongs to them.
+    """
+    session: Session = ctx.obj
+    rules = session.with_client(load_rules, reads=True)
+    acls = Counter(acl.group for acl in rules.acls if acl.group)
+    groups = {name: rules.groups.get(name, ()) for name in sorted({*rules.groups, *acls})}
+    if session.is_json:
+        print_json(
+            [
+                {"name": name, "grants": _grant_facts(grants), "acls": acls[name]}
+                for name, grants in groups.items()
+            ]
+        )
+        return
+    rows = [
+        (name, ", ".join(f"{one.right} {one.names}" for one in grants), str(acls[name] or ""))
+        for name, grants in groups.items()
+    ]
+    print_table(("group", "grants", "acls"), rows)
+
+
 async def load_rules(client: Client) -> Rules:
     """Read the users and quotas of the store."""
     from woodpecker.app.streaming import access_of
@@ -227,12 +255,16 @@ async def load_rules(client: Client) -> Rules:
     return await access_of(client).load()
 
 
+def _grant_facts(grants: Sequence[Grant]) -> list[dict[str, str]]:
+    return [{"right": grant.right, "names": grant.names} for grant in grants]
+
+
 def _facts(user: User) -> dict[str, object]:
     return {
         "name": user.name,
         "keys": [{"number": key.number, "created_us": key.created_us} for key in user.keys],
         "certificate": user.certificate or None,
-        "grants": [{"right": grant.right, "names": grant.names} for grant in user.grants],
+        "grants": _grant_facts(user.grants),
         "passwords": [
             {"mechanism": one.mechanism, "iterations": one.iterations} for one in user.passwords
         ],
@@ -261,8 +293,8 @@ def remove(
     change(ctx, decide, f"{what} is removed")
 
 
-def grant(ctx: typer.Context, name: UserName, right: RightName, names: Names = None) -> None:
-    """Give a user a permission.
+def grant(ctx: typer.Context, name: Holder, right: RightName, names: Names = None) -> None:
+    """Give a user or a group a permission.
 
     For example: woodpecker user grant alice write 'team-a.*'
     """
@@ -273,8 +305,8 @@ def grant(ctx: typer.Context, name: UserName, right: RightName, names: Names = N
     change(ctx, lambda before: users.granted(before, name, grants), text, waits=True)
 
 
-def revoke(ctx: typer.Context, name: UserName, right: RightName, names: Names = None) -> None:
-    """Take a permission away from a user.
+def revoke(ctx: typer.Context, name: Holder, right: RightName, names: Names = None) -> None:
+    """Take a permission away from a user or a group.
 
     Name the channels exactly as they were granted.
     """
@@ -315,7 +347,8 @@ def _grants(right: str, names: Sequence[str] | None) -> list[Grant]:
 
 def _said(name: str, may: str, grants: Sequence[Grant]) -> str:
     names = " ".join(grant.names for grant in grants)
-    return f"user {name} {may} {grants[0].right} {names}"
+    holder = name if name.startswith("Group:") else f"user {name}"
+    return f"{holder} {may} {grants[0].right} {names}"
 
 
 def change(
@@ -327,11 +360,20 @@ def change(
     """
     session: Session = ctx.obj
 
+    was_open = False
+
+    def decided(before: Rules) -> Rules:
+        nonlocal was_open
+        was_open = was_open or before.is_open
+        return decide(before)
+
     async def work(client: Client) -> None:
         from woodpecker.app.streaming import access_of
 
-        await access_of(client).change(decide)
+        after = await access_of(client).change(decided)
         await note(client, text)
+        if was_open and not after.is_open:
+            typer.echo("from now on, the service refuses clients that do not log in", err=True)
         if waits:
             await access_of(client).wait_until_known()
 

@@ -24,14 +24,15 @@ from woodpecker.streaming.core.access.acls import (
     Operation,
     Resource,
     check_acl,
+    user_field,
 )
 from woodpecker.streaming.core.access.grants import Right, Rules
+from woodpecker.streaming.core.access.names import GROUP_MARK
 from woodpecker.streaming.core.access.permissions import Action
 
 UNKNOWN, ANY = 0, 1
 DENY, ALLOW = 2, 3
 MATCH, LITERAL, PREFIXED = 2, 3, 4  # MATCH is for filters, and selects all that apply to a name
-USER = "User:"
 RESOURCE_CODES = {
     Resource.TOPIC: 2,
     Resource.GROUP: 3,
@@ -98,13 +99,15 @@ async def describe(
 
 
 def _of_grants(rules: Rules) -> Iterator[Acl]:
-    for user in rules.users.values():
-        for grant in user.grants:
+    holders = {user.name: user.grants for user in rules.users.values()}
+    holders |= {GROUP_MARK + group: grants for group, grants in rules.groups.items()}
+    for holder, grants in holders.items():
+        for grant in grants:
             is_prefix = grant.names != WILDCARD and grant.names.endswith(WILDCARD)
             pattern = grant.names[:-1] if is_prefix else grant.names
             for resource, operation in _GRANTED[grant.right]:
                 name = CLUSTER_NAME if resource is Resource.CLUSTER else pattern
-                yield Acl(resource, name, is_prefix, user.name, operation)
+                yield Acl(resource, name, is_prefix, holder, operation)
 
 
 def _check_filter(asked: wire.AclFilter) -> None:
@@ -117,7 +120,7 @@ def _fits(asked: wire.AclFilter, acl: Acl) -> bool:
     name, pattern = asked.resource_name_filter, asked.pattern_type_filter
     return (
         (name is None or (acl.matches(name) if pattern == MATCH else acl.name == name))
-        and asked.principal_filter in (None, USER + acl.user)
+        and asked.principal_filter in (None, acl.principal)
         and pattern in (ANY, MATCH, PREFIXED if acl.is_prefix else LITERAL)
         and asked.resource_type_filter in (ANY, RESOURCE_CODES[acl.resource])
         and asked.host_filter in (None, acl.host)
@@ -141,13 +144,11 @@ def acl_of(given: wire.AclCreation) -> Acl:
         raise InvalidRequest("the pattern type of an ACL is LITERAL or PREFIXED")
     if given.permission_type not in (ALLOW, DENY):
         raise InvalidRequest("the permission type of an ACL is ALLOW or DENY")
-    if not given.principal.startswith(USER):
-        raise InvalidRequest(f"principal {given.principal[:300]!r} is not supported: use User:NAME")
     acl = Acl(
         resource=_RESOURCES[given.resource_type],
         name=given.resource_name,
         is_prefix=given.resource_pattern_type == PREFIXED,
-        user=given.principal.removeprefix(USER),
+        user=user_field(given.principal),
         operation=_OPERATIONS[given.operation],
         is_deny=given.permission_type == DENY,
         host=given.host,
@@ -161,7 +162,7 @@ def creation_of(acl: Acl) -> wire.AclCreation:
         resource_type=RESOURCE_CODES[acl.resource],
         resource_name=acl.name,
         resource_pattern_type=PREFIXED if acl.is_prefix else LITERAL,
-        principal=USER + acl.user,
+        principal=acl.principal,
         host=acl.host,
         operation=OPERATION_CODES[acl.operation],
         permission_type=DENY if acl.is_deny else ALLOW,
@@ -172,7 +173,10 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
     """Store the ACLs that can be enforced in one write, and refuse the others."""
     try:
         _rules_for(context, Action.CHANGE_ACCESS)
-        outcomes = _validated(request.creations)
+        verifier = context.authorizer.verifier
+        outcomes = _validated(
+            request.creations, has_groups=bool(verifier and verifier.reads_groups)
+        )
         acls = [one for one in outcomes if isinstance(one, Acl)]
         if context.settings.ignores_denials and any(one.is_deny for one in acls):
             raise KafkaRefusal(
@@ -194,13 +198,19 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
     return once_known(context, wire.CreateAclsResponse(results=results))
 
 
-def _validated(creations: Iterable[wire.AclCreation]) -> list[Acl | str]:
+def _validated(creations: Iterable[wire.AclCreation], *, has_groups: bool) -> list[Acl | str]:
     """Return each ACL, or why it is refused."""
     outcomes: list[Acl | str] = []
     lost_denial = ""
     for creation in creations:
         try:
-            outcomes.append(acl_of(creation))
+            acl = acl_of(creation)
+            if acl.group and not has_groups:
+                raise InvalidRequest(
+                    f"principal {acl.principal!r} would match nobody, because this server takes no "
+                    "groups from tokens: start it with --oauth-groups-claim, or use User:NAME"
+                )
+            outcomes.append(acl)
         except InvalidRequest as error:
             outcomes.append(str(error))
             if creation.permission_type == DENY:

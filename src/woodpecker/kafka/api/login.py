@@ -34,6 +34,7 @@ from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.access.acls import Resource
+from woodpecker.streaming.core.access.names import issuer_prefix
 from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
 
 if TYPE_CHECKING:
@@ -95,7 +96,8 @@ async def _by_token(context: RequestContext, text: str) -> SaslAuthenticateRespo
     try:
         token, authzid = read_first(text)
         principal = await context.authorizer.oauth(token, session.host)
-        if authzid not in ("", principal.who.user):
+        user = principal.who.user
+        if authzid not in ("", user, user.removeprefix(issuer_prefix(user))):
             raise _denied(f"the token of {principal.who} cannot log in on behalf of another user")
         _admit(context, principal)
     except Malformed as error:
@@ -194,8 +196,10 @@ def _answer(context: RequestContext, text: str) -> str:
 
 def _admit(context: RequestContext, principal: Principal) -> None:
     session, before = context.session, context.session.principal
-    # The connection's fetch session and locks would pass to the other user.
-    if before is not None and (before.token or principal.token) and before.who != principal.who:
+    is_other = before is not None and before.who.user != principal.who.user
+    # The connection's fetch session and locks would pass to the other user. Groups may change,
+    # because each request is checked against the current login.
+    if before is not None and is_other and (before.token or principal.token):
         raise _denied(f"this connection belongs to {before.who}: connect again to change the user")
     session.principal = principal if principal.is_proxied else replace(principal, host=session.host)
 

@@ -21,12 +21,13 @@ from woodpecker.kafka.wire.acls_api import AclCreation
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.mirror.core.findings import Finding
 from woodpecker.streaming.core.access.acls import WILDCARD, Acl, Operation, Resource, address_of
+from woodpecker.streaming.core.access.names import GROUP_MARK, USER
 from woodpecker.streaming.core.access.permissions import check_effect
 
 # The codes of topics, groups and transactional ids. The other resources belong to the cluster.
 RESOURCES = {2: "topic", 3: "group", 5: "transactional id"}
 ALLOW = 3
-USER, ANONYMOUS = "User:", "User:ANONYMOUS"
+ANONYMOUS = "User:ANONYMOUS"
 
 # The kinds of findings. The first three are about a user, and the others about a topic.
 NO_USER, MISSING_ACL, DENIED_HERE = "no-user", "missing-acl", "denied-here"
@@ -97,7 +98,7 @@ def _widest(given: AclCreation, convert: Callable[[AclCreation], Acl]) -> Acl | 
         acl = convert(replace(given, principal=USER + WILDCARD, host=WILDCARD))
     except InvalidRequest:
         return None
-    # Another type of principal is a group or a role, to which any user may belong.
+    # Another type of principal may be a role, to which any user may belong.
     is_user = given.principal.startswith(USER)
     return structs.replace(acl, user=given.principal.removeprefix(USER)) if is_user else acl
 
@@ -121,6 +122,7 @@ def choose_acls(
     for one in source.invalid:
         if one.acl.is_deny or choice.concerns_us(one.acl):
             choice.leave_out(one)
+    choice.of_groups = [one for one in source.valid if one.group and one.is_deny]
     missing = sorted(set(source.valid).difference(here), key=lambda one: (not one.is_deny, one))
     for acl in missing:
         (choice.add_denial if acl.is_deny else choice.add_grant)(acl)
@@ -147,6 +149,8 @@ class _Choice:
         mirrors: Iterable[str],
     ) -> None:
         self.chosen = ChosenAcls()
+        # Only a token names groups, so these denials do not stop a user who has a password.
+        self.of_groups: list[Acl] = []
         self._promoted = sorted(promoted)
         self._topics = sorted(set(topics).difference(self._promoted))
         self._mirrors = sorted({*self._topics, *mirrors})
@@ -181,17 +185,23 @@ class _Choice:
             self._present.add(acl)
 
     def add_grant(self, acl: Acl) -> None:
+        escaped = [] if acl.group else self.of_groups
         if _covers(acl, self._promoted):
             parts = self._narrow(acl, "it covers a promoted topic")
         elif not self.concerns_us(acl):
             return
-        elif _is_pattern(acl) and (denial := _limit_of(acl, [*self._narrowed, *self._absent])):
+        elif _is_pattern(acl) and (
+            denial := _limit_of(acl, [*self._narrowed, *self._absent, *escaped])
+        ):
             parts = self._narrow(acl, f"`{denial}` limits it in the source")
         else:
             parts = [acl]
         for part in parts:
-            if _limit_of(part, self._absent):
-                problem = f"`{part}` is not copied, because a DENY that may limit it is not copied"
+            why = "is not copied" if _limit_of(part, self._absent) else ""
+            if not why and part not in self._present and _limit_of(part, escaped):
+                why = "names a group, and so applies only to logins with a token"
+            if why:
+                problem = f"`{part}` is not copied, because a DENY that may limit it {why}"
                 remedy = (
                     "remove that DENY from the source or, if it does not mean this user, "
                     + _how_to_add(part)
@@ -250,20 +260,30 @@ def check_acls(
         *_own_denials(filter(matters, here), _Index(source.valid), allowed, names),
         *_unusable_topics(names, [*known, *uncopied]),
     ]
+    found += _groups_to_confirm(allowed)
     if users is not None:
         found += _missing_users(allowed, users, mirror_user)
     return _one_for_each_key(found)
 
 
 def _about(kind: str, acl: Acl, problem: str, remedy: str) -> Finding:
-    return Finding(kind=kind, subject=acl.user, problem=problem, remedy=remedy)
+    subject = acl.subject if acl.group else acl.user
+    return Finding(kind=kind, subject=subject, problem=problem, remedy=remedy)
+
+
+def _groups_to_confirm(allowed: Sequence[Acl]) -> Iterator[Finding]:
+    """Neither cluster tells who belongs to a group, or whether they have tokens."""
+    for acl in {one.user: one for one in allowed if one.group}.values():
+        problem = f"{acl.subject} has ACLs, which apply here only to tokens that name this group"
+        remedy = "check that its members log in with such tokens, and override this finding"
+        yield _about(NO_USER, acl, problem, remedy)
 
 
 def _missing_users(
     allowed: Sequence[Acl], users: Collection[str], mirror_user: str
 ) -> Iterator[Finding]:
     for acl in {one.user: one for one in allowed if not _is_for_mirror(one, mirror_user)}.values():
-        if acl.user != WILDCARD and acl.user not in users:
+        if acl.user != WILDCARD and not acl.group and acl.user not in users:
             problem = f"user {acl.user} has ACLs, but does not exist here"
             remedy = f"create them with `woodpecker user password {shlex.quote(acl.user)}`, or with a certificate"
             yield _about(NO_USER, acl, problem, remedy)
@@ -374,7 +394,10 @@ def _grants_any(acl: Acl, topics: Sequence[str]) -> bool:
 
 
 def _includes(users: Collection[str], user: str) -> bool:
-    return bool(users) and (user == WILDCARD or user in users or WILDCARD in users)
+    """Return whether these may have somebody in common. Anybody may belong to a group."""
+    if user == WILDCARD or user.startswith(GROUP_MARK):
+        return bool(users)
+    return user in users or WILDCARD in users or any(one.startswith(GROUP_MARK) for one in users)
 
 
 def _limit_of(grant: Acl, denials: Iterable[Acl]) -> Acl | None:

@@ -122,6 +122,9 @@ class Backend:
         until_ms, task = self._shared.get(name, (0.0, None))
         now_ms = self.runtime.monotonic_ms()
         if task is None or now_ms >= until_ms or _has_failed(task):
+            # Each visitor has results of their own, which must not outlive them for long.
+            known = self._shared.items()
+            self._shared = {k: v for k, v in known if now_ms < v[0] or not v[1].done()}
             task = self.runtime.spawn(work(), f"look at {name}")
             self._shared[name] = now_ms + for_ms, task
         found: Found = await asyncio.shield(task)

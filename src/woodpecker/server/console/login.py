@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from woodpecker.errors import Unavailable
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer, Principal, token_of
+from woodpecker.streaming.core.access.callers import caller_text
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
@@ -37,9 +38,9 @@ VISITOR: ContextVar[Visitor] = ContextVar("visitor", default=None)
 
 
 def visiting_user() -> str:
-    """Return the current visitor's user name, or "" if the visitor may see everything."""
+    """Return the current visitor's user and groups, or "" if the visitor may see everything."""
     visitor = VISITOR.get()
-    return visitor.who.user if isinstance(visitor, Principal) else ""
+    return caller_text(visitor.who) if isinstance(visitor, Principal) else ""
 
 
 class AccessDenied(Exception):

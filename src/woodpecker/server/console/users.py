@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from msgspec import structs
-
 from woodpecker.server.console.answers import Answer
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.backend import Backend
@@ -21,8 +19,15 @@ class User(Answer):
     grants: list[str]
 
 
+class UserGroup(Answer):
+    """A group of users that tokens name, with its grants."""
+
+    name: str
+    grants: list[str]
+
+
 class Acl(Answer):
-    """An ACL as it was declared."""
+    """An ACL as it was declared. With ``is_group``, ``user`` is ``Group:NAME``."""
 
     resource: str
     name: str
@@ -31,6 +36,7 @@ class Acl(Answer):
     operation: str
     is_deny: bool
     host: str
+    is_group: bool
 
 
 class Quota(Answer):
@@ -46,9 +52,10 @@ class Quota(Answer):
 
 
 class Users(Answer):
-    """All users, ACLs and quotas."""
+    """All users, groups of users, ACLs and quotas."""
 
     users: list[User]
+    groups: list[UserGroup]
     acls: list[Acl]
     quotas: list[Quota]
 
@@ -68,6 +75,10 @@ async def list_users(backend: Backend, _: Asked) -> Users:
     ]
     return Users(
         users=users,
-        acls=[Acl(**structs.asdict(acl)) for acl in rules.acls],
+        groups=[
+            UserGroup(name=name, grants=[f"{grant.right} {grant.names}" for grant in grants])
+            for name, grants in rules.groups.items()
+        ],
+        acls=[Acl(**acl.facts) for acl in rules.acls],
         quotas=[Quota(names=names, **asdict(quota)) for names, quota in rules.quotas.items()],
     )

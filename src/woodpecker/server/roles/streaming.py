@@ -45,6 +45,7 @@ from woodpecker.streaming.client.connection.routing import Routing
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.coordinator.context import never
 from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.metadata.issuers import IssuerRecords
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.meters.service import Meters
 from woodpecker.streaming.node.service import StreamingNode
@@ -137,7 +138,7 @@ class StreamingRole:
             settings=self._stream,
             observer=process.observer,
             keyring=keyring,
-            verifier=self._start_verifier(process),
+            verifier=self._start_verifier(process, StreamRecords(self._metadata, runtime)),
             refuses=refusing(address) if settings.roles.host or settings.stream is None else never,
             spent=process.observer.spent if is_billed(store.environment.url) else None,
         )
@@ -167,10 +168,14 @@ class StreamingRole:
             workers=settings.workers,
         )
 
-    def _start_verifier(self, process: process.Process[Any]) -> TokenVerifier | None:
-        if self._settings.oauth is None:
+    def _start_verifier(
+        self, process: process.Process[Any], records: StreamRecords
+    ) -> TokenVerifier | None:
+        if not self._settings.oauth:
             return None
-        verifier = TokenVerifier(self._settings.oauth, process.runtime)
+        verifier = TokenVerifier(
+            self._settings.oauth, process.runtime, records=IssuerRecords(records, process.runtime)
+        )
         verifier.start()
         process.parts.push_async_callback(verifier.close)
         return verifier

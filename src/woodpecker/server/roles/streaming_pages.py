@@ -78,8 +78,8 @@ def _token_metrics(verifier: TokenVerifier) -> list[Metric]:
     checks = CounterMetricFamily(PREFIX + TOKEN_CHECKS, meaning, labels=("result",))
     for verdict in Verdict:
         checks.add_metric([verdict], verifier.verdicts[verdict])
-    meaning = "1 if the last request for the OAuth issuer's keys succeeded"
-    is_up = bool(verifier.keys) and not verifier.trouble
+    meaning = "1 if the last request for the keys of every OAuth issuer succeeded"
+    is_up = all(one.keys and not one.trouble for one in verifier.issuers.values())
     return [checks, GaugeMetricFamily(PREFIX + ISSUER_UP, meaning, value=is_up)]
 
 

@@ -20,7 +20,7 @@ from woodpecker.rpc.credentials import ANY_HOST, Access, make_access, parse_addr
 from woodpecker.schemas.registry import SchemaRegistry, configured
 from woodpecker.server.console.origin_check import parse_hosts
 from woodpecker.server.process import has_http_tls, is_on
-from woodpecker.streaming.auth import issuer
+from woodpecker.streaming.auth import issuer, issuer_settings
 from woodpecker.streaming.member import Roles
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 
@@ -106,7 +106,7 @@ class ProcessSettings:
             then picked to suit its store.
         when_lost: the explanation and advice shown when another process takes the node's name.
         kafka: None if Kafka clients are not served.
-        oauth: None if OAuth tokens are not accepted.
+        oauth: the issuers whose tokens are accepted.
         workers: the number of streaming processes that run together.
         worker: the number of this one among them. Worker 1 supervises the others.
     """
@@ -127,7 +127,7 @@ class ProcessSettings:
     chosen: Mapping[str, int] = field(default_factory=dict)
     when_lost: str = "another process is using its name; give each node a unique name"
     kafka: KafkaSettings | None = None
-    oauth: issuer.IssuerSettings | None = None
+    oauth: tuple[issuer.IssuerSettings, ...] = ()
     direct_port: int | None = None
     workers: int = 1
     worker: int = 1
@@ -191,7 +191,7 @@ def make_settings(
         console_writes=values.get("console") == "write",
         console_hosts=parse_hosts(values.get("console_hosts") or ""),
         schema_registry=configured(values.get),
-        oauth=issuer.configured(values.get),
+        oauth=issuer_settings.configured(values.get),
         kafka=make_kafka_settings(values, access, is_alone=coordinator and node) if node else None,
     )
 

@@ -36,7 +36,8 @@ from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.channel_quotas import ChannelQuotas
 from woodpecker.streaming.auth.denials import explain
-from woodpecker.streaming.core.access.acls import CLUSTER_USER, Resource
+from woodpecker.streaming.core.access.acls import Resource
+from woodpecker.streaming.core.access.callers import caller_of
 from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.core.access.grants import (
     ANYBODY,
@@ -46,8 +47,15 @@ from woodpecker.streaming.core.access.grants import (
     Who,
     known_by_certificate,
 )
+from woodpecker.streaming.core.access.names import CLUSTER_USER
 from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
-from woodpecker.streaming.core.access.tokens import TokenRefused, Verdict, VerifiedToken, user_of
+from woodpecker.streaming.core.access.tokens import (
+    TOKEN_MAX_CHARS,
+    Roster,
+    TokenRefused,
+    Verdict,
+    VerifiedToken,
+)
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 if TYPE_CHECKING:
@@ -63,6 +71,9 @@ _KNOWN_PASSWORDS = 1_000  # cached, because each takes a millisecond to check
 _CLUSTER_TOKEN = re.compile("[0-9a-f]{64}")
 # Each native call is a login, so the audit log has one for each user and host in this time.
 _LOGIN_NOTED_MS = 3_600_000
+_FORGET_MS = 60_000
+# The console's login names its visitor's groups.
+_SCRAM_MAX_CHARS = TOKEN_MAX_CHARS + 1_000
 
 HOW_TO_SHOW = (
     "give the shared secret with WOODPECKER_SECRET_FILE (secret_file=, or --secret-file for a server), or the key of "
@@ -156,6 +167,8 @@ class Authorizer:
         if verifier is not None:
             verifier.on_withdrawal = self.tell
         self._noted_ms: dict[tuple[str, str], float] = {}  # logins with tokens, by user and host
+        self._forgot_ms = runtime.monotonic_ms()
+        self._roster = Roster(_CLOSED)
         self.on_event: Callable[[Event], None] = lambda _: None
         self.topics: dict[int, str] = {}
         self.channel_quotas = ChannelQuotas()
@@ -166,7 +179,9 @@ class Authorizer:
         self._passwords: dict[bytes, Principal] = {}
         self._scram_secrets: dict[tuple[bytes, str], StoredKey] = {}  # by secret and hash
         self._permissions: dict[tuple[Who, str], Permissions] = {}  # by caller and host
-        self._decisions: dict[tuple[str, str, Action, str, str], Refusal | None] = {}
+        self._decisions: dict[
+            tuple[str, frozenset[str], str, Action, str, str], Refusal | None
+        ] = {}
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = 0
 
@@ -250,7 +265,7 @@ class Authorizer:
             return unread()
         if self.rules.is_open:
             return None
-        key = who.user, principal.host, action, name, topic
+        key = who.user, who.groups, principal.host, action, name, topic
         try:
             return self._decisions[key]
         except KeyError:
@@ -295,12 +310,12 @@ class Authorizer:
         # The member that forwards a stream checks its caller's credential.
         if who.is_member or principal.is_forwarded:
             return any(key.stored == principal.key for key, _ in self._secrets())
+        if principal.token is not None:
+            is_valid = self.verifier is not None and self.verifier.is_current(principal.token)
+            return is_valid and not self._admitted.problem(who)
         user = rules.users.get(who.user)
         if user is None:
             return self.is_open
-        if principal.token is not None:
-            signers = () if self.verifier is None else self.verifier.keys
-            return principal.token.is_valid(self._runtime.now_us(), signers)
         if principal.certificate:
             return user.certificate == principal.certificate
         return principal.key in user.credentials
@@ -332,13 +347,32 @@ class Authorizer:
             raise Refused(unread())
         try:
             verified = await self.verifier.verify(token)
-            principal = Principal(who=user_of(self.rules, verified), host=host, token=verified)
+            principal = Principal(who=self._admitted.user_of(verified), host=host, token=verified)
         except TokenRefused as error:
             self.verifier.verdicts[error.verdict] += 1
             raise
         self.verifier.verdicts[Verdict.ACCEPTED] += 1
+        self._forget_absent(self.verifier)
         self._note_login(principal)
         return principal
+
+    @property
+    def _admitted(self) -> Roster:
+        if self.rules is not None and self._roster.rules is not self.rules:
+            self._roster = Roster(self.rules)
+        return self._roster
+
+    def _forget_absent(self, verifier: TokenVerifier) -> None:
+        """Now and then, free what is cached about callers, because groups admit any number."""
+        now_ms = self._runtime.monotonic_ms()
+        if now_ms - self._forgot_ms < _FORGET_MS:
+            return
+        self._forgot_ms = now_ms
+        verifier.forget_expired()
+        noted = self._noted_ms.items()
+        self._noted_ms = {key: at_ms for key, at_ms in noted if now_ms - at_ms < _LOGIN_NOTED_MS}
+        self._permissions = {k: v for k, v in self._permissions.items() if not k[0].groups}
+        self._decisions = {k: v for k, v in self._decisions.items() if not k[1]}
 
     def _note_login(self, principal: Principal) -> None:
         key, now_ms = (principal.who.user, principal.host), self._runtime.monotonic_ms()
@@ -468,7 +502,7 @@ class Authorizer:
         Raises: Refused: DENIED if the message is malformed.
         """
         try:
-            start = begin(first)
+            start = begin(first, _SCRAM_MAX_CHARS)
         except ScramError as error:
             raise Refused(Refusal(kind=ErrorCode.DENIED, message=str(error))) from error
         if start.user.partition(":")[0] == CLUSTER_USER:
@@ -496,15 +530,14 @@ class Authorizer:
                 if HASHES[password.mechanism] == hash_name:
                     yield password.key, Principal(who=Who(user=name), key=password.key.stored)
             return
-        user = self._user(acting_as)
+        who = caller_of(acting_as)
         for secret in self._keyring.all:
             stored = self._scram_key_of(secret, hash_name)
             member = passes.stored_pass(passes.member_pass(secret)).stored
             if not acting_as:
                 yield stored, Principal(who=MEMBER, key=member)
-            elif user is not None:
+            elif not self._admitted.problem(who):
                 # The console checks its visitor's credential, which may be a token.
-                who = Who(user=user.name)
                 yield stored, Principal(who=who, key=member, is_proxied=True, is_forwarded=True)
 
     def _scram_key_of(self, secret: bytes, hash_name: str) -> StoredKey:
@@ -588,7 +621,7 @@ def _matching_credential(user: User, text: bytes) -> bytes | None:
 def _wrong_key(name: str) -> str:
     if name == CLUSTER_USER:
         return "that is not a secret of this cluster; `woodpecker cluster secret` prints one"
-    return f"there is no user {name!r} with that key or password; `woodpecker user list` lists the users"
+    return f"there is no user {name[:300]!r} with that key or password; `woodpecker user list` lists the users"
 
 
 def _denied(name: str) -> Refused:

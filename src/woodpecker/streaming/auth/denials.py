@@ -8,6 +8,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.core.access.acls import Resource
 from woodpecker.streaming.core.access.grants import Right, Who
+from woodpecker.streaming.core.access.names import GROUP
 from woodpecker.streaming.core.access.permissions import NEEDS, Action, Permissions
 
 
@@ -21,20 +22,21 @@ def explain(permissions: Permissions, who: Who, action: Action, name: str) -> st
     elif action is Action.CONFIGURE_CLUSTER:
         advice = "that needs the permissions operate, and manage on *"
     else:
-        advice = _advice(who, right, name)
+        has_only_groups = who.groups and not permissions.is_stored
+        advice = _advice(f"{GROUP}NAME" if has_only_groups else who.user or "USER", right, name)
     if action is Action.OPERATE:
         return f"{who} may not operate this service: {advice}"
     subject = "" if resource is Resource.CLUSTER and not name else f" {name[:300]!r}"
     return f"{who} may not {action}{subject}: {advice}"
 
 
-def _advice(who: Who, right: Right, name: str) -> str:
+def _advice(holder: str, right: Right, name: str) -> str:
     """Return advice on how to get a missing permission.
 
     The name is validated and quoted, because it comes from a client and an administrator may paste
     the command into a shell.
     """
-    words = ["woodpecker", "user", "grant", who.user or "USER", right]
+    words = ["woodpecker", "user", "grant", *["--"] * holder.startswith("-"), holder, right]
     if name:
         try:
             words.append(check_name(name, "channel"))

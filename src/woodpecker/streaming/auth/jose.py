@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -11,6 +11,8 @@ from joserfc import jwk, jws, jwt
 from joserfc.errors import ClaimError, JoseError
 
 from woodpecker.streaming.auth.issuer import IssuerSettings
+from woodpecker.streaming.core.access.claims import claim_at, groups_in, user_in
+from woodpecker.streaming.core.access.names import ISSUER_MARK, qualified
 from woodpecker.streaming.core.access.tokens import (
     ALGORITHMS,
     CLOCK_SKEW_S,
@@ -18,10 +20,12 @@ from woodpecker.streaming.core.access.tokens import (
     TokenRefused,
     Verdict,
     VerifiedToken,
+    invalid,
 )
 
 MOST_KEYS = 100
 _RSA_MIN_CHARS = 342  # a modulus of 2,048 bits in base64
+_NUMBERS = ("n", "e", "x", "y")
 _LATEST_S = 1 << 36  # keeps an absurd expiry within the range of timers and of Kafka's fields
 # On malformed input, the library also raises built-in errors.
 _MALFORMED = (JoseError, ValueError, TypeError, LookupError, AttributeError, RecursionError)
@@ -39,31 +43,46 @@ class _Registry(jws.JWSRegistry):
 _REGISTRY = _Registry(algorithms=ALGORITHMS, strict_check_header=False)
 
 
-def signing_keys(published: Iterable[dict[str, Any]]) -> Keys:
-    """Return the keys that can verify a token. An issuer may also publish keys of other kinds."""
+def signing_keys(published: Iterable[dict[str, Any]]) -> tuple[Keys, list[str]]:
+    """Return the keys that can verify a token, and why each other key for signatures cannot."""
     found: dict[str, jwk.Key] = {}
+    dropped = []
     for data in published:
-        with suppress(*_MALFORMED):
-            is_strong = data["kty"] in ("EC", "OKP") or (
-                data["kty"] == "RSA" and len(data["n"]) >= _RSA_MIN_CHARS
-            )
-            if is_strong and data.get("use", "sig") == "sig" and len(found) < MOST_KEYS:
-                key = jwk.import_key(data)
-                found[f"{key.thumbprint()} {key.kid} {key.alg}"] = key
-    return found
+        if data.get("use", "sig") != "sig":
+            continue
+        try:
+            key = _strong_key(data)
+            if len(found) >= MOST_KEYS:
+                raise ValueError(f"only {MOST_KEYS} keys are used")
+            found[f"{key.thumbprint()} {key.kid} {key.alg}"] = key
+        except _MALFORMED as error:
+            dropped.append(f"{str(data.get('kid'))[:100]!r} ({str(error)[:100]!r})")
+    return found, dropped
+
+
+def _strong_key(data: dict[str, Any]) -> jwk.Key:
+    # Some issuers pad their numbers, which the standard forbids.
+    data = data | {name: data[name].rstrip("=") for name in _NUMBERS if name in data}
+    if data.get("kty") not in ("EC", "OKP", "RSA"):
+        raise ValueError("its type is not RSA, EC or OKP")
+    if data["kty"] == "RSA" and len(data.get("n", "")) < _RSA_MIN_CHARS:
+        raise ValueError("it has fewer than 2,048 bits")
+    return jwk.import_key(data)
 
 
 class UnverifiedToken:
     """A token whose claims are acceptable, and whose signature is yet to be checked.
 
-    The claims come first, so that an expired or foreign token causes no request to the issuer.
+    The claims come first, so that an expired or foreign token causes no request to an issuer.
 
+    Attributes:
+        issuer: the issuer that it claims to be from. Only that issuer's keys may verify it.
     Raises: TokenRefused.
     """
 
-    def __init__(self, text: str, issuer: IssuerSettings, now_us: int) -> None:
+    def __init__(self, text: str, issuers: Sequence[IssuerSettings], now_us: int) -> None:
         if len(text) > TOKEN_MAX_CHARS:
-            raise _invalid(f"it is longer than {TOKEN_MAX_CHARS} characters")
+            raise invalid(f"it is longer than {TOKEN_MAX_CHARS} characters")
         try:
             self._signed = jws.extract_compact(text.encode(), registry=_REGISTRY)
             header, claims = self._signed.headers(), json.loads(self._signed.payload)
@@ -71,29 +90,42 @@ class UnverifiedToken:
             if not isinstance(claims, dict):
                 raise TypeError
         except _MALFORMED:
-            raise _invalid("it is not a signed JSON Web Token") from None
+            raise invalid("it is not a signed JSON Web Token") from None
         if header["alg"] not in ALGORITHMS:
-            raise _invalid(f"it must be signed with one of {', '.join(ALGORITHMS)}")
+            raise invalid(f"it must be signed with one of {', '.join(ALGORITHMS)}")
+        issuer = next((one for one in issuers if one.name == claims.get("iss")), None)
+        if issuer is None:
+            raise invalid(f"it is not from the issuer {' or '.join(one.name for one in issuers)}")
+        self.issuer = issuer
         self._key_id = header.get("kid")
         self._expires_us = _check_claims(claims, issuer, now_us)
-        self._user = claims.get(issuer.user_claim)
-        if not isinstance(self._user, str) or not self._user:
-            raise _invalid(f"it has no claim {issuer.user_claim} that names a user")
+        self._user = qualified(issuer.label, user_in(claims, issuer.user_claim))
+        if not self._user:
+            raise invalid(f"its user begins with {ISSUER_MARK}, which marks those of other issuers")
+        self._groups = groups_in(claims, issuer.groups_claim, issuer.label)
 
     def verify(self, keys: Keys) -> VerifiedToken | None:
-        """[C300] Return the verified token, or None if its key may be one that is missing here.
-
-        Raises: TokenRefused.
-        """
-        named = {signer: key for signer, key in keys.items() if self._key_id in (None, key.kid)}
-        for signer, key in named.items():
+        """[C300] Return the verified token, or None if none of these keys has signed it."""
+        for signer, key in keys.items():
             with suppress(*_MALFORMED):
-                if jws.validate_compact(self._signed, key, registry=_REGISTRY):
-                    user = str(self._user)
-                    return VerifiedToken(user=user, expires_us=self._expires_us, signer=signer)
-        if named and self._key_id is not None:
-            raise _invalid("its signature is wrong")
+                is_named = self._key_id in (None, key.kid)
+                if is_named and jws.validate_compact(self._signed, key, registry=_REGISTRY):
+                    return VerifiedToken(
+                        issuer=self.issuer.name,
+                        user=self._user,
+                        groups=self._groups,
+                        expires_us=self._expires_us,
+                        signer=signer,
+                    )
         return None
+
+    def refusal(self, keys: Keys) -> TokenRefused:
+        """Say why ``verify`` has failed with these keys."""
+        if self._key_id is not None and any(key.kid == self._key_id for key in keys.values()):
+            return invalid("its signature is wrong")
+        return invalid(
+            f"it is signed with no key that {self.issuer.name} publishes, or an unusable one"
+        )
 
 
 def _check_claims(claims: dict[str, Any], issuer: IssuerSettings, now_us: int) -> int:
@@ -101,7 +133,6 @@ def _check_claims(claims: dict[str, Any], issuer: IssuerSettings, now_us: int) -
     expected = jwt.JWTClaimsRegistry(
         now=now_us // 1_000_000,
         leeway=CLOCK_SKEW_S,
-        iss={"essential": True, "value": issuer.name},
         aud={"essential": True, "values": list(issuer.audiences)},
         exp={"essential": True},
     )
@@ -110,20 +141,15 @@ def _check_claims(claims: dict[str, Any], issuer: IssuerSettings, now_us: int) -
     if isinstance(expires_s, int | float) and expires_s * 1_000_000 <= now_us:
         raise TokenRefused(Verdict.EXPIRED, "the token has expired: get a new one")
     try:
-        expected.validate(claims)
+        expected.validate(claims | {"aud": claim_at(claims, issuer.audience_claim)})
     except _MALFORMED as error:
         early = "it is not valid yet; compare the clocks of the issuer and this server"
         reasons = {
-            "iss": f"it is not from the issuer {issuer.name}",
             "aud": f"it is not meant for the audience {' or '.join(issuer.audiences)}",
             "exp": "it has no valid expiry",
             "nbf": early,
             "iat": early,
         }
         claim = error.claim if isinstance(error, ClaimError) else ""
-        raise _invalid(reasons.get(claim, "its claims are missing or malformed")) from None
+        raise invalid(reasons.get(claim, "its claims are missing or malformed")) from None
     return int(min(claims["exp"], _LATEST_S) * 1_000_000)
-
-
-def _invalid(why: str) -> TokenRefused:
-    return TokenRefused(Verdict.INVALID, f"the token is refused: {why}")

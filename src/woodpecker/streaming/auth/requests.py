@@ -17,6 +17,7 @@ from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principa
 from woodpecker.streaming.auth.channel_quotas import Adding, Ask
 from woodpecker.streaming.auth.denials import explain
 from woodpecker.streaming.core.access.grants import Grant, Right
+from woodpecker.streaming.core.access.names import producer_prefix
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
@@ -196,12 +197,12 @@ def members_only() -> Refused:
 
 def own_name(principal: Principal, name: str) -> str:
     """Prefix ``name`` with the user's name, so that the names of two users never collide."""
-    return f"{principal.who.user}:{name}" if principal.who.user else name
+    return producer_prefix(principal.who.user) + name
 
 
 def strip_user_prefix(principal: Principal, name: str) -> str:
     """Remove the prefix that ``own_name`` added."""
-    return name.removeprefix(f"{principal.who.user}:") if principal.who.user else name
+    return name.removeprefix(producer_prefix(principal.who.user))
 
 
 async def _within_quotas(authorizer: Authorizer, ask: Ask, request: Request[Any]) -> Any:  # noqa: ANN401  the request's reply

@@ -6,6 +6,7 @@ all records (woodpecker/codec/envelope.py), under kinds of their own.
 
 from __future__ import annotations
 
+import hashlib
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -17,6 +18,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
 from woodpecker.streaming.core.records import (
@@ -64,6 +66,7 @@ _KINDS: dict[type[object], str] = {
     BroadcastKey: "broadcastkey",
     KafkaBrokers: "skafka",
     Rules: "saccess",
+    KeptKeys: "issuerkeys",
     LayoutRecord: "slayout",
     CutRecord: "scut",
     RestoreRecord: "srestore",
@@ -137,6 +140,12 @@ def catalog_page(number: int, slot: int) -> Key[CatalogPage]:
     return Key(path=f"{CATALOG}{number}.{slot}", type=CatalogPage)
 
 
+def issuer_keys(issuer: str, jwks_url: str) -> Key[KeptKeys]:
+    """Return the key of an issuer's last public keys. No backup copies it, as they soon expire."""
+    digest = hashlib.sha256(f"{issuer}\n{jwks_url}".encode(errors="replace")).hexdigest()
+    return Key(path=f"meta/issuers/{digest[:32]}", type=KeptKeys)
+
+
 def broadcast(number: int) -> Key[BroadcastRecord]:
     """Of one broadcast; ids have 20 digits, so that listings sort by them."""
     return BROADCASTS.key(f"{number:020}")
@@ -165,6 +174,8 @@ def encode(record: object, *, nonce: str) -> bytes:
     if isinstance(record, Rules) and record.has_read_quotas:
         number = READ_QUOTAS_FORMAT
     if isinstance(record, Rules) and record.has_limits_on_modes:
+        number = LEVEL_7_FORMAT
+    if isinstance(record, Rules) and record.has_groups_or_issuers:
         number = LEVEL_7_FORMAT
     if isinstance(record, PchannelRecord) and record.mode:
         number = PINNED_FORMAT

@@ -13,7 +13,8 @@
 6      protected channels; reverting the promotion of a mirror;
        copied offsets of groups that have moved; a mode for each channel; quotas on reading
 7      restoring a channel into a running service; an empty cleanup policy;
-       quotas that limit the modes
+       quotas that limit the modes;
+       grants and ACLs for groups of users, and the users of named issuers
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -57,6 +58,7 @@ PARTIAL_RESTORES = 7
 EMPTY_POLICY = 7
 # Older members would let a channel have any mode.
 LIMITS_ON_MODES = 7
+GROUPS_AND_ISSUERS = 7
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

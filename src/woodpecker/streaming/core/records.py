@@ -18,6 +18,7 @@
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
 ``meta/cut``              backup.cut.CutRecord
 ``meta/restore``          woodpecker.codec.records.RestoreRecord
+``meta/issuers/<hash>``   access.tokens.KeptKeys
 ``meta/channels/head``    CatalogHead
 ``meta/channels/<n>.<s>`` CatalogPage
 ========================  =====================================================================

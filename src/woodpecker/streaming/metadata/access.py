@@ -17,6 +17,7 @@ from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Rules
 from woodpecker.streaming.core.features import (
     ACLS_AND_PASSWORDS,
+    GROUPS_AND_ISSUERS,
     LIMITS_ON_MODES,
     READ_QUOTAS,
     needs_level,
@@ -56,7 +57,7 @@ class AccessRecords:
         """Store the rules that ``decide`` returns. On a member they take effect at once.
 
         Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
-            higher feature level [C187] [C314].
+            higher feature level [C187] [C314] [C333].
         """
         after = Rules()
 
@@ -72,6 +73,9 @@ class AccessRecords:
                 raise InvalidRequest(needs_level("a quota on reading (--read-rate)", READ_QUOTAS))
             if after.has_limits_on_modes and await find_level(self._records) < LIMITS_ON_MODES:
                 raise InvalidRequest(needs_level("a quota on modes (--modes)", LIMITS_ON_MODES))
+            if after.has_groups_or_issuers and await find_level(self._records) < GROUPS_AND_ISSUERS:
+                what = "a rule for a group, or for a user of a named issuer,"
+                raise InvalidRequest(needs_level(what, GROUPS_AND_ISSUERS))
 
         async with self._applying:
             stored = await self._records.change(ACCESS, decided, before_write=check_level)

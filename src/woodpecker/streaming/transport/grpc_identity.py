@@ -14,7 +14,8 @@ from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import BEARER, ON_BEHALF, Principal, passes_of, token_of
-from woodpecker.streaming.core.access.grants import MEMBER, Who
+from woodpecker.streaming.core.access.callers import caller_of, caller_text
+from woodpecker.streaming.core.access.grants import MEMBER
 from woodpecker.streaming.transport.grpc_access import FOR, HEADER, INNER, SESSION, SPEAKS
 
 _log = logging.getLogger("woodpecker.access")
@@ -87,13 +88,13 @@ class Identity:
 
 def _encode_caller(caller: Principal) -> str:
     who = caller.who
-    return urlencode({"user": who.user, "member": int(who.is_member), "host": caller.host})
+    return urlencode({"user": caller_text(who), "member": int(who.is_member), "host": caller.host})
 
 
 def decode_caller(text: str) -> Principal:
     """Return the caller that the header ``wp-for`` names. If it names none, they are anonymous."""
     fields = dict(parse_qsl(text))
-    who = MEMBER if fields.get("member") == "1" else Who(user=fields.get("user", ""))
+    who = MEMBER if fields.get("member") == "1" else caller_of(fields.get("user", ""))
     return Principal(who=who, host=fields.get("host", ""))
 
 

@@ -25,6 +25,7 @@ class TokenSessions:
 
     A client may name a session in its calls. A call with a newer token of the same user then renews
     all streams of that session. Reconnecting would delay them, and lose ephemeral messages.
+    But a stream keeps the groups with which it began, so a token with other groups ends it.
     """
 
     def __init__(self, runtime: Runtime) -> None:
@@ -56,7 +57,11 @@ class TokenSessions:
         timers = self._timers.get((principal.who.user, session), {})
         for end, timer in timers.items():
             earlier = end.principal.token
-            if earlier is not None and token != earlier and token.renews(earlier):
+            if earlier is None or token == earlier or not token.renews(earlier):
+                continue
+            if token.groups != earlier.groups:
+                end.cut()
+            else:
                 timer.cancel()
                 end.principal = principal
                 timers[end] = self._start_timer(end)

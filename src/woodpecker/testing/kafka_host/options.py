@@ -9,7 +9,7 @@ from difflib import get_close_matches
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.kafka.broker_settings import AUTO_CREATE, INT_MAX, NUMBERS, BrokerSettings
-from woodpecker.streaming.core.access.acls import check_user_name
+from woodpecker.streaming.core.access.names import check_user_name
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX
 
 IDS = ("node.id", "broker.id")

@@ -1,12 +1,16 @@
 // Runs oidc-provider on loopback: node oidc.mjs LIBRARY PORT LIFETIME_S SECRET CLIENT...
 // POST /rotate makes it sign with a new key, and POST /withdraw removes the older ones.
+// POST /groups takes a JSON object with the claim `groups` of each client that it names.
 
 import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { createServer } from "node:http";
+import { json } from "node:stream/consumers";
 import { pathToFileURL } from "node:url";
 
 const [library, port, lifetime, secret, ...clients] = process.argv.slice(2);
 const { default: Provider } = await import(pathToFileURL(library));
+
+const groups = {};
 
 function newKey() {
   const { privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
@@ -27,6 +31,7 @@ function handlerWith(keys) {
   return new Provider(`http://127.0.0.1:${port}`, {
     jwks: { keys },
     cookies: { keys: [secret] },
+    extraTokenClaims: (_, token) => ({ groups: groups[token.clientId] }),
     ttl: { ClientCredentials: Number(lifetime) },
     features: { clientCredentials: { enabled: true }, devInteractions: { enabled: false }, resourceIndicators },
     clients: clients.map((client_id) => ({
@@ -43,7 +48,11 @@ let keys = [newKey()];
 let handle = handlerWith(keys);
 const changes = { "/rotate": () => [newKey(), ...keys], "/withdraw": () => keys.slice(0, 1) };
 
-createServer((request, response) => {
+createServer(async (request, response) => {
+  if (request.method === "POST" && request.url === "/groups") {
+    Object.assign(groups, await json(request));
+    return response.end();
+  }
   if (request.method !== "POST" || !(request.url in changes)) return handle(request, response);
   keys = changes[request.url]();
   handle = handlerWith(keys);

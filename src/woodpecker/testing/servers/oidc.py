@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from urllib.parse import urlencode
 from urllib.request import Request
@@ -59,6 +59,10 @@ class OidcServer(ServerProcess):
         headers = {"Authorization": f"Basic {login}"}
         answer = _send(Request(self.token_url, urlencode(form).encode(), headers))
         return str(json.loads(answer)["access_token"])
+
+    def set_groups(self, groups: Mapping[str, Sequence[str]]) -> None:
+        """Give the next tokens of these clients the claim ``groups``."""
+        _send(Request(f"{self.issuer}/groups", json.dumps(groups).encode()))
 
     def rotate(self) -> None:
         """Sign with a new key from now on, and keep publishing the older ones."""

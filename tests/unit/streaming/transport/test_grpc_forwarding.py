@@ -30,7 +30,11 @@ class Handler:
         return Done()
 
 
-@pytest.mark.parametrize("who", [Who(user="team:zoë&member=1"), MEMBER, ANYBODY])
+# These are as many groups as fit into a token.
+CROWD = Who(user="@pods/a", groups=frozenset(f"@pods/ö&={number}" for number in range(1_050)))
+
+
+@pytest.mark.parametrize("who", [Who(user="team:zoë&member=1"), CROWD, MEMBER, ANYBODY])
 async def test_only_a_member_is_believed(who):
     runtime, handler = SystemRuntime(), Handler()
     async with wp.connect("memory://") as store:

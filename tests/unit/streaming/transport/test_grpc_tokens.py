@@ -120,8 +120,9 @@ async def a_dialer(access):
 def test_only_the_same_user_and_session_renew_a_stream():
     runtime = virtual.VirtualRuntime()
 
-    def principal(user, seconds):
-        token = VerifiedToken(user=user, expires_us=virtual.START_US + seconds * 10**6, signer="")
+    def principal(user, seconds, *groups):
+        expires_us = virtual.START_US + seconds * 10**6
+        token = VerifiedToken(user=user, expires_us=expires_us, signer="", groups=frozenset(groups))
         return Principal(who=Who(user=user), token=token)
 
     class End:
@@ -132,14 +133,16 @@ def test_only_the_same_user_and_session_renew_a_stream():
     async def lifetime_s(session, *renewals):
         sessions, end = TokenSessions(runtime), End()
         with sessions.limit(end, session):
-            for name, user, seconds in renewals:
-                sessions.renew(principal(user, seconds), name)
+            for name, *token in renewals:
+                sessions.renew(principal(*token), name)
             await end.is_cut.wait()
         return round(runtime.monotonic_ms() / 1000)
 
     assert virtual.run(lifetime_s("a", ("a", "ann", 30), ("a", "ann", 20))) == 30
     assert virtual.run(lifetime_s("a", ("b", "ann", 30), ("a", "bob", 30))) == 10
     assert virtual.run(lifetime_s("", ("", "ann", 30))) == 10
+    # The stream would keep its groups, so the client has to open another.
+    assert virtual.run(lifetime_s("a", ("a", "ann", 30, "staff"))) == 0
 
 
 def test_a_login_is_given_in_one_way():

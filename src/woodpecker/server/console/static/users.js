@@ -23,6 +23,16 @@ const UserTable = ({ rows }) => html`<${Table}
   ]}
 />`;
 
+const GroupTable = ({ rows }) => html`<${Table}
+  label="Groups of users"
+  keyOf=${(group) => group.name}
+  rows=${rows}
+  columns=${[
+    ["Group", (group) => html`<${Text} value=${group.name} />`],
+    ["Grants", (group) => group.grants.join(", "), "wraps"],
+  ]}
+/>`;
+
 const AclTable = ({ rows }) => html`<${Table}
   label="ACLs"
   keyOf=${(acl) => JSON.stringify(acl)}
@@ -66,7 +76,9 @@ export function UsersPage() {
       Change them with <code>woodpecker user</code>, <code>woodpecker acl</code> and <code>woodpecker quota</code>.
     </p>
     <${Trouble} state=${state} />
-    ${state.found && html`<${UserTable} rows=${state.found.users} /><h2>ACLs</h2><${AclTable} rows=${state.found.acls} />`}
+    ${state.found && html`<${UserTable} rows=${state.found.users} />`}
+    ${state.found?.groups.length > 0 && html`<h2>Groups of users</h2><${GroupTable} rows=${state.found.groups} />`}
+    ${state.found && html`<h2>ACLs</h2><${AclTable} rows=${state.found.acls} />`}
     ${state.found && html`<h2>Quotas</h2><${QuotaTable} rows=${state.found.quotas} />`}
   `;
 }

@@ -2,24 +2,26 @@
 
 from __future__ import annotations
 
-import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from enum import StrEnum
 from ipaddress import IPv6Address, ip_address
+from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, structs
 
-from woodpecker.core.ids import MAX_NAME_CHARS
 from woodpecker.errors import InvalidRequest
+from woodpecker.streaming.core.access.names import (
+    GROUP,
+    GROUP_MARK,
+    USER,
+    check_group_name,
+    check_user_name,
+)
 
 WILDCARD = "*"
 CLUSTER_NAME = "kafka-cluster"
 NAME_MAX_CHARS = 1_000
-# The SCRAM user whose password is a secret of the cluster. No real user can have this name.
-# "_cluster:ann" has the permissions of user ann, which is how the console asks for its visitors.
-CLUSTER_USER = "_cluster"
-_USER_NAME = re.compile(r"[A-Za-z0-9_]([ -~]*[!-~])?")
 
 
 class Resource(StrEnum):
@@ -60,7 +62,8 @@ _IMPLIED = {
 class Acl(Struct, frozen=True, order=True, array_like=True):
     """One ACL as it was declared. It is stored as an array, because all of them share one record.
 
-    ``user`` and ``host`` may be ``*``, and so may ``name`` unless it is a prefix.
+    ``user`` and ``host`` may be ``*``, and so may ``name`` unless it is a prefix. For a group of
+    users, ``user`` is ``GROUP_MARK`` followed by its name.
     """
 
     resource: Resource
@@ -78,16 +81,38 @@ class Acl(Struct, frozen=True, order=True, array_like=True):
             "the cluster" if self.resource is Resource.CLUSTER else f"{self.resource} {pattern!r}"
         )
         source = "" if self.host == WILDCARD else f" from {self.host}"
-        return f"{verb} {self.user} to {self.operation} {what}{source}"
+        return f"{verb} {self.subject} to {self.operation} {what}{source}"
+
+    @property
+    def group(self) -> str:
+        """The group of users to which it applies, or ""."""
+        return self.user[1:] if self.user.startswith(GROUP_MARK) else ""
+
+    @property
+    def principal(self) -> str:
+        """Whom it applies to, as Kafka spells that."""
+        return GROUP + self.group if self.group else USER + self.user
+
+    @property
+    def subject(self) -> str:
+        """Whom it applies to, as the commands spell that."""
+        return self.principal if self.user.startswith((GROUP_MARK, GROUP)) else self.user
+
+    @property
+    def facts(self) -> dict[str, Any]:
+        """The fields that the commands and the console show as JSON."""
+        user = self.principal if self.group else self.user
+        return structs.asdict(self) | {"user": user, "is_group": bool(self.group)}
 
     @property
     def arguments(self) -> str:
         """The arguments with which ``woodpecker acl`` names this ACL, quoted for a shell."""
-        words = [self.user, self.operation, self.resource, self.name + WILDCARD * self.is_prefix]
+        words = [self.subject, self.operation, self.resource, self.name + WILDCARD * self.is_prefix]
         options = ["--deny"] * self.is_deny + ["--host", self.host] * (self.host != WILDCARD)
         if not self.is_prefix and self.name != WILDCARD and self.name.endswith(WILDCARD):
             options.append("--literal")
-        return shlex.join([*options, "--", *words] if self.name[:1] == "-" else words + options)
+        has_hyphen = any(word.startswith("-") for word in words)
+        return shlex.join([*options, "--", *words] if has_hyphen else words + options)
 
     def matches(self, name: str) -> bool:
         """Return whether the ACL's pattern matches the name of a resource."""
@@ -99,12 +124,12 @@ class Acl(Struct, frozen=True, order=True, array_like=True):
             return True
         return not self.is_deny and _IMPLIED.get(self.operation) is operation
 
-    def applies_to(self, user: str, address: str) -> bool:
+    def applies_to(self, user: str, address: str, groups: Container[str] = ()) -> bool:
         """Return whether the ACL applies to a user at an address from ``address_of``.
 
         A caller whose address is unknown is denied what any host is denied [C186].
         """
-        if self.user not in (user, WILDCARD):
+        if not (self.group in groups if self.group else self.user in (user, WILDCARD)):
             return False
         if self.host == WILDCARD:
             return True
@@ -133,35 +158,33 @@ def check_acl(acl: Acl) -> Acl:
         raise InvalidRequest(f"host {acl.host[:100]!r} is not supported: give one IP address, or *")
     if acl.user == "ANONYMOUS":
         raise InvalidRequest("User:ANONYMOUS is not supported, because every client must log in")
-    if acl.user != WILDCARD:
+    if acl.group:
+        check_group_name(acl.group)
+    elif acl.user != WILDCARD:
         check_user_name(acl.user)
     return acl
 
 
-def check_user_name(name: str) -> str:
-    """Return ``name`` if a user can have it. Raises: InvalidRequest.
-
-    The rule is wide, so that users keep their names from Kafka, such as ``CN=lee,O=shop``. Its
-    first character keeps a name apart from ``*``, from an option and from a comment in a key file.
-    """
-    if not isinstance(name, str) or not 0 < len(name) <= MAX_NAME_CHARS:
-        raise InvalidRequest(f"a user name has 1 to {MAX_NAME_CHARS} characters")
-    if not _USER_NAME.fullmatch(name):
+def user_field(principal: str) -> str:
+    """Convert one of Kafka's principals to ``Acl.user``. Raises: InvalidRequest."""
+    if principal.startswith(GROUP):
+        return GROUP_MARK + check_group_name(principal.removeprefix(GROUP))
+    if not principal.startswith(USER):
         raise InvalidRequest(
-            f"user name {name!r}: use printable ASCII characters, beginning with a letter, a digit "
-            "or _, and not ending with a space"
+            f"principal {principal[:300]!r} is not supported: use User:NAME or Group:NAME"
         )
-    if name.partition(":")[0] == CLUSTER_USER:
-        raise InvalidRequest(f"user name {name!r}: {CLUSTER_USER} is reserved for the cluster")
-    return name
+    user = principal.removeprefix(USER)
+    return user if user == WILDCARD else check_user_name(user)
 
 
 class AclSet:
     """The ACLs that apply to one caller, indexed so that a decision does not visit all of them."""
 
-    def __init__(self, acls: Iterable[Acl], user: str, host: str) -> None:
+    def __init__(
+        self, acls: Iterable[Acl], user: str, host: str, groups: Container[str] = ()
+    ) -> None:
         address = address_of(host)
-        self.all = [acl for acl in acls if acl.applies_to(user, address)]
+        self.all = [acl for acl in acls if acl.applies_to(user, address, groups)]
         self._prefix_lengths = sorted({len(acl.name) for acl in self.all if acl.is_prefix})
         self._by_pattern: dict[tuple[Resource, str, bool], list[Acl]] = {}
         for acl in self.all:

@@ -25,6 +25,7 @@ from woodpecker.streaming.core.access.grants import (
     Rules,
     Who,
     depends_on_topic,
+    grants_of,
     is_known,
     may,
     may_use_group,
@@ -107,13 +108,21 @@ class Permissions:
         is_unlimited: whether the caller is a member, or the service is open.
         has_only_acls: whether the caller is a user for whom ACLs alone decide, as in Kafka. Such a
             user lacks what comes with any grant, such as the use of groups that nobody reserved.
+        is_stored: whether the caller is a stored user, and not merely a member of a group.
     """
 
     def __init__(self, rules: Rules, who: Who, host: str = "") -> None:
         user = rules.users.get(who.user)
+        has_grants = bool(grants_of(rules, who))
+        # An ACL for all users applies only to those whom something else admits [C301].
+        is_admitted = bool(user or has_grants) or any(
+            not acl.is_deny and acl.group in who.groups for acl in rules.acls
+        )
+        uses_acls = bool(rules.acls or (user and user.passwords))
         self.is_unlimited = who.is_member or rules.is_open
-        self.has_only_acls = bool(user and not user.grants and (rules.acls or user.passwords))
-        self.acls = AclSet(rules.acls if user else (), who.user, host)
+        self.is_stored = user is not None
+        self.has_only_acls = is_admitted and not has_grants and uses_acls
+        self.acls = AclSet(rules.acls if is_admitted else (), who.user, host, who.groups)
         self._rules = rules
         self._who = who
 

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import math
+import shlex
 from collections.abc import Container
 from enum import StrEnum
+from typing import Any
 
+from woodpecker.errors import InvalidRequest
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.core.access.acls import CLUSTER_USER
 from woodpecker.streaming.core.access.grants import Rules, Who
+from woodpecker.streaming.core.access.names import CLUSTER_USER, GROUP, ISSUER_MARK, check_user_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 # [C300] With a symmetric algorithm, anyone could sign a token with the issuer's public key.
@@ -45,17 +49,25 @@ class TokenRefused(Refused):
         self.verdict = verdict
 
 
+def invalid(why: str) -> TokenRefused:
+    """Return the refusal of a token that will never be accepted."""
+    return TokenRefused(Verdict.INVALID, f"the token is refused: {why}")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifiedToken:
     """What is kept of a token once it is verified.
 
     Attributes:
+        user, groups: their names here, which show the issuer unless it is ``oauth_issuer``.
         signer: the fingerprint of the key that signed it.
     """
 
     user: str
     expires_us: int
     signer: str
+    issuer: str = ""
+    groups: frozenset[str] = frozenset()
 
     def left_ms(self, now_us: int) -> float:
         """Return the time until the token expires, which is not positive once it has."""
@@ -70,20 +82,75 @@ class VerifiedToken:
         return self.user == earlier.user and self.expires_us >= earlier.expires_us
 
 
-def user_of(rules: Rules, token: VerifiedToken) -> Who:
-    """[C301] Return the existing user whom a token names. Raises: TokenRefused."""
-    if token.user.partition(":")[0] == CLUSTER_USER:
-        text = f"the token names {CLUSTER_USER}, which is reserved: use another account"
-        raise TokenRefused(Verdict.UNKNOWN_USER, text)
-    if token.user not in rules.users:
-        text = (
-            f"the token is valid, but there is no user {token.user[:200]!r}: add that user with "
-            "`woodpecker user add USER --no-key`"
-        )
-        raise TokenRefused(Verdict.UNKNOWN_USER, text)
-    return Who(user=token.user)
+class Roster:
+    """Decides whom one version of the rules admits, without visiting all of them for each call."""
+
+    def __init__(self, rules: Rules) -> None:
+        self.rules = rules
+        allowed = (acl.group for acl in rules.acls if acl.group and not acl.is_deny)
+        # Open rules let every caller do everything.
+        self._groups = frozenset(() if rules.is_open else (*rules.groups, *allowed))
+        self._heads = {name.partition(":")[0] for name in rules.users}
+
+    def user_of(self, token: VerifiedToken) -> Who:
+        """Return the caller whom a token names. Raises: TokenRefused."""
+        who = Who(user=token.user, groups=token.groups)
+        if problem := self.problem(who):
+            raise TokenRefused(Verdict.UNKNOWN_USER, problem)
+        return who
+
+    def problem(self, who: Who) -> str:
+        """[C301] Return "" for a stored user and for a member of a group that may do something."""
+        name = who.user
+        if name.partition(":")[0] == CLUSTER_USER:
+            return f"the token names {CLUSTER_USER}, which is reserved: use another account"
+        if name in self.rules.users:
+            return ""
+        unknown = f"the token is valid, but there is no user {name[:200]!r}"
+        add = "add that user with `woodpecker user add USER --no-key`"
+        if not who.groups:
+            return f"{unknown}: {add}"
+        if self._groups.isdisjoint(who.groups):
+            grant = shlex.join(["woodpecker", "user", "grant", GROUP + min(who.groups)])
+            return (
+                f"{unknown}, and none of its {len(who.groups)} groups has a permission: give one as "
+                f"in `{grant} read CHANNEL`, or {add}"
+            )
+        try:
+            check_user_name(name)
+        except InvalidRequest as error:
+            return f"the token is valid, but its user cannot log in: {error}; choose another claim"
+        # Users "a" and "a:b" could fence each other's producers, which are stored as USER:PRODUCER.
+        if not name.startswith(ISSUER_MARK) and (":" in name or name in self._heads):
+            return (
+                f"{unknown}, and a group cannot admit a name that has a colon, or that a user's name "
+                "continues with one: choose another claim, or move the issuer to oauth_issuers"
+            )
+        return ""
 
 
 def are_keys_usable(age_ms: float) -> bool:
     """[C303] Return whether keys that were fetched this long ago may still admit a token."""
     return age_ms < KEYS_MAX_AGE_MS
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class KeptKeys:
+    """The record of an issuer's public keys, for a process that starts while it is unreachable."""
+
+    issuer: str
+    keys: tuple[dict[str, Any], ...]
+    fetched_us: int
+
+    def age_ms(self, now_us: int) -> float:
+        """[C332] Return the age of the keys, which is infinite if a wrong clock has dated them."""
+        age_ms = (now_us - self.fetched_us) / 1000
+        return max(age_ms, 0.0) if age_ms >= -CLOCK_SKEW_S * 1000 else math.inf
+
+
+def keys_to_keep(kept: KeptKeys | None, ours: KeptKeys, now_us: int) -> KeptKeys:
+    """[C332] Choose the newer keys. Unchanged ones get a new time only rarely, to save writes."""
+    if kept is None:
+        return ours
+    newer_by_ms = kept.age_ms(now_us) - ours.age_ms(now_us)
+    return ours if newer_by_ms > (REFRESH_MS if kept.keys == ours.keys else 0) else kept

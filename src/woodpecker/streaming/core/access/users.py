@@ -12,10 +12,11 @@ from woodpecker.core.ids import check_name
 from woodpecker.core.passes import salt_of
 from woodpecker.core.scram import HASHES, ITERATIONS, salted, stored_of
 from woodpecker.errors import InvalidRequest, NotFound
-from woodpecker.streaming.core.access.acls import Acl, check_user_name
+from woodpecker.streaming.core.access.acls import Acl
 from woodpecker.streaming.core.access.grants import (
     MOST_ACLS,
     MOST_GRANTS,
+    MOST_GROUPS,
     MOST_KEYS,
     MOST_SECRETS,
     MOST_USERS,
@@ -27,6 +28,7 @@ from woodpecker.streaming.core.access.grants import (
     Rules,
     User,
 )
+from woodpecker.streaming.core.access.names import GROUP, check_group_name, check_user_name
 
 NO_QUOTA = Quota()
 MOST_ITERATIONS = 16_384  # as in Kafka
@@ -58,6 +60,11 @@ def with_user(
 ) -> Rules:
     """The user is there, with these grants too. Raises: InvalidRequest: too many, or another has the certificate."""
     check_user_name(name)
+    if group_named(rules, name):
+        raise InvalidRequest(
+            f"{name} names a group, which need not be added: give it a permission with "
+            f"`woodpecker user grant {shlex.quote(name)} read CHANNEL`"
+        )
     if name not in rules.users:
         _check_no_overlap(rules, name)
     user = rules.users.get(name) or User(name=name)
@@ -67,7 +74,8 @@ def with_user(
     if len(rules.users) >= MOST_USERS and name not in rules.users:
         raise InvalidRequest(f"there are {MOST_USERS} users, which is the limit")
     user = replace(user, certificate=certificate or user.certificate)
-    return replace(_with(rules, _granted(user, grants)), demands_secret=True)
+    all_grants = _joined(f"user {name}", user.grants, grants)
+    return replace(_with(rules, replace(user, grants=all_grants)), demands_secret=True)
 
 
 def with_key(rules: Rules, name: str, key: str, now_us: int) -> Rules:
@@ -153,7 +161,9 @@ def with_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
         raise InvalidRequest(
             f"there would be {len(found)} ACLs, and {MOST_ACLS} are allowed: use prefixes"
         )
-    return replace(rules, acls=found)
+    # Like a first user, a group closes the service.
+    has_group = any(acl.group for acl in acls)
+    return replace(rules, acls=found, demands_secret=rules.demands_secret or has_group)
 
 
 def without_acls(rules: Rules, acls: Collection[Acl]) -> Rules:
@@ -167,22 +177,45 @@ def without_user(rules: Rules, name: str) -> Rules:
     return replace(rules, users={n: user for n, user in rules.users.items() if n != name})
 
 
+def group_named(rules: Rules, name: str) -> str:
+    """Return the group that ``Group:NAME`` means, or "" for a user. Raises: InvalidRequest.
+
+    Older versions could store a user with such a name, who keeps it.
+    """
+    is_group = name.startswith(GROUP) and name not in rules.users
+    return check_group_name(name.removeprefix(GROUP)) if is_group else ""
+
+
 def granted(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
-    """Raises: NotFound, InvalidRequest: too many."""
-    return _with(rules, _granted(_user(rules, name), grants))
+    """Add grants to a user or to ``Group:NAME``. Raises: NotFound, InvalidRequest: too many."""
+    if group := group_named(rules, name):
+        return _with_group(rules, group, _joined(name, rules.groups.get(group, ()), grants))
+    user = _user(rules, name)
+    return _with(rules, replace(user, grants=_joined(f"user {name}", user.grants, grants)))
 
 
 def revoked(rules: Rules, name: str, grants: Sequence[Grant]) -> Rules:
-    """Raises: NotFound: he has no such grant."""
-    user = _user(rules, name)
+    """Take grants from a user or from ``Group:NAME``. Raises: NotFound: one does not exist."""
+    group = group_named(rules, name)
+    held = rules.groups.get(group, ()) if group else _user(rules, name).grants
     for grant in grants:
-        if grant not in user.grants:
-            text = (
-                f"user {name} has no grant of {grant.right} on {grant.names!r}; `woodpecker user list` shows the "
-                "user's grants"
+        if grant not in held:
+            holder, command = (name, "groups") if group else (f"user {name}", "list")
+            raise NotFound(
+                f"{holder} has no grant of {grant.right} on {grant.names!r}; "
+                f"`woodpecker user {command}` shows the grants"
             )
-            raise NotFound(text)
-    return _with(rules, replace(user, grants=tuple(g for g in user.grants if g not in grants)))
+    left = tuple(grant for grant in held if grant not in grants)
+    if group:
+        return _with_group(rules, group, left)
+    return _with(rules, replace(rules.users[name], grants=left))
+
+
+def _with_group(rules: Rules, group: str, grants: tuple[Grant, ...]) -> Rules:
+    groups = {name: held for name, held in {**rules.groups, group: grants}.items() if held}
+    if len(groups) > MOST_GROUPS:
+        raise InvalidRequest(f"{MOST_GROUPS} groups have grants, which is the limit")
+    return replace(rules, groups=_sorted(groups), demands_secret=True)
 
 
 def with_quota(rules: Rules, names: str, quota: Quota) -> Rules:
@@ -219,6 +252,8 @@ def _check_no_overlap(rules: Rules, name: str) -> None:
 
 
 def _user(rules: Rules, name: str) -> User:
+    if group_named(rules, name):
+        raise NotFound(f"{name} is a group, not a user; `woodpecker user revoke` takes its grants")
     if name not in rules.users:
         raise NotFound(
             f"there is no user {name!r}; `woodpecker user add {shlex.quote(name)}` makes one"
@@ -226,14 +261,14 @@ def _user(rules: Rules, name: str) -> User:
     return rules.users[name]
 
 
-def _granted(user: User, grants: Sequence[Grant]) -> User:
-    found = tuple(sorted({*user.grants, *grants}))
+def _joined(holder: str, held: Sequence[Grant], grants: Sequence[Grant]) -> tuple[Grant, ...]:
+    found = tuple(sorted({*held, *grants}))
     if len(found) > MOST_GRANTS:
         raise InvalidRequest(
-            f"user {user.name} would have {len(found)} grants; {MOST_GRANTS} are allowed: give the channels a common "
+            f"{holder} would have {len(found)} grants; {MOST_GRANTS} are allowed: give the channels a common "
             "prefix, and grant that prefix"
         )
-    return replace(user, grants=found)
+    return found
 
 
 def _with(rules: Rules, user: User) -> Rules:
