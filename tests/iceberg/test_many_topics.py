@@ -36,8 +36,9 @@ async def a_server(directory):
 
 async def fill(client, name, payloads, **settings):
     channel = await client.create_channel(name, exist_ok=True, **settings)
-    async with channel.producer() as producer:
-        await producer.send_many(payloads)
+    for number in range(channel.partitions):
+        async with channel.partition(number).producer() as producer:
+            await producer.send_many(payloads[number :: channel.partitions])
     return channel
 
 
@@ -136,7 +137,7 @@ async def test_fifty_topics_with_backlogs_need_less_than_768_mib(tmp_path, monke
     names = [f"topic_{number}" for number in range(50)]
     async with a_server(tmp_path) as client:
         for name in ("topic_broken", *names):
-            await fill(client, name, orders if name in names else [b"{}"], partitions=2)
+            await fill(client, name, orders if name in names else orders[:2], partitions=2)
         with catalog_in(tmp_path) as catalog:
             broken = await client.open_channel("topic_broken")
             await broken.to_iceberg("shop.topic_broken", catalog=catalog, once=True)

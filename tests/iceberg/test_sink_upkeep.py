@@ -3,17 +3,21 @@
 import os
 import random
 import time
+from collections import Counter
 
 import pytest
+from pyarrow.fs import FileSelector
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.exceptions import CommitFailedException
 from tests.iceberg import aging
+from tests.iceberg.lakes import rest_lake
 from tests.iceberg.sink_kit import TABLE
 from tests.tiers import size
 
 import woodpecker as wp
 from woodpecker.iceberg import catalogs, files, orphans
 from woodpecker.iceberg.core.upkeep import MAX_AGE, MIN_COUNT, MOST_SNAPSHOTS
+from woodpecker.iceberg.table import _NEW_PROPERTIES
 
 
 def set_properties(shop, properties):
@@ -189,6 +193,38 @@ async def test_a_metadata_file_is_synced_before_the_catalog_names_it(shop, monke
     monkeypatch.setattr(catalogs, "sync_local", recording)
     await commit(shop)
     assert sorted(synced) == [f"file://{path}" for path in shop.files("*.metadata.json")]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+async def test_upkeep_with_the_reference_rest_catalog_and_a_bucket(
+    shop, seaweed, monkeypatch, caplog
+):
+    def stored(table):
+        place = table.io.new_input(table.location())
+        found = place._filesystem.get_file_info(FileSelector(place._path, recursive=True))
+        return Counter(one.extension for one in found if one.is_file)
+
+    def dying(*_):
+        raise PermissionError("the sink ends here")
+
+    monkeypatch.setattr("woodpecker.iceberg.table._NEW_PROPERTIES", _NEW_PROPERTIES | {
+        MAX_AGE: "1", "commit.manifest.min-count-to-merge": "2", "write.metadata.previous-versions-max": "2",
+    })  # fmt: skip
+    async with rest_lake(seaweed, shop.directory) as lake:
+        with lake.open() as shop.catalog:
+            await commit(shop, 2)
+            with monkeypatch.context() as patch:
+                patch.setattr(shop.catalog, "commit_table", dying)
+                with pytest.raises(wp.InvalidRequest):
+                    await commit(shop)
+            assert stored(shop.table)["txt"] == 2
+            for limit in ("OLD_MS", "OVERDUE_MS"):
+                monkeypatch.setattr(orphans, limit, -60_000)
+            await commit(shop)
+            assert stored(shop.table) == {"parquet": 3, "avro": 3, "json": 3}
+            assert len(shop.table.snapshots()) == 1 and "stay for now" not in caplog.text
+            shop.assert_complete()
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
@@ -94,7 +95,7 @@ class Sink:
                 await self._copy()
             finally:
                 await cancel_and_wait(heartbeats)
-        except BaseException as error:
+        except (Exception, asyncio.CancelledError) as error:
             # A start with the wrong options says nothing about the sink that has the right ones.
             if self.has_started or isinstance(error, OutOfRange):
                 is_failure = isinstance(error, Exception)
