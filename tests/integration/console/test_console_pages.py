@@ -358,6 +358,22 @@ def test_acls_are_shown_on_the_page_of_users(browser: Browser, service: Serving)
         )
 
 
+def test_groups_are_shown_on_the_page_of_users(browser: Browser, tmp_path) -> None:
+    own, store = up(tmp_path), ("--store", str(tmp_path / "store"))
+    command(*store, "log", "create", "setup")
+    command(*store, "user", "grant", "Group:<b>staff</b>", "read", "pay.*")
+    try:
+        done(own.start)
+        with watched(browser) as page:
+            page.goto(f"http://{own.http}/#/users")
+            page.get_by_label("Key").fill(command(*store, "cluster", "secret").decode().strip())
+            page.keyboard.press("Enter")
+            cells = page.get_by_role("region", name="Groups of users").get_by_role("cell")
+            expect(cells).to_have_text(["<b>staff</b>", "read pay.*"], timeout=20_000)
+    finally:
+        own.cleanup()
+
+
 def test_a_group_of_kafkas_consumers_is_reset_in_a_topic(
     browser: Browser, service: Serving
 ) -> None:
