@@ -6,9 +6,7 @@ import logging
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 
-from woodpecker.app.backup.index import (
-    Backup,
-)
+from woodpecker.app.backup.index import Backup
 from woodpecker.app.backup.problems import as_one
 from woodpecker.app.backup.records import (
     Values,
