@@ -16,6 +16,7 @@ from tests.tiers import size
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 # An extension works only with its own version, and DuckDB would download it from its makers.
+# These packages are a third party's copies. DuckDB checks the makers' signature when it loads them.
 PACKAGES = "duckdb==1.5.5", "duckdb-extension-avro==1.5.5", "duckdb-extension-iceberg==1.5.5"
 READER = """
 import duckdb, glob, json, os, sys

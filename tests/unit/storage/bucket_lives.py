@@ -47,6 +47,8 @@ async def life_of_a_log(bucket):
         assert [bytes(entry.payload) async for entry in log.read()] == PAYLOADS
         report = await client.run_background()
         assert (report.sealed, report.errors) == (2, {})
+        # The deletion below cannot remove a sealed object that arrives after it.
+        await asyncio.sleep(1)
         assert [bytes(entry.payload) async for entry in log.read()] == PAYLOADS
         await (await log.cursor("shop")).commit(1)
         assert (await log.cursor("shop")).position == 1

@@ -8,7 +8,7 @@ from __future__ import annotations
 import getpass
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated
 
@@ -18,7 +18,14 @@ from woodpecker.app.times import HINT, moment_of
 from woodpecker.cli.common.output import print_json, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.core.text import one_line
-from woodpecker.errors import InvalidRequest, NotFound, OutOfRange, WoodpeckerError
+from woodpecker.errors import (
+    Conflict,
+    Fenced,
+    InvalidRequest,
+    NotFound,
+    OutOfRange,
+    WoodpeckerError,
+)
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -28,6 +35,7 @@ if TYPE_CHECKING:
 
 LIST_MS = 15_000.0  # between searches for the logs of new members
 QUEUED_EVENTS = 1_000
+NOTE_TRIES = 30
 COMMANDS = "commands"  # the log of those who change users
 
 
@@ -50,7 +58,7 @@ def audit(
 ) -> None:
     """Print the audit trail of administrative changes and refused requests.
 
-    The service starts to record events when the first user is added.
+    The service starts to record events when it first demands a login.
     """
     session: Session = ctx.obj
     moment = moment_of(start)
@@ -166,6 +174,7 @@ async def _new_events(
 
 async def note(client: Client, what: str) -> None:
     """Who runs this command has done that."""
+    from woodpecker.runtime.retry import with_retries
     from woodpecker.streaming.auth.audit import open_audit_log
     from woodpecker.streaming.core.access.events import Event, written
 
@@ -174,12 +183,18 @@ async def note(client: Client, what: str) -> None:
     except (ImportError, KeyError, OSError):
         who = f"somebody@{socket.gethostname()}"
     event = Event(who=who, what=what, at_us=client.environment.runtime.now_us())
-    try:
+
+    async def write() -> None:
         writer = await open_audit_log(client, COMMANDS)
         try:
             await writer.append(written(event))
         finally:
-            await writer.close()
+            with suppress(Fenced):
+                await writer.close()
+
+    try:
+        # Commands that run at the same time take this log from each other.
+        await with_retries(client.environment.runtime, write, Fenced, Conflict, tries=NOTE_TRIES)
     except WoodpeckerError as error:
         typer.echo(
             f"the change was made, but could not be written to the audit trail: {error}", err=True

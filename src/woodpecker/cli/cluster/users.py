@@ -6,6 +6,7 @@ import shlex
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -13,7 +14,7 @@ import typer
 from woodpecker.cli.cluster.audit import note
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.exposure import warn_of_readable_secret
-from woodpecker.cli.common.output import print_json, print_table, time_text
+from woodpecker.cli.common.output import print_json, print_table, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, NotFound
 
@@ -360,11 +361,11 @@ def change(
     """
     session: Session = ctx.obj
 
-    was_open = False
+    was_open, labels_before = False, set[str]()
 
     def decided(before: Rules) -> Rules:
-        nonlocal was_open
-        was_open = was_open or before.is_open
+        nonlocal was_open, labels_before
+        was_open, labels_before = was_open or before.is_open, _issuer_labels(before)
         return decide(before)
 
     async def work(client: Client) -> None:
@@ -372,6 +373,7 @@ def change(
 
         after = await access_of(client).change(decided)
         await note(client, text)
+        _warn_of_unknown_issuers(session, _issuer_labels(after) - labels_before)
         if was_open and not after.is_open:
             typer.echo("from now on, the service refuses clients that do not log in", err=True)
         if waits:
@@ -379,3 +381,26 @@ def change(
 
     session.with_client(work)
     session.report({"done": text}, text)
+
+
+def _issuer_labels(rules: Rules) -> set[str]:
+    from woodpecker.streaming.core.access.names import issuer_prefix
+
+    names = (*rules.users, *rules.groups, *(acl.group or acl.user for acl in rules.acls))
+    return {issuer_prefix(name).strip("@/") for name in names} - {""}
+
+
+def _warn_of_unknown_issuers(session: Session, labels: set[str]) -> None:
+    """The members' settings count, so this command can only guess from its own."""
+    from woodpecker.streaming.auth.issuer_settings import named_issuers
+
+    if not labels:
+        return
+    known: dict[str, dict[str, str]] = {}
+    with suppress(InvalidRequest):
+        known = named_issuers(session.config.text("streaming.oauth_issuers"))
+    for label in sorted(labels.difference(known)):
+        warn(
+            f"this is the first rule for the issuer {label!r}, which is not in this command's "
+            "oauth_issuers: it has no effect unless the members have an issuer of that name"
+        )

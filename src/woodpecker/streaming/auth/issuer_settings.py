@@ -31,7 +31,7 @@ def configured(setting: Callable[[str], Any]) -> tuple[IssuerSettings, ...]:
     """Return the issuers that the settings name. Raises: InvalidRequest."""
     given = {part: str(setting(f"oauth_{part}") or usual) for part, usual in _DEFAULTS.items()}
     found = [] if given == _DEFAULTS else [_checked("", given)]
-    found += [_checked(*each) for each in _named(setting("oauth_issuers")).items()]
+    found += [_checked(*each) for each in named_issuers(setting("oauth_issuers")).items()]
     names = [one.name for one in found]
     if twice := next((name for name in names if names.count(name) > 1), ""):
         raise InvalidRequest(
@@ -40,7 +40,7 @@ def configured(setting: Callable[[str], Any]) -> tuple[IssuerSettings, ...]:
     return tuple(found)
 
 
-def _named(text: str | None) -> dict[str, dict[str, str]]:
+def named_issuers(text: str | None) -> dict[str, dict[str, str]]:
     """Parse ``oauth_issuers`` into the complete settings of each issuer."""
     try:
         tables = json.loads(text or "{}", object_pairs_hook=_without_repeats)

@@ -190,7 +190,7 @@ def mode_problem(rules: Rules, name: str, mode: str) -> Refusal | None:
             allowed = f"only mode {' or '.join(quota.modes)}" if quota.modes else "no mode"
             text = (
                 f"the quota of {names!r} lets a channel choose {allowed}: leave the mode out, or "
-                "have it allowed with `woodpecker quota set --modes`"
+                "have it added to the --modes of that quota"
             )
             return Refusal(kind=ErrorCode.INVALID, message=text, reason=QUOTA)
     return None
