@@ -391,7 +391,7 @@ def _issuer_labels(rules: Rules) -> set[str]:
 
 
 def _warn_of_unknown_issuers(session: Session, labels: set[str]) -> None:
-    """The members' settings count, so this command can only guess from its own."""
+    """The members' settings count, so this command can only guess from its own, if it has any."""
     from woodpecker.streaming.auth.issuer_settings import named_issuers
 
     if not labels:
@@ -399,7 +399,7 @@ def _warn_of_unknown_issuers(session: Session, labels: set[str]) -> None:
     known: dict[str, dict[str, str]] = {}
     with suppress(InvalidRequest):
         known = named_issuers(session.config.text("streaming.oauth_issuers"))
-    for label in sorted(labels.difference(known)):
+    for label in sorted(labels.difference(known)) if known else ():
         warn(
             f"this is the first rule for the issuer {label!r}, which is not in this command's "
             "oauth_issuers: it has no effect unless the members have an issuer of that name"
