@@ -90,7 +90,11 @@ def shrink(cluster):
     cluster.run("channel", "delete", "t.fast", "--yes")
     assert "safe to terminate" in cluster.run("node", "drain", "member-2", "--wait")
     assert "nothing new is acknowledged" not in cluster.run("status")
-    assert "choose mode quorum for t.fast" in cluster.run("audit")
+    cluster.run("node", "cancel-drain", "member-2")
+    cluster.run("cluster", "status")
+    trail = cluster.run("audit")
+    assert "choose mode quorum for t.fast" in trail
+    assert "cancel drain of node member-2" in trail
 
 
 async def test_a_tenant_uses_mode_quorum_with_consent_and_the_cluster_shrinks_again(cluster):

@@ -180,6 +180,7 @@ async def _watch(admin: AdminClient, node: str) -> NodeInfo:
     """Until it has nothing left, with a line on stderr for each change."""
     from woodpecker.cli.cluster.assignments import cluster_state
     from woodpecker.runtime.runtime import SystemRuntime
+    from woodpecker.streaming.core.cluster.draining import without_journal
 
     runtime, shown = SystemRuntime(), ""
     while True:
@@ -191,8 +192,9 @@ async def _watch(admin: AdminClient, node: str) -> NodeInfo:
             return info
         if not info.draining:
             raise Unavailable(f"node {node} is not draining: the drain was cancelled")
-        line = f"{len(info.pchannels)} pchannels to move"
-        line += f"; waits for {info.waits_for}" if info.waits_for else ""
+        # The drain of its journal comes next, and has its own lines.
+        waits_for = without_journal(info.waits_for)
+        line = f"waits for {waits_for}" if waits_for else f"{len(info.pchannels)} pchannels to move"
         if line != shown:
             print(f"node {node} is draining: {line}", file=sys.stderr)
             shown = line

@@ -97,16 +97,24 @@ async def ask_as(
     except Refused as error:
         is_hidden = error.refusal.kind is ErrorCode.NOT_FOUND and not principal.who.is_member
         if is_hidden or error.refusal.kind is ErrorCode.DENIED:
-            what = ACTS.get(kind, kind.__name__)
+            what = _act_of(request)
             authorizer.note(what, about, principal=principal, refused=str(error))
         raise
     if kind in ACTS and not (isinstance(request, Rebalance | RevertMirror) and request.dry_run):
-        authorizer.note(ACTS[kind], about, principal=principal)
+        authorizer.note(_act_of(request), about, principal=principal)
     if isinstance(request, requests.CreateChannel) and (mode := asked_mode(request.attributes)):
         authorizer.note(f"choose mode {mode[:20]} for", about, principal=principal)
     if principal.who.is_member or authorizer.is_open:
         return reply
     return _visible_part(authorizer, principal, reply)
+
+
+def _act_of(request: Request[Any]) -> str:
+    if isinstance(request, requests.Drain) and not request.draining:
+        return "cancel drain of node"
+    if isinstance(request, requests.Freeze) and not request.frozen:
+        return "unfreeze node"
+    return ACTS.get(type(request), type(request).__name__)
 
 
 def without_settings(channel: requests.Channel, *, may_write: bool = False) -> requests.Channel:

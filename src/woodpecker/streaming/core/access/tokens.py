@@ -113,7 +113,7 @@ class Roster:
         if self._groups.isdisjoint(who.groups):
             grant = shlex.join(["woodpecker", "user", "grant", GROUP + min(who.groups)])
             return (
-                f"{unknown}, and none of its {len(who.groups)} groups has a permission: give one as "
+                f"{unknown}, and none of its groups has a permission: give one as "
                 f"in `{grant} read CHANNEL`, or {add}"
             )
         try:

@@ -254,6 +254,8 @@ def _check_no_overlap(rules: Rules, name: str) -> None:
 def _user(rules: Rules, name: str) -> User:
     if group_named(rules, name):
         raise NotFound(f"{name} is a group, not a user; `woodpecker user revoke` takes its grants")
+    if name not in rules.users and name in rules.groups:
+        raise NotFound(f"there is no user {name!r}; for the group, write {GROUP}{name}")
     if name not in rules.users:
         raise NotFound(
             f"there is no user {name!r}; `woodpecker user add {shlex.quote(name)}` makes one"

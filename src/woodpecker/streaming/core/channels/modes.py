@@ -124,7 +124,7 @@ def journals_problem(journals: Iterable[NodeRecord]) -> str:
     if len(active) < needed:
         return (
             f"mode quorum needs {needed} journals, and this cluster has {len(active)}: start "
-            f"{needed} members with --dir, or leave the mode out"
+            f"{needed} members with --dir or cancel their drains, or leave the mode out"
         )
     if running <= needed // 2:
         return (

@@ -38,6 +38,11 @@ def nodes_with_journals(
     return [_waiting(one, needed[one.node]) if one.node in needed else one for one in nodes]
 
 
+def without_journal(waits_for: str) -> str:
+    """Return what a node waits for apart from its journal."""
+    return ", ".join(one for one in waits_for.split(", ") if _JOURNAL not in one)
+
+
 def _waiting(node: NodeInfo, what: str) -> NodeInfo:
     waits = [node.waits_for, what if node.draining and _JOURNAL not in node.waits_for else ""]
     return replace(node, safe_to_terminate=False, waits_for=", ".join(filter(None, waits)))
