@@ -65,6 +65,10 @@ async def test_the_command_copies_the_other_topics_beside_a_broken_one(tmp_path,
         )
         assert (done.exit_code, printed) == (0, [("shop.eu_orders", 1), ("shop.eu_users", 1)])
 
+        for more, code in (["--exclude=*secret"], 0), ([], 6):
+            checked = await asyncio.to_thread(cli, "iceberg", "status", "eu.*", "--check", *more)
+            assert (checked.exit_code, "'eu.secret'" in checked.stderr) == (code, bool(code))
+
         await (await fill(client, "eu.orders", [b"{}"])).trim("latest")
         await fill(client, "eu.users", [b"{}"])
         for allow in ([], ["--allow=trim:eu.users", "--allow=restore"]):
@@ -115,6 +119,31 @@ async def test_new_topics_are_found_and_failed_ones_are_tried_again(shop, monkey
         task.cancel()
         await asyncio.wait([task])
     assert task.cancelled() and capsys.readouterr().err.count("has stopped") == 2
+
+
+async def test_a_renamed_table_is_not_filled_again_under_its_old_name(shop, monkeypatch, capsys):
+    monkeypatch.setattr(iceberg_many, "FIRST_PAUSE_MS", 1.0)
+    told = []
+
+    async def copy(name):
+        channel = await shop.client.open_channel(name)
+        await channel.to_iceberg("shop.orders", catalog=shop.catalog, commit_after_s=0.05)
+
+    def is_left_out():
+        told.append(capsys.readouterr().err)
+        return "is left out" in "".join(told)
+
+    await shop.send_numbers(1)
+    task = asyncio.create_task(iceberg_many.keep_copying(shop.client, Selection(), copy))
+    try:
+        await shop.wait_for(lambda: count(shop.catalog, "shop.orders") == 1)
+        shop.catalog.rename_table("shop.orders", "shop.renamed")
+        await shop.send_numbers(1)
+        await shop.wait_for(is_left_out)
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+    assert not shop.catalog.table_exists("shop.orders")
 
 
 async def test_sinks_that_hang_keep_their_turns_only_for_a_while(monkeypatch):

@@ -80,7 +80,8 @@ class Positions:
         elif not is_same:
             raise InvalidRequest(
                 f"table {self._options.table} holds the messages of another channel called "
-                f"{topic.name!r}, which was deleted or is in another service: name a new table"
+                f"{topic.name!r}, which was deleted or is in another service: name a new table, "
+                "or rename this one"
             )
 
     async def follow_restore(self, ends: Sequence[PartitionPosition]) -> None:

@@ -242,7 +242,7 @@ class _Attempt:
                 _log.warning(
                     "the subscription %s belongs to another table called %s. If that was "
                     "dropped, run `woodpecker subscription delete %s %s`",
-                    name, self._options.table, channel, name,
+                    name, table_of(name), channel, name,
                 )  # fmt: skip
         if self._topic.is_compacted:
             _log.warning(

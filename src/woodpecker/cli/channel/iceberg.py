@@ -18,6 +18,7 @@ from woodpecker.cli.channel.iceberg_many import PLACEHOLDER
 from woodpecker.cli.channel.mirror_options import selection_of
 from woodpecker.cli.channel.subscriptions import COUNT_FOR_S, Counting, lag_texts
 from woodpecker.cli.common.commands import CommandGroup
+from woodpecker.cli.common.exits import in_shell_words
 from woodpecker.cli.common.output import bytes_text, counted, print_json, print_table
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.stream_session import with_streaming
@@ -249,7 +250,9 @@ def status(
     ctx: typer.Context,
     names: Annotated[
         list[str] | None,
-        typer.Argument(metavar="CHANNEL...", help="The channels to look at. [default: all]"),
+        typer.Argument(
+            metavar="CHANNEL...", help="Names or patterns, as for `run`. [default: all]"
+        ),
     ] = None,
     check: Annotated[
         bool,
@@ -267,6 +270,7 @@ def status(
         ),
     ] = None,
     count_for_s: Counting = COUNT_FOR_S,
+    exclude: Excluded = None,
 ) -> None:
     """Show how far each table lags behind its channel, and how many rows do not fit.
 
@@ -276,6 +280,8 @@ def status(
     if max_age is not None and not check:
         raise InvalidRequest("--max-age sets the limit of --check: add that")
     max_age_s = reports.MAX_AGE_S if max_age is None else max_age
+
+    chosen: list[str] = []
 
     async def work(client: StreamingClient) -> list[dict[str, Any]]:
         async def look(name: str) -> list[dict[str, Any]]:
@@ -287,7 +293,8 @@ def status(
                 # The channel was just deleted, or this user may see it but not read it.
                 return []
 
-        found = await in_pool(look, names or await client.list_channels(), CHANNELS_AT_ONCE)
+        chosen[:] = await _selected(client, selection_of(names, exclude))
+        found = await in_pool(look, chosen, CHANNELS_AT_ONCE)
         return [sink for sinks in found for sink in sinks]
 
     sinks = with_streaming(session, work)
@@ -298,7 +305,14 @@ def status(
     else:
         print("no channel is copied to a table: see `woodpecker docs iceberg`")
     if check:
-        check_sinks(sinks, names or [], max_age_s)
+        check_sinks(sinks, chosen if names else [], max_age_s)
+
+
+async def _selected(client: StreamingClient, selection: Selection) -> list[str]:
+    """Return the channels that match. A plain name is kept even if no channel has it."""
+    plain = [one for one in selection.patterns if not set(one) & set("*?[")]
+    listed = [] if len(plain) == len(selection.patterns) else await client.list_channels()
+    return [name for name in dict.fromkeys([*plain, *listed]) if name in selection]
 
 
 def _print_sinks(sinks: list[dict[str, Any]]) -> None:
@@ -399,7 +413,7 @@ def check_sinks(sinks: list[dict[str, Any]], names: list[str], max_age_s: float)
 
 
 def _stopped(sink: dict[str, Any]) -> str:
-    reason = one_line(sink["reason"]).rstrip(".")
+    reason = one_line(in_shell_words(Conflict(sink["reason"]))).rstrip(".")
     return f"the sink of table {sink['table']} has stopped: {reason}. {_to_give_up(sink)}"
 
 

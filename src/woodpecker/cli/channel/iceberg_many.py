@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from woodpecker.cli.common.exits import in_shell_words
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
+from woodpecker.iceberg.core.reports import TABLE_GONE
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
 
@@ -53,7 +54,10 @@ async def keep_copying(client: StreamingClient, selection: Selection, copy: Copy
     async def restart(name: str) -> None:
         backoff = Backoff(runtime, first_ms=FIRST_PAUSE_MS, limit_ms=MAX_PAUSE_MS)
         while True:
-            await _failure_of(copy, name)
+            # Another try would create the table again, and copy the whole channel into it.
+            if TABLE_GONE in str(await _failure_of(copy, name)):
+                warn(f"channel {name!r} is left out until this command is started again")
+                return
             await backoff.pause()
             if name not in names:
                 del sinks[name]
