@@ -39,7 +39,7 @@ STEPS = {
     "attempt": (splitting.Splitting, "_store_attempt", _always),
     "close": (splitting.Splitting, "_pause", _always),
     "child_log": (splitting, "create_continuation", _always),
-    "child_checkpoint": (splitting.Splitting, "_save_first_checkpoint", _always),
+    "child_checkpoint": (splitting, "put_first_checkpoint", _always),
     "seal": (splitting.Splitting, "_close_log", _always),
     "decision": (StreamRecords, "change", _is_decision),
     "child_record": (StreamRecords, "change", _is_record_of_child),
