@@ -69,7 +69,7 @@ class Relay:
         except Refused as error:
             if error.refusal.kind is ErrorCode.NOT_LEADER:
                 self._address = error.refusal.address
-            elif error.refusal.kind is ErrorCode.UNKNOWN:
+            elif error.refusal.kind in (ErrorCode.UNKNOWN, ErrorCode.UNAVAILABLE):
                 self._address = ""
             raise
         finally:
