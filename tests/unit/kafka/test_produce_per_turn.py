@@ -11,9 +11,9 @@ from tests.unit.kafka.service_kit import a_service, batch, produce_request
 
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.codec.kafka_compression import crc32c
-from woodpecker.kafka.backend import appender
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProducePartition, ProduceRequest
+from woodpecker.streaming.node import questions
 from woodpecker.streaming.node.read.tail import Tail
 from woodpecker.streaming.node.sequencer import Sequencer
 from woodpecker.testing.virtual import on_virtual_time
@@ -104,7 +104,7 @@ async def test_requests_for_several_partitions_keep_their_order_while_these_are_
 
 @on_virtual_time
 async def test_a_bug_with_one_batch_closes_only_its_connection(monkeypatch):
-    validate = appender.validate_records
+    validate = questions.validate_records
 
     def faulty(fold, vcid, records, **more):
         assert records.count == 1
@@ -114,7 +114,7 @@ async def test_a_bug_with_one_batch_closes_only_its_connection(monkeypatch):
         unlucky, other = service.connect(), service.connect()
         await other.create("t")
         await other.produce("t", batch(b"first"))
-        monkeypatch.setattr(appender, "validate_records", faulty)
+        monkeypatch.setattr(questions, "validate_records", faulty)
         unlucky.send(produce_request("t", batch(b"a", b"b")))
         assert (await other.produce("t", batch(b"second"))).base_offset == 1
         assert unlucky.is_closed

@@ -8,7 +8,6 @@ from woodpecker.kafka.backend.topics import ChannelTopics
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.replicas import FACTOR
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.features import TOO_LOW_FOR_MODES
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.requests import ChangeChannel
@@ -59,11 +58,9 @@ class ClusterAdministration:
 
     async def stored_bytes(self) -> Mapping[int, int]:
         """Return by vcid the size of each partition that this member leads."""
-        sizes = {}
+        sizes: dict[int, int] = {}
         for owner in list(self._node.owners.values()):
             if (leader := owner.serving) is not None:
-                fold = leader.sequencer.fold
-                for vcid in fold.vchannels:
-                    sizes[vcid] = occupied_bytes(fold, vcid, earliest=leader.earliest)
+                sizes |= leader.sequenced.stored_bytes(leader.earliest)
                 await self._node.runtime.sleep_ms(0)
         return sizes

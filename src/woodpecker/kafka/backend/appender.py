@@ -21,9 +21,8 @@ from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records, TxnRecords
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.txn.coordinator import Holder
-from woodpecker.streaming.core.txn.participant import number_of_write
 from woodpecker.streaming.core.write.admission import SPARED_SHARE, Refuse
-from woodpecker.streaming.core.write.kafka_admission import Again, validate_records
+from woodpecker.streaming.core.write.kafka_admission import Again
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.quotas import Accounts
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
@@ -67,7 +66,7 @@ class BatchAppender:
 
     def __init__(self, leader: PchannelLeader) -> None:
         self._leader = leader
-        self._sequencer = leader.sequencer
+        self._sequencer, self._sequenced = leader.sequencer, leader.sequenced
         self._quotas = leader.context.quotas
         self._now_us, self._count_ack = leader.runtime.now_us, leader.counts.ack
         self._loop = asyncio.get_running_loop()
@@ -130,8 +129,8 @@ class BatchAppender:
         try:
             for sent in batches:
                 records, held = sent.records, sent.connection.refused
-                judged = validate_records(
-                    sequencer.fold, sent.vcid, records, tick=turn.tick,
+                judged = self._sequenced.validate_records(
+                    sent.vcid, records, tick=turn.tick,
                     over_quota=over_quota[sent.accounts] if over_quota else None,
                     held_back=held.get((sent.vcid, records.producer)) if held else None,
                     ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us,
@@ -165,11 +164,11 @@ class BatchAppender:
 
     def _in_transaction(self, sent: Sent, name: str, now: ClockReading) -> TxnRecords | Refuse:
         """Give a batch the number of its transaction, or refuse it [C69]."""
-        fold, records = self._sequencer.fold, sent.records
+        records, verified = sent.records, sent.batch.verified
         who = Holder(name, records.producer, records.epoch)
-        number = number_of_write(fold, sent.vcid, who, sent.batch.verified, now.monotonic_us)
-        if isinstance(number, Refusal):
-            return Refuse(refusal=number, rests_on=fold.next_seq)
+        number = self._sequenced.transaction_of_write(sent.vcid, who, verified, now.monotonic_us)
+        if isinstance(number, Refuse):
+            return number
         return TxnRecords(**asdict(records), number=number, transactional_id=name)
 
     def _submit(

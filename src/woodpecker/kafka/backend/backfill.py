@@ -32,12 +32,12 @@ async def count_older(leader: PchannelLeader) -> None:
     """Return once older messages have offsets, whichever leader assigned them. Safe to cancel."""
     runtime = leader.runtime
     for attempt in count(1):
-        fold = leader.sequencer.fold
+        counted_from = leader.durable.counted_from
         try:
-            if leader.earliest >= fold.counted_from or await leader.index.knows_older():
+            if leader.earliest >= counted_from or await leader.index.knows_older():
                 return
             _log.info(
-                "%s: assigning offsets to the messages below seq %d", leader.name, fold.counted_from
+                "%s: assigning offsets to the messages below seq %d", leader.name, counted_from
             )
             part = await _read(leader, await leader.log.earliest())
             await leader.index.put(part, earliest=leader.earliest, token=runtime.token())
@@ -48,10 +48,10 @@ async def count_older(leader: PchannelLeader) -> None:
 
 async def _read(leader: PchannelLeader, begin: int) -> Part:
     """Scan from ``begin`` to where counting began, and return the index part for that range."""
-    fold, runtime = leader.sequencer.fold, leader.runtime
-    end, first = fold.counted_from, fold.first_counted(tick=0)
+    runtime = leader.runtime
+    end, first = leader.durable.counted_from, leader.durable.first_counted_offsets()
     marking = Marking(begin, {})
-    older = BackwardCount(begin, end, {vcid: one.next for vcid, one in first.items()})
+    older = BackwardCount(begin, end, first)
     looked = 0
     async with leader.log.read_batches(begin, end, follow=True) as batches:
         async for batch in batches:

@@ -101,7 +101,7 @@ class BatchFetcher:
             assert slot is not None and isinstance(slot.content, LogBatch)
             meta = slot.content.meta
             # Such a batch may be compacted, or the fold has forgotten its abort [C77].
-            if meta.seq < leader.sequencer.fold.passed(vcid):
+            if meta.seq < leader.sequenced.passed(vcid):
                 return False
             count = delivered(meta.column.body, meta.count)
             if not has_messages(leader, meta, committed=found.is_committed):
@@ -132,7 +132,7 @@ class BatchFetcher:
     def _plain_from(self, *, committed: bool) -> int:
         """Return the seq from which no Kafka batch is trimmed, compacted, or hidden as aborted."""
         leader, vcid = self._leader, self._view.vcid
-        passed = leader.sequencer.fold.passed(vcid)
+        passed = leader.sequenced.passed(vcid)
         return max(passed, leader.isolation.plain_from(vcid)) if committed else passed
 
     async def catch_up(self, found: Found, until_ms: float, pace: CatchUpPace | None) -> None:

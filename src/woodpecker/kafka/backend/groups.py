@@ -23,14 +23,11 @@ from woodpecker.streaming.core.groups.records import (
     Committed,
     Generation,
     Group,
-    changes,
-    expired,
     generation_records,
     home_of,
     size_of_offset,
 )
 from woodpecker.streaming.core.groups.share import ShareGroup, ShareRecord
-from woodpecker.streaming.core.mirror.rules import copies_of
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn.records import in_parts
 from woodpecker.streaming.frames import MapEntry
@@ -59,17 +56,17 @@ class LedGroupLog:
     @property
     def groups(self) -> Mapping[str, Group]:
         """The groups as written so far, including writes that are not durable yet."""
-        return self.leader.sequencer.fold.groups
+        return self.leader.sequenced.groups
 
     @property
     def consumer_groups(self) -> Mapping[str, ConsumerGroup]:
         """The members of those that use the consumer protocol, as written so far."""
-        return self.leader.sequencer.fold.consumer_groups
+        return self.leader.sequenced.consumer_groups
 
     @property
     def share_groups(self) -> Mapping[str, ShareGroup]:
         """The share groups as written so far."""
-        return self.leader.sequencer.fold.share_groups
+        return self.leader.sequenced.share_groups
 
     def check_ownership(self) -> None:
         """Make a leader that was replaced find that out soon."""
@@ -85,13 +82,7 @@ class LedGroupLog:
 
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Commit offsets by vcid, writing only those that need it. Raises: KafkaRefusal."""
-        fold, before = self.leader.sequencer.fold, self.groups.get(group)
-        # Even an unchanged offset must be written if it overrules a pending one [C75], or ends the
-        # copying of that offset from a mirror's source [C270].
-        if group in fold.pending_offsets or not copies_of(fold, group).isdisjoint(offsets):
-            before = None
-        changed = changes(before, offsets, self.leader.sequencer.next_tick)
-        if changed:
+        if changed := self.leader.sequenced.offsets_to_write(group, offsets):
             parts = in_parts(changed, size_of_offset)
             await self._write([Commit(group=group, offsets=part) for part in parts])
         elif self.leader.proof_age_ms < LOOK_AT_OWNER_MS:
@@ -160,10 +151,10 @@ class LedGroupLog:
         return bool((generation and generation.members) or (consumers and consumers.members))
 
     async def _expire(self) -> None:
-        for name in expired(self.groups, self.leader.sequencer.next_tick):
+        for name in self.leader.sequenced.expired_groups():
             if name not in self.groups or self._has_members(name):
                 continue
-            if name in self.leader.sequencer.fold.pending_offsets:
+            if self.leader.sequenced.has_pending_offsets(name):
                 continue
             try:
                 await self.forget(name)
@@ -207,14 +198,14 @@ class LedGroupLog:
     async def _check(self) -> None:
         """Raise KafkaRefusal (NOT_LEADER_OR_FOLLOWER, LEADER_NOT_AVAILABLE) if no write is possible."""
         leader = self.leader
-        if leader.refusal is None and leader.sequencer.fold.counted_from < 0:
+        if leader.refusal is None and not leader.sequenced.counts_offsets:
             try:
                 await leader.follow_level()
             except WoodpeckerError as error:
                 raise refused_by(error) from error
         if leader.refusal is not None:
             raise refused(leader.refusal)
-        if leader.sequencer.fold.counted_from < 0:
+        if not leader.sequenced.counts_offsets:
             text = "this store is at feature level 1: run `woodpecker cluster upgrade` to enable consumer groups"
             raise KafkaRefusal(Error.LEADER_NOT_AVAILABLE, text)
 

@@ -123,7 +123,8 @@ class LedPartitions:
             self._known = {key: one for key, one in self._known.items() if self._is_served(one)}
             self._most_known = 2 * len(self._known) + SPARE_KNOWN
             for led in self._led.values():
-                for vcid in [one for one in led.partitions if not _is_there(led.leader, one)]:
+                is_there = led.leader.sequenced.has_partition
+                for vcid in [one for one in led.partitions if not is_there(one)]:
                     led.partitions.pop(vcid).close()
 
     def _holder(self, channel: Channel | _Known) -> str:
@@ -132,7 +133,7 @@ class LedPartitions:
 
     def _is_served(self, channel: Channel | _Known) -> bool:
         try:
-            return _is_there(self._node.leader_of(self._holder(channel)), channel.vcid)
+            return self._node.leader_of(self._holder(channel)).sequenced.has_partition(channel.vcid)
         except refusals.Refused:
             return False
 
@@ -144,7 +145,7 @@ class LedPartitions:
         if self._holder(known) != known.pchannel:
             return True
         try:
-            return not _is_there(self._node.leader_of(known.pchannel), known.vcid)
+            return not self._node.leader_of(known.pchannel).sequenced.has_partition(known.vcid)
         except refusals.Refused:
             return self._node.runtime.monotonic_ms() - known.read_ms >= MOVED_FRESH_MS
 
@@ -168,7 +169,7 @@ class LedPartitions:
         led = self._led.get(known.pchannel)
         if led is None or led.leader.refusal is not None:
             return None
-        if not _is_there(led.leader, known.vcid):
+        if not led.leader.sequenced.has_partition(known.vcid):
             deleted = led.partitions.pop(known.vcid, None)
             if deleted is not None:
                 deleted.close()
@@ -203,9 +204,12 @@ class LedPartitions:
                 offsets yet.
         """
         leader = self._node.leader_of(known.pchannel)
-        if leader.sequencer.fold.counted_from < 0:
+        if not leader.sequenced.counts_offsets:
             await leader.follow_level()
-        if not _is_there(leader, known.vcid):
+        if leader.sequenced.counts_offsets and leader.durable.counted_from < 0:
+            # If the record that begins the counting is lost, the next leader counts otherwise [C6].
+            await leader.settled()
+        if not leader.sequenced.has_partition(known.vcid):
             await leader.prove()
             text = f"channel {known.vcid} is not served here now: try again"
             raise refusals.Refused(Refusal(kind=refusals.ErrorCode.LATER, message=text))
@@ -223,8 +227,3 @@ class LedPartitions:
 def _unknown(topic: str, index: int) -> KafkaRefusal:
     text = f"there is no partition {index} of topic {topic!r}"
     return KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, text)
-
-
-def _is_there(leader: PchannelLeader, vcid: int) -> bool:
-    fold = leader.sequencer.fold
-    return vcid in fold.vchannels and vcid in fold.offsets

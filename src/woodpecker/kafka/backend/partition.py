@@ -33,9 +33,8 @@ from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX, active_settings
-from woodpecker.streaming.core.offsets import Offsets, newest_of
+from woodpecker.streaming.core.offsets import newest_of
 from woodpecker.streaming.core.read.isolation import last_stable
-from woodpecker.streaming.core.write.admission import trim_refusal
 from woodpecker.streaming.core.write.rates import Mode
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.quotas import Accounts
@@ -75,7 +74,7 @@ class LedPartition:
         self.rules = BatchRules()
         self._ahead_max_ms = self.rules.after_max_ms
         self._leader = leader
-        self._fold = leader.sequencer.fold
+        self._sequenced = leader.sequenced
         self._quotas = leader.context.quotas
         self._accounts: Accounts = ()
         self._view = PartitionView(leader, vcid)
@@ -93,7 +92,7 @@ class LedPartition:
         """
         return (
             self._leader.refusal is None
-            and self.vcid in self._fold.offsets
+            and self._sequenced.has_partition(self.vcid)
             and self.is_configured
             and self._quotas.knows(self.vcid, self._accounts)
         )
@@ -113,7 +112,7 @@ class LedPartition:
 
     def find_quotas(self) -> None:
         """Apply the quotas on writing that are set now."""
-        self._accounts = self._quotas.accounts_of(self._fold, self.vcid)
+        self._accounts = self._sequenced.quota_accounts(self.vcid)
 
     @property
     def end(self) -> int:
@@ -157,9 +156,9 @@ class LedPartition:
 
     def read_rates(self) -> Rates:
         """Return the quotas on reading that apply now."""
-        rates = self._quotas.reads.of(self._fold, self.vcid)
+        rates = self._leader.read_rates(self.vcid)
         # A deleted partition must get its error at once.
-        return rates if rates and self.vcid in self._fold.vchannels else ()
+        return rates if rates and self._sequenced.has_partition(self.vcid) else ()
 
     def peek(self) -> Fetched:
         """Return the partition's offsets without batches. The start is -1 if it needs a read."""
@@ -180,7 +179,7 @@ class LedPartition:
         """Return what ``fetch`` would if that is just the last batch, and all else is as usual."""
         leader, vcid = self._leader, self.vcid
         batch = self._fetcher.newest(offset, committed=committed)
-        if batch is None or leader.refusal is not None or vcid not in self._fold.vchannels:
+        if batch is None or leader.refusal is not None or not self._sequenced.has_partition(vcid):
             return None
         if leader.isolation.oldest_open(vcid) is not None or self._may_have_expired(offset):
             return None
@@ -237,19 +236,17 @@ class LedPartition:
         return self._view.end if first_open is None else first_open
 
     def _may_have_expired(self, offset: int) -> bool:
-        channel = self._fold.vchannels.get(self.vcid)
-        if channel is None or channel.retention_age_s is None or offset >= self._view.end:
+        age_s = self._sequenced.retention_age_s(self.vcid)
+        if age_s is None or offset >= self._view.end:
             return False
-        leader, fold = self._leader, self._fold
-        age_s, now_ms, young = channel.retention_age_s, leader.runtime.monotonic_ms(), self._young
+        leader = self._leader
+        now_ms, young = leader.runtime.monotonic_ms(), self._young
         if now_ms < self._age_due_ms or (
             age_s == young[0] and offset >= young[1] and now_ms < young[2]
         ):
             return False
-        archive, tick = fold.archives.of(self.vcid), leader.tail.tick_at(self.vcid, offset)
-        if tick < 0 and archive.slices:
-            at, slices = archive.at_offset(offset), archive.slices
-            tick = slices[at].first_tick if at < len(slices) else slices[-1].last_tick
+        if (tick := leader.tail.tick_at(self.vcid, offset)) < 0:
+            tick = self._sequenced.archived_tick(self.vcid, offset)
         left_ms = (tick - leader.sequencer.age_clock_us) / 1000 + age_s * 1000
         self._young = age_s, offset, now_ms + min(left_ms, AGE_PAUSE_MS)
         return left_ms < 0
@@ -325,10 +322,10 @@ class LedPartition:
         await self._leader.prove()
         start = await self._start()
         end = self._stable(start) if committed else self._view.end
-        # The fold knows the highest time ever written, so the first probe usually hits. If that
+        # The leader knows the highest time ever written, so the first probe usually hits. If that
         # record is deleted, aborted or not yet durable, a binary search finds the highest other one.
         low_ms, newest = 0, None
-        probe_ms = high_ms = self._leader.sequencer.fold.offsets.get(self.vcid, Offsets()).newest_ms
+        probe_ms = high_ms = self._sequenced.newest_time_ms(self.vcid)
         while low_ms <= high_ms and start < end:
             found = await self._first_from(probe_ms, start, end, committed=committed)
             if found is None:
@@ -360,7 +357,8 @@ class LedPartition:
     async def _delete_records(self, before: int) -> int:
         end = self._view.end
         await self._leader.prove()
-        if refusal := trim_refusal(self._leader.sequencer.fold, self.vcid):
+        if refusal := self._sequenced.trim_refusal(self.vcid):
+            await self._leader.settled()
             raise refused(refusal)
         before = end if before == -1 else before
         if not 0 <= before <= end:

@@ -11,13 +11,12 @@ from woodpecker.kafka.backend.refusals import refused, refused_by
 from woodpecker.kafka.ports import Guard, KafkaRefusal, ProducerState
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core import refusals
-from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.offsets import SEQUENCES
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn.coordinator import Holder
-from woodpecker.streaming.core.txn.participant import Verified, needs_check
+from woodpecker.streaming.core.txn.participant import Verified
 from woodpecker.streaming.core.txn.records import Participant
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.service import StreamingNode
@@ -82,9 +81,9 @@ class LedTransactions:
             with suppress(KafkaRefusal, refusals.Refused):
                 vcid = (await self._partitions.open(topic, index)).vcid
                 leader = self._partitions.leader_of(topic, index)
-                fold = leader.sequencer.fold
-                if vcid in fold.vchannels and needs_check(fold, vcid, who):
-                    first[Participant(leader.name, fold.vchannels[vcid].name, vcid)] = leader
+                state = leader.sequenced
+                if state.has_partition(vcid) and state.needs_verification(vcid, who):
+                    first[Participant(leader.name, state.name_of(vcid), vcid)] = leader
         if not first:
             return {}
         answer = await participant.verify(self._transactions.peers, who, first)
@@ -97,7 +96,7 @@ class LedTransactions:
         located, answer = await self.locate_group(group), None
         with _translated():
             leader = self._node.leader_of(located.pchannel)
-            if needs_check(leader.sequencer.fold, group, who):
+            if leader.sequenced.needs_verification(group, who):
                 answer = await participant.verify(self._transactions.peers, who, {located: leader})
             guard()
             await participant.commit_offsets(leader, who, group, offsets, answer)
@@ -140,7 +139,7 @@ class LedTransactions:
             except KafkaRefusal as error:
                 found[key] = error
         for leader, keys in by_leader.items():
-            states = _producers_in(leader.sequencer.fold, keys)
+            states = _producers_in(leader, keys)
             try:
                 with _translated():
                     await prove(leader)
@@ -154,7 +153,7 @@ class LedTransactions:
     ) -> str:
         """Abort the whole transaction that a producer has open in a partition."""
         leader, vcid = await self._open(topic, index)
-        txn = leader.sequencer.fold.open_txns.of(vcid, producer[0])
+        txn = leader.sequenced.open_transaction(vcid, producer[0])
         with _translated():
             if txn is None or txn.epoch != producer[1]:
                 await prove(leader)
@@ -170,11 +169,11 @@ class LedTransactions:
             return self._partitions.leader_of(topic, index), vcid
 
 
-def _producers_in(fold: Fold, vcids: Iterable[int]) -> dict[int, list[ProducerState]]:
+def _producers_in(leader: PchannelLeader, vcids: Iterable[int]) -> dict[int, list[ProducerState]]:
     found: dict[int, list[ProducerState]] = {vcid: [] for vcid in vcids}
-    for (vcid, producer), session in fold.kafka_sessions.items():
-        if vcid in found:
-            txn = fold.open_txns.of(vcid, producer)
+    for vcid, sessions in leader.sequenced.producers(found).items():
+        for producer, session in sessions.items():
+            txn = leader.sequenced.open_transaction(vcid, producer)
             state = ProducerState(
                 producer=producer,
                 epoch=session.epoch,

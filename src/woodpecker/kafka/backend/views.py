@@ -21,7 +21,7 @@ class PartitionView:
     def __init__(self, leader: PchannelLeader, vcid: int) -> None:
         self.vcid = vcid
         self._ends = leader.tail.next_offsets
-        self._ends[vcid] = leader.sequencer.acked_offset(vcid)
+        self._ends[vcid] = leader.durable.end_offset(vcid)
         # Maps an offset to the place from which to scan for it.
         self._places: OrderedDict[int, BatchStart] = OrderedDict()
         self._listeners = leader.listeners

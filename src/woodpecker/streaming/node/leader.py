@@ -56,6 +56,7 @@ from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.catalog import NodeCatalog, TopicSettings
 from woodpecker.streaming.node.known_layout import KnownLayout
+from woodpecker.streaming.node.questions import DurableState, SequencedState
 from woodpecker.streaming.node.queues.leading import QueueLoad
 from woodpecker.streaming.node.queues.registry import Queues
 from woodpecker.streaming.node.quotas import Quotas
@@ -166,6 +167,8 @@ class PchannelLeader:
             on_settled=self._settled,
             on_end=self._on_end,
         )
+        self.durable = DurableState(self.sequencer)
+        self.sequenced = SequencedState(self.sequencer, context.quotas)
         self.tail = budget.open(fold.next_seq, lambda: writer.visible)
         self.runs = Runs(self.lineage, runtime, budget)
         self.archive = ArchiveStore(self.lineage, self.sequencer, runtime, settings, start)
@@ -186,13 +189,12 @@ class PchannelLeader:
         self._first_steps = IdleSteps(step_us=settings.tick_step_us, most_us=settings.tick_ahead_us)
         self._steps = self._first_steps
         self._streams: dict[int, Connected] = {}
-        self._joined = 0
         self._closing: Refusal | None = None
         self._is_closed = False
         self._looking: asyncio.Task[None] | None = None
         self._signalled = -1
         self._room = asyncio.Event()
-        self._waiting_for_room = 0
+        self._joined = self._waiting_for_room = 0
         self._growth = growth_of(writer)
         self._level, self._level_looked_ms = level, 0.0
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
@@ -308,3 +309,24 @@ async def test_who_waits_for_a_deleted_partition_hears_of_it():
         with pytest.raises(KafkaRefusal) as caught:
             await LedPartitions(member.node).open(NAME, 0)
         assert caught.value.reason is Error.UNKNOWN_TOPIC_OR_PARTITION
+
+
+@on_virtual_time
+async def test_no_offset_is_told_before_the_record_that_begins_the_counting_is_durable():
+    async with a_cluster() as cluster:
+        await cluster.admin.change(FEATURES, lambda _: Features(level=1))
+        member = await cluster.node("n1")
+        await cluster.assign(member)
+        await cluster.create(member, VCID)
+        leader = member.node.leader_of(P)
+        await raise_level(cluster.admin)
+        leader.sequencer.pause(60_000)
+        following = asyncio.ensure_future(leader.follow_level(at_once=True))
+        await cluster.runtime.sleep_ms(100)
+        assert leader.sequenced.counts_offsets
+        opening = asyncio.ensure_future(opened(cluster, member))
+        await cluster.runtime.sleep_ms(1_000)
+        assert not opening.done()
+        leader.sequencer.resume()
+        await following
+        assert (await opening).end == leader.durable.end_offset(VCID)

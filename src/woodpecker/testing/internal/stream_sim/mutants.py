@@ -13,7 +13,6 @@ from typing import Any
 from msgspec import structs
 
 from woodpecker.core import transitions
-from woodpecker.kafka.backend import appender
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.read import consumer as client_consumer
 from woodpecker.streaming.client.write.in_flight import Draft
@@ -37,7 +36,7 @@ from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.core.write import admission, orders
 from woodpecker.streaming.core.write.kafka_admission import Again
 from woodpecker.streaming.core.write.ticks import Ticks
-from woodpecker.streaming.node import leader, splitting, unary_requests
+from woodpecker.streaming.node import leader, questions, splitting, unary_requests
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.read import starts
 from woodpecker.streaming.node.sequencer import Sequencer
@@ -311,13 +310,13 @@ def stream_opens_without_a_claim() -> Patches:
 
 @mutant("a repeat of a Kafka batch gets its first offset", STREAM)
 def stream_kafka_repeats_are_new() -> Patches:
-    judge = vars(appender)["validate_records"]
+    judge = vars(questions)["validate_records"]
 
     def forgetful(fold: Fold, vcid: int, records: Records, **more: Any) -> Any:
         judged = judge(fold, vcid, records, **more)
         return records if isinstance(judged, Again) else judged
 
-    return [(appender, "validate_records", forgetful)]
+    return [(questions, "validate_records", forgetful)]
 
 
 @mutant("the index never leads beyond an offset", STREAM)
