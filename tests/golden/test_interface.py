@@ -19,6 +19,7 @@ RECORDS = {
     "27bd2caa": "interface-27bd2caa.json",
     "6b252928": "interface-6b252928.json",
     "e1653240": "interface-e1653240.json",  # 0.2.0
+    "e1953cc0": "interface-e1953cc0.json",
 }
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 
@@ -103,7 +104,7 @@ def test_json_fields(released, today) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["http", "grpc"])
-@pytest.mark.parametrize("commit", ["81fc9c8", "27bd2caa", "6b252928", "e1653240"])
+@pytest.mark.parametrize("commit", list(RECORDS)[1:])
 def test_routes_and_messages(commit, protocol, today) -> None:
     before = recorded(commit)[protocol]
     assert len(before) > 40
