@@ -287,12 +287,14 @@ class Fetched(Struct, frozen=True, kw_only=True):
         start: The log start offset.
         end: The high watermark, which is the offset after the last acknowledged record.
         first_open: The first retained offset of the oldest open transaction, if there is one.
+        has_marker: Whether the last batch is such a marker, whose offset holds no message.
     """
 
     batches: Sequence[StoredBatch]
     start: int
     end: int
     first_open: int | None = None
+    has_marker: bool = False
 
     @property
     def stable(self) -> int:
@@ -412,6 +414,9 @@ class Partition(Protocol):
         Raises:
             KafkaRefusal: OFFSET_OUT_OF_RANGE or CORRUPT_MESSAGE.
         """
+
+    def count_delivered(self, messages: int, size_bytes: int) -> None:
+        """Count in the metrics what was fetched and has then been sent to a consumer."""
 
     def watch(self, on_more: Callable[[], None]) -> Callable[[], None]:
         """Call ``on_more`` whenever there is more to fetch, and when the leader's term ends.

@@ -93,6 +93,9 @@ class MemoryPartition:
             size += len(batch.data)
         return Fetched(batches=found, start=self.start, end=self.end)
 
+    def count_delivered(self, messages, size_bytes):
+        pass
+
     def watch(self, on_more):
         self.bells.append(on_more)
         return lambda: self.bells.remove(on_more)

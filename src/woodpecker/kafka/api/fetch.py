@@ -1,6 +1,7 @@
 """Handles Fetch, which responds once there is enough data or the client's wait is over.
 
 Only partitions that have changed are read. ``idle_partitions.py`` has the responses for the others.
+A waiting Fetch keeps the batches that it has read, and counts them as delivered when it responds.
 
 [C313] A partition that waits for a quota on reading is treated as if it had nothing new. The Fetch
 ends on time, with the records of its other partitions, so a client need not obey the throttle time.
@@ -55,16 +56,19 @@ _UNCHECKED = object()
 class _Read(Struct):
     """Holds the encoded response for a partition that is not idle.
 
-    While the Fetch waits, it stays valid for as long as ``watched`` is current.
-
     Attributes:
-        rates: The quotas that were charged for ``size_bytes``.
+        parts: What precedes the records, and then the records.
+        watched: The partition, unless it was not read. While that is current, it has nothing more.
+        next_offset: Where reading continues.
+        charges: What was charged to which quotas for the records.
     """
 
-    parts: Sequence[Part]
-    size_bytes: int = 0
+    parts: list[Part]
     watched: Watched | None = None
-    rates: Rates = ()
+    next_offset: int = 0
+    messages: int = 0
+    size_bytes: int = 0
+    charges: list[tuple[Rates, int]] = field(default_factory=list)
 
 
 class _Topic(Struct, eq=False):
@@ -83,7 +87,7 @@ class _Topic(Struct, eq=False):
         """Join the responses of all partitions, without copying any records."""
         idle, begin = self.idle, 0
         parts: list[Part] = []
-        for position, read in self.reads.items():
+        for position, read in sorted(self.reads.items()):
             parts += b"".join(idle[begin:position]), *read.parts
             begin = position + 1
         parts.append(b"".join(idle[begin:]))
@@ -91,7 +95,7 @@ class _Topic(Struct, eq=False):
 
     def incremental_response(self, session: FetchSession) -> Encoded:
         """Join the responses of the partitions about which the session's client lacks news."""
-        served = [position for position, read in self.reads.items() if read.size_bytes]
+        served = [position for position, read in sorted(self.reads.items()) if read.size_bytes]
         positions = session.respond(self.name, self.idle, served)
         parts: list[Part] = []
         for position in positions:
@@ -121,6 +125,7 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     await poll.run(topics)
     responses = []
     for topic in topics:
+        poll.deliver(topic)
         encoded: Any = topic.incremental_response(session) if session.id else topic.full_response()
         if encoded.count:
             responses.append(FetchTopicResponse(topic=topic.name, partitions=encoded))
@@ -207,6 +212,13 @@ class _FetchPoll:
                 finally:
                     timer.cancel()
 
+    def deliver(self, topic: _Topic) -> None:
+        """Complete the responses of the partitions that have records, and count those."""
+        for read in topic.reads.values():
+            if read.size_bytes and read.watched is not None:
+                read.parts += self._after_records
+                read.watched.partition.count_delivered(read.messages, read.size_bytes)
+
     def throttle_ms(self, topics: Sequence[_Topic]) -> int:
         """Return the throttle time for the response, after a quota has delayed it.
 
@@ -228,33 +240,26 @@ class _FetchPoll:
             check(self._context, Action.READ, topic.name)
             count_consumer(self._context, topic.name)
         except KafkaRefusal as refusal:
-            for position, read in topic.reads.items():
-                self._discard(topic, position, read)
             topic.idle = [None] * len(topic.rows)
-            topic.reads = {
-                position: self._refused(topic.name, asked, refusal)
-                for position, asked in enumerate(topic.rows)
-            }
+            for position, asked in enumerate(topic.rows):
+                self._refuse(topic, position, asked, refusal)
             return False
         return True
 
     async def _update(self, topic: _Topic) -> None:
         cache, encoded = self._cache, topic.rows.encoded
-        earlier, topic.reads = topic.reads, {}
         topic.idle = [*map(cache.responses.get(topic.name, _NO_RESPONSES).get, encoded)]
         for position in compress(count(), map(not_, topic.idle)):
-            if position in earlier:
-                read = earlier[position]
-                if read.watched is not None and read.watched.is_current:
-                    topic.reads[position] = read
-                    continue
-                self._discard(topic, position, read)
+            read = topic.reads.get(position)
+            if read is not None and read.watched is not None and read.watched.is_current:
+                continue
             row = encoded[position]
             asked = topic.rows.read(row)
             watched = cache.watched.get((topic.name, asked.partition))
             # The client has moved past the batches that it got, and nothing has come since.
             if (
-                watched is not None
+                read is None
+                and watched is not None
                 and (at_end := watched.at_end) is not None
                 and asked.fetch_offset in at_end.offsets
                 and asked.current_leader_epoch in (-1, watched.partition.leader_epoch)
@@ -265,37 +270,48 @@ class _FetchPoll:
             try:
                 await self._read(topic, position, asked)
             except KafkaRefusal as refusal:
-                topic.reads[position] = self._refused(topic.name, asked, refusal)
+                self._refuse(topic, position, asked, refusal)
 
-    def _discard(self, topic: _Topic, position: int, read: _Read) -> None:
-        self._size -= read.size_bytes
-        self._context.session.read_turns.reader.charge(read.rates, -read.size_bytes)
+    def _discard(self, topic: _Topic, position: int) -> None:
+        """Take a partition's records out of the response, and give its quotas their bytes back."""
         self._limited.pop((topic, position), None)
+        if (read := topic.reads.pop(position, None)) is not None:
+            self._size -= read.size_bytes
+            for rates, size_bytes in read.charges:
+                self._context.session.read_turns.reader.charge(rates, -size_bytes)
 
     @property
     def _is_full(self) -> bool:
         return self._size >= max(self._max_bytes, 1)
 
     async def _read(self, topic: _Topic, position: int, asked: FetchPartition) -> None:
-        """Read one partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
+        """Read what is new in a partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
         index = asked.partition
         if self._size and self._is_full:
-            topic.reads[position] = _Read([self._pack(index, -1, -1, -1, 0)])
+            topic.reads.setdefault(position, _Read([self._pack(index, -1, -1, -1, 0)]))
             return
         partition = await self._context.partitions.open(topic.name, index)
         if asked.current_leader_epoch not in (-1, partition.leader_epoch):
             raise _wrong_epoch(asked.current_leader_epoch, partition.leader_epoch)
-        watched = self._cache.watch(topic.name, index, partition)
-        if partition.read_rates() and asked.fetch_offset < partition.end:
+        read = topic.reads.get(position)
+        if read is not None:
+            self._limited.pop((topic, position), None)
+            # What was read under another leader, or from a deleted topic, may not exist here.
+            if read.watched is None or read.watched.partition is not partition:
+                self._discard(topic, position)
+                read = None
+        if read is None:
+            read = topic.reads[position] = _Read([b""], None, asked.fetch_offset)
+        read.watched = self._cache.watch(topic.name, index, partition)
+        if partition.read_rates() and read.next_offset < partition.end:
             known = partition.peek()
-            if asked.fetch_offset < (known.stable if self._is_committed else known.end):
-                response = self._pack(index, known.end, known.stable, known.start, 0)
-                topic.reads[position] = _Read([response], 0, watched)
+            if read.next_offset < (known.stable if self._is_committed else known.end):
+                self._describe(read, asked, known)
                 self._limited[topic, position] = _Limited(topic, position, asked, partition)
                 return
-        found = partition.fetch_newest(asked.fetch_offset, committed=self._is_committed)
-        found = found or await self._fetch(asked, partition, asked.partition_max_bytes)
-        self._add(topic, position, asked, watched, found)
+        found = partition.fetch_newest(read.next_offset, committed=self._is_committed)
+        found = found or await self._fetch(read, partition, self._room(read, asked))
+        self._add(topic, position, asked, found)
 
     async def _read_limited(self) -> None:
         """Read the partitions whose quotas have room, beginning with the one that waited longest."""
@@ -329,68 +345,89 @@ class _FetchPoll:
         """Read a limited partition, charge its quotas, and return the size of its records."""
         topic, position, reader = one.topic, one.position, self._context.session.read_turns.reader
         del self._limited[topic, position]
-        watched = self._cache.watch(topic.name, one.asked.partition, one.partition)
-        most, before = max(1, min(one.asked.partition_max_bytes, room)), self._size
+        read, asked, partition = topic.reads[position], one.asked, one.partition
+        read.watched = self._cache.watch(topic.name, asked.partition, partition)
+        most, size_bytes = max(1, min(self._room(read, asked), room)), 0
         # Other readers must not get the same room while this one waits for the store.
         reader.charge(rates, most)
         try:
-            found = one.partition.fetch_newest(one.asked.fetch_offset, committed=self._is_committed)
-            found = found or await self._fetch(one.asked, one.partition, most)
-            self._add(topic, position, one.asked, watched, found)
+            found = partition.fetch_newest(read.next_offset, committed=self._is_committed)
+            found = found or await self._fetch(read, partition, most)
+            size_bytes = self._add(topic, position, asked, found)
+            read.charges.append((rates, size_bytes))
         except KafkaRefusal as refusal:
-            topic.reads[position] = self._refused(topic.name, one.asked, refusal)
+            self._refuse(topic, position, asked, refusal)
         finally:
-            reader.charge(rates, self._size - before - most)
-        if position in topic.reads:
-            topic.reads[position].rates = rates
-        return self._size - before
+            reader.charge(rates, size_bytes - most)
+        return size_bytes
 
-    async def _fetch(self, asked: FetchPartition, partition: Partition, most_bytes: int) -> Fetched:
-        """Read one partition as far as the response has room. Raises: KafkaRefusal."""
+    def _room(self, read: _Read, asked: FetchPartition) -> int:
+        """Return how many more bytes the request allows for a partition."""
+        return min(asked.partition_max_bytes - read.size_bytes, self._max_bytes - self._size)
+
+    async def _fetch(self, read: _Read, partition: Partition, most_bytes: int) -> Fetched:
+        """Continue to read one partition. Raises: KafkaRefusal."""
         left_ms = max(self._deadline_ms - self._context.runtime.monotonic_ms(), FETCH_WAIT_MS)
         return await partition.fetch(
-            asked.fetch_offset, min(most_bytes, self._max_bytes - self._size), int(left_ms),
-            self._context.session.pace, committed=self._is_committed,
+            read.next_offset, most_bytes, int(left_ms), self._context.session.pace,
+            committed=self._is_committed,
         )  # fmt: skip
 
-    def _add(
-        self, topic: _Topic, position: int, asked: FetchPartition, watched: Watched, found: Fetched
-    ) -> None:
-        """Encode the response for what was found in a partition."""
-        index = asked.partition
-        stable = found.stable
+    def _add(self, topic: _Topic, position: int, asked: FetchPartition, found: Fetched) -> int:
+        """Add what was found to a partition's response, and return its size. Raises: KafkaRefusal."""
+        read, stable = topic.reads[position], found.stable
+        watched = read.watched
+        assert watched is not None
         end = stable if self._is_committed else found.end
-        empty = self._pack(index, found.end, stable, found.start, 0)
+        empty = self._pack(asked.partition, found.end, stable, found.start, 0)
         if watched.is_current:
             watched.at_end = AtEnd(range(end, found.end + 1), empty)
         if asked.fetch_offset >= end:
-            topic.reads.pop(position, None)
+            self._discard(topic, position)
             topic.idle[position] = empty
             self._cache.remember(watched, topic.rows.encoded[position], empty)
-            return
-        size, reached = sum(map(len, map(_DATA, found.batches))), 0
-        # Only the first batch of a response may exceed the size limit.
-        if self._size and size > self._max_bytes - self._size:
+            return 0
+        size = sum(map(len, map(_DATA, found.batches)))
+        # Only the first batch of a partition may exceed its limit, and only the first of all the total.
+        if self._size and size > (
+            self._room(read, asked) if read.size_bytes else self._max_bytes - self._size
+        ):
             size = 0
-        parts: list[Part] = [self._pack(index, found.end, stable, found.start, size)]
         if size:
             for batch in found.batches:
                 head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
-                parts += head, memoryview(batch.data)[_PATCHED:]
-            parts += self._after_records
-            reached = batch.base_offset + batch.count
-        self._size += size
+                read.parts += head, memoryview(batch.data)[_PATCHED:]
+                read.messages += batch.count
+            read.messages -= found.has_marker
+            read.next_offset = batch.base_offset + batch.count
+            read.size_bytes += size
+            self._size += size
+        self._describe(read, asked, found)
         # Waiting is useless while a partition has a backlog.
-        self._is_due |= reached < end
-        topic.reads[position] = _Read(parts, size, watched)
+        self._is_due |= read.next_offset < end
+        return size
 
-    def _refused(self, topic: str, asked: FetchPartition, refusal: KafkaRefusal) -> _Read:
+    def _describe(self, read: _Read, asked: FetchPartition, found: Fetched) -> None:
+        """Encode the partition's newest offsets before its records. Raises: KafkaRefusal."""
+        if read.size_bytes and asked.fetch_offset < found.start:
+            text = f"offset {asked.fetch_offset} was removed while the Fetch waited"
+            raise KafkaRefusal(Error.OFFSET_OUT_OF_RANGE, text)
+        read.parts[0] = self._pack(
+            asked.partition, found.end, found.stable, found.start, read.size_bytes
+        )
+
+    def _refuse(
+        self, topic: _Topic, position: int, asked: FetchPartition, refusal: KafkaRefusal
+    ) -> None:
+        """Replace the response for a partition with an error, which ends the wait."""
+        self._discard(topic, position)
         self._is_due = True
         error = fetch_error_of(refusal)
-        self._context.warn(topic, error, refusal.message)
+        self._context.warn(topic.name, error, refusal.message)
         response = FetchPartitionResponse(partition_index=asked.partition, error_code=error)
         version = self._context.session.version
-        return _Read(encode(response, version, is_flexible=version >= FLEXIBLE_VERSION))
+        parts = encode(response, version, is_flexible=version >= FLEXIBLE_VERSION)
+        topic.reads[position] = _Read(parts)
 
 
 def _wrong_epoch(asked: int, leader_epoch: int) -> KafkaRefusal:

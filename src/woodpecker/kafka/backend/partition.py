@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from itertools import repeat
-from operator import attrgetter
 from typing import TypeVar
 
 from woodpecker.codec.kafka_records import read_head, unpack
@@ -47,7 +46,6 @@ from woodpecker.streaming.requests import Channel
 AGE_PAUSE_MS = 10_000.0
 TRIES = 3  # of a request under which the log is trimmed
 _REJECT = Mode.REJECT
-_COUNT = attrgetter("count")
 
 T = TypeVar("T")
 
@@ -185,7 +183,6 @@ class LedPartition:
             return None
         if (start := leader.starts.settled(vcid)) is None or offset < start.offset:
             return None
-        leader.counts.delivered(vcid, batch.count, len(batch.data))
         return Fetched(batches=[batch], start=start.offset, end=offset + batch.count)
 
     async def fetch(
@@ -216,13 +213,18 @@ class LedPartition:
         found = Found(next=offset, end=end, max_bytes=max_bytes, is_committed=committed)
         if not await self._fetcher.at_tail(found) and not found.batches:
             await self._fetcher.catch_up(found, leader.runtime.monotonic_ms() + wait_ms, pace)
-        leader.counts.delivered(self.vcid, sum(map(_COUNT, found.batches)), found.size_bytes)
-        if found.is_in_gap:
+        if has_marker := found.is_in_gap:
             found.end_gap()
         elif not found.batches:
             leader.check_ownership_if_stale()
-        first_open = self._first_open(start)
-        return Fetched(batches=found.batches, start=start, end=view.end, first_open=first_open)
+        return Fetched(
+            batches=found.batches, start=start, end=view.end, first_open=self._first_open(start),
+            has_marker=has_marker,
+        )  # fmt: skip
+
+    def count_delivered(self, messages: int, size_bytes: int) -> None:
+        """Count in the metrics what has been sent to a consumer."""
+        self._leader.counts.delivered(self.vcid, messages, size_bytes)
 
     def _first_open(self, start: int) -> int | None:
         """Return the last stable offset if a transaction is open, and None otherwise."""
