@@ -366,6 +366,12 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._idle_ms = 0 if is_busy else self._idle_ms + passed_ms
         return self._idle_ms
 
+    def forget_ended_leaders(self) -> None:
+        """Check the caches as the next request would. Otherwise a silent client keeps old leaders."""
+        if not any(type(call) is Call for call in self._started):
+            self.session.idle_partitions.revalidate()
+            self.session.share_session.detach_ended()
+
     def close(self) -> None:
         """Start no more requests, answer those that have begun, and then close the connection.
 

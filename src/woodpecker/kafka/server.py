@@ -150,6 +150,7 @@ class KafkaServer:
         while True:
             await self._runtime.sleep_ms(IDLE_CHECK_MS)
             for connection in list(self._connections):
+                connection.forget_ended_leaders()
                 most_ms = OFFSETS_IDLE_MS if connection.session.has_added_offsets else IDLE_MS
                 if connection.count_idle(IDLE_CHECK_MS) > most_ms:
                     connection.abort()

@@ -57,6 +57,11 @@ class ShareSession:
         if (partition := self.attached.pop(key, None)) is not None:
             partition.close(is_clean=is_clean)
 
+    def detach_ended(self) -> None:
+        """Detach from the partitions whose locks are gone, for example with their leader."""
+        for key in [key for key, one in self.attached.items() if one.ended is not None]:
+            self.detach(key)
+
     def tidy(self) -> None:
         """Detach from the partitions that are no longer needed, and let another one go first."""
         for key in [key for key in self.attached if key not in self.wanted]:

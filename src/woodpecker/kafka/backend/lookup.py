@@ -29,20 +29,21 @@ MOVED_FRESH_MS = 500.0
 class _Led:
     """Holds the appender and the open partitions of one leader, and closes them when it ends."""
 
-    def __init__(self, leader: PchannelLeader) -> None:
+    def __init__(self, leader: PchannelLeader, on_end: Callable[[_Led], None]) -> None:
         self.leader = leader
         self.producing = BatchAppender(leader)
         self.log = LogState(leader)
         self.partitions: dict[int, LedPartition] = {}
-        leader.runtime.spawn(self._watch(), f"Kafka's readers of {leader.name}")
+        leader.runtime.spawn(self._watch(on_end), f"Kafka's readers of {leader.name}")
         self._older = leader.runtime.spawn(count_older(leader), f"older offsets of {leader.name}")
         self._older.add_done_callback(lambda _: self.log.note_change())
 
-    async def _watch(self) -> None:
+    async def _watch(self, on_end: Callable[[_Led], None]) -> None:
         await self.leader.ended.wait()
         self._older.cancel()
         for partition in self.partitions.values():
             partition.close()
+        on_end(self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +93,10 @@ class LedPartitions:
     def _forget_open(self) -> None:
         self._open.clear()
         self.writable.clear()
+
+    def _forget_ended(self, led: _Led) -> None:
+        if self._led.get(led.leader.name) is led:
+            del self._led[led.leader.name]
 
     async def _reopen(self, topic: str, index: int) -> LedPartition:
         known = self._known.get((topic, index))
@@ -215,7 +220,7 @@ class LedPartitions:
             raise refusals.Refused(Refusal(kind=refusals.ErrorCode.LATER, message=text))
         led = self._led.get(known.pchannel)
         if led is None or led.leader is not leader:
-            led = self._led[known.pchannel] = _Led(leader)
+            led = self._led[known.pchannel] = _Led(leader, self._forget_ended)
             leader.on_change.append(self._forget_open)
         if known.vcid not in led.partitions:
             led.partitions[known.vcid] = LedPartition(

@@ -219,6 +219,7 @@ class Tail:
         self._budget.freed(self._buffer.size_bytes, is_evicted=False)
         self._budget.closed(self._number)
         self._buffer = TailBuffer(0)
+        self.newest = self._buffer.newest
 
 
 def _unpack(payload: bytes, column: bytes, seq: int, tick: int) -> tuple[BatchMeta, Content]:
