@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from itertools import accumulate, groupby
-from operator import attrgetter
+from itertools import accumulate
 from typing import Any
 
 from msgspec.structs import asdict
@@ -26,8 +26,7 @@ from woodpecker.streaming.core.write.kafka_admission import Again
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.quotas import Accounts
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
-from woodpecker.streaming.node.sequencer import ClockReading
-from woodpecker.streaming.node.write.turn import Turn
+from woodpecker.streaming.node.sequencer import ClockReading, Rejected
 
 LATER_MS = 100
 # Batches wait this long for a log that has no space, for example on a full disk. After that they
@@ -35,9 +34,6 @@ LATER_MS = 100
 FULL_WAIT_MS = 5_000
 # A turn goes into one block. Larger ones would leave blocks half empty, and fill the queue in leaps.
 TURN_MAX_BYTES, TURN_MAX_COUNT = 512 << 10, 1_024
-
-_SIZE = attrgetter("records.size_bytes")
-_CONNECTION, _ACCOUNTS = attrgetter("connection"), attrgetter("accounts")
 
 
 class Sent(BatchOutcome, kw_only=True):
@@ -86,18 +82,14 @@ class BatchAppender:
         """Write the gathered batches, as far as the log has room for them."""
         leader, gathered = self._leader, self._gathered
         while gathered and not self._is_waiting:
-            batches = gathered[:TURN_MAX_COUNT]
-            size_bytes = sum(map(_SIZE, batches))
-            if size_bytes > TURN_MAX_BYTES:
-                del batches[bisect_right([*accumulate(map(_SIZE, batches))], TURN_MAX_BYTES) or 1 :]
-                size_bytes = sum(map(_SIZE, batches))
+            batches, size_bytes = _next_turn(gathered)
             count, now = len(batches), self._sequencer.read_clock()
             cost = size_bytes + ENTRY_OVERHEAD_BYTES * count + self._spared_bytes
             if leader.refusal is not None:
                 del gathered[:count]
                 self._refuse(batches, leader.refusal)
             elif leader.has_room(cost, now):
-                del gathered[: self._write_turn(batches, count, size_bytes, now)]
+                del gathered[: self._write_turn(batches, size_bytes, now)]
             else:
                 self._write_after(partial(leader.wait_for_room, cost))
 
@@ -115,52 +107,59 @@ class BatchAppender:
 
     # --- steps that never await ---
 
-    def _write_turn(
-        self, batches: list[Sent], count: int, size_bytes: int, now: ClockReading
-    ) -> int:
+    def _write_turn(self, batches: list[Sent], size_bytes: int, now: ClockReading) -> int:
         """Write batches up to the first that is not to be written, and return how many are dealt with.
 
         The result is 0 only if the first one has to wait for space.
         """
         sequencer, wall_us = self._sequencer, self._now_us()
-        turn = sequencer.begin(count, now)
-        over_quota = self._quota_refusals(batches) if any(map(_ACCOUNTS, batches)) else None
+        tick = sequencer.tick_at(now)
+        over_quota = self._quota_refusals(batches)
+        written: list[Sent] = []
+        answer = partial(self._answer, written, now.monotonic_us)
         judged: Records | Again | Refuse | Exception
         try:
-            for sent in batches:
-                records, held = sent.records, sent.connection.refused
-                judged = self._sequenced.validate_records(
-                    sent.vcid, records, tick=turn.tick,
-                    over_quota=over_quota[sent.accounts] if over_quota else None,
-                    held_back=held.get((sent.vcid, records.producer)) if held else None,
-                    ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us,
-                )  # fmt: skip
-                if judged is not records:
-                    break
-                if sent.batch.transactional_id is not None:
-                    judged = self._in_transaction(sent, sent.batch.transactional_id, now)
-                    if isinstance(judged, Refuse):
+            with sequencer.kafka_turn(len(batches), size_bytes, now, answer) as write:
+                for sent in batches:
+                    records, held = sent.records, sent.connection.refused
+                    judged = self._sequenced.validate_records(
+                        sent.vcid, records, tick=tick,
+                        over_quota=over_quota.get(sent.accounts) if over_quota else None,
+                        held_back=held.get((sent.vcid, records.producer)) if held else None,
+                        ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us,
+                    )  # fmt: skip
+                    if judged is records and sent.batch.transactional_id is not None:
+                        judged = self._in_transaction(sent, sent.batch.transactional_id, now)
+                    if not isinstance(judged, Records):
                         break
-                    records, turn.is_plain = judged, False
-                # A duplicate or a refusal is answered even if the log has no space.
-                if not turn.metas:
-                    sequencer.reserve(size_bytes, count)
-                sent.offset = sequencer.add(turn, records, sent.vcid, sent.batch.data)
-                if held:
-                    held.pop((sent.vcid, records.producer), None)
+                    sent.offset = write(judged, sent.vcid, sent.batch.data)
+                    written.append(sent)
+                    if held:
+                        held.pop((sent.vcid, records.producer), None)
         except Exception as error:  # noqa: BLE001  even a bug affects only the batch that meets it
             judged = error
-        if (written := len(turn.metas)) == count:
-            self._submit(turn, batches, size_bytes, has_quotas=over_quota is not None)
-            return count
-        if first := batches[:written]:
-            self._submit(turn, first, sum(map(_SIZE, first)), has_quotas=over_quota is not None)
-        assert not isinstance(judged, Records)
-        return written + self._answer_unwritten(batches[written], judged, now)
+        if written:
+            self._full_since_ms = None
+            if over_quota:
+                self._charge(written)
+        if isinstance(judged, Records):
+            return len(written)
+        return len(written) + self._answer_unwritten(batches[len(written)], judged, now)
 
     def _quota_refusals(self, batches: list[Sent]) -> dict[Accounts, Refusal | None]:
-        found = dict.fromkeys(map(_ACCOUNTS, batches))
-        return {accounts: self._quotas.refusal(accounts, rate=False) for accounts in found}
+        """Return the quotas that apply to these batches, each with its refusal if it is exceeded."""
+        found: dict[Accounts, Refusal | None] = {}
+        for sent in batches:
+            if sent.accounts and sent.accounts not in found:
+                found[sent.accounts] = self._quotas.refusal(sent.accounts, rate=False)
+        return found
+
+    def _charge(self, written: list[Sent]) -> None:
+        sizes = defaultdict[Accounts, int](int)
+        for sent in written:
+            sizes[sent.accounts] += sent.records.size_bytes
+        for accounts, size_bytes in sizes.items():
+            self._quotas.charge(self._leader.name, accounts, size_bytes)
 
     def _in_transaction(self, sent: Sent, name: str, now: ClockReading) -> TxnRecords | Refuse:
         """Give a batch the number of its transaction, or refuse it [C69]."""
@@ -170,20 +169,6 @@ class BatchAppender:
         if isinstance(number, Refuse):
             return number
         return TxnRecords(**asdict(records), number=number, transactional_id=name)
-
-    def _submit(
-        self, turn: Turn, written: list[Sent], size_bytes: int, *, has_quotas: bool
-    ) -> None:
-        self._full_since_ms = None
-        turn.answers = [partial(self._answer, written, size_bytes, turn.sent_us)]
-        try:
-            self._sequencer.submit(turn, size_bytes)
-        except WoodpeckerError as error:
-            self._refuse(written, self._leader.refusal_of_write(error))
-            return
-        if has_quotas:
-            for accounts, alike in groupby(written, _ACCOUNTS):
-                self._quotas.charge(self._leader.name, accounts, sum(map(_SIZE, alike)))
 
     # --- outcomes ---
 
@@ -200,6 +185,8 @@ class BatchAppender:
             leader.counts.refused(why.refusal)
             self._hold_back(sent, why.refusal)
             self._spawn(self._refuse_when_sure(sent, why), "refuse a Kafka batch")
+        elif isinstance(why, Rejected):
+            self._refuse([sent], why.refusal)
         elif isinstance(why, WoodpeckerError):
             refusal = leader.refusal_of_write(why)
             if refusal.kind is ErrorCode.LATER and self._may_wait_for_space(
@@ -218,10 +205,9 @@ class BatchAppender:
             self._full_since_ms = now_ms
         return now_ms < self._full_since_ms + FULL_WAIT_MS
 
-    def _answer(
-        self, batches: list[Sent], size_bytes: int, sent_us: int, refusal: Refusal | None
-    ) -> None:
+    def _answer(self, batches: list[Sent], sent_us: int, refusal: Refusal | None) -> None:
         if refusal is None:
+            size_bytes = sum([sent.records.size_bytes for sent in batches])
             self._count_ack(len(batches), size_bytes, (self._sequencer.settled_us - sent_us) / 1000)
             _finish(batches)
         else:
@@ -264,8 +250,17 @@ class BatchAppender:
             held[key] = records.epoch, records.sequence
 
 
+def _next_turn(gathered: list[Sent]) -> tuple[list[Sent], int]:
+    """Return the first batches that fit into a turn, which is at least one, and their size."""
+    totals = list(accumulate([sent.records.size_bytes for sent in gathered[:TURN_MAX_COUNT]]))
+    count = bisect_right(totals, TURN_MAX_BYTES) or 1
+    return gathered[:count], totals[count - 1]
+
+
 def _finish(batches: list[Sent]) -> None:
+    connections = {}
     for sent in batches:
         sent.is_done = True
-    for connection in dict.fromkeys(map(_CONNECTION, batches)):
+        connections[sent.connection] = None
+    for connection in connections:
         connection.notify()

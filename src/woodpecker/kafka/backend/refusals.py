@@ -6,7 +6,7 @@ from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access.quotas import QUOTA
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.refusals import SERVER_BUG, ErrorCode, Refusal
 from woodpecker.streaming.core.txn.coordinator import (
     BAD_STATE,
     CONCURRENT,
@@ -36,6 +36,7 @@ _REASONS = {
 _INVALID = {
     TOO_LARGE: Error.MESSAGE_TOO_LARGE,
     BAD_TIME: Error.INVALID_TIMESTAMP,
+    SERVER_BUG: Error.UNKNOWN,
     QUOTA: Error.POLICY_VIOLATION,
     READ_ONLY: Error.POLICY_VIOLATION,
     BAD_STATE: Error.INVALID_TXN_STATE,

@@ -38,7 +38,14 @@ from woodpecker.streaming.core.features import (
 from woodpecker.streaming.core.groups.members import MemberRecord
 from woodpecker.streaming.core.groups.records import with_copies
 from woodpecker.streaming.core.groups.share import ShareRecord
-from woodpecker.streaming.core.offsets import COUNTING, Offsets, counted, delivered, newest_of
+from woodpecker.streaming.core.offsets import (
+    COUNTING,
+    Offsets,
+    counted,
+    delivered,
+    follows,
+    newest_of,
+)
 from woodpecker.streaming.core.queues.records import QueueRecord
 from woodpecker.streaming.core.splits.records import Cede, SharedBytes
 from woodpecker.streaming.core.splits.slots import Cession, child_for
@@ -83,12 +90,20 @@ from woodpecker.streaming.core.txn import records as txn_records
 # Releases up to 0.2.0 exported it under this name.
 Place = RecordPosition
 
-__all__ = ["Fold", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
+__all__ = ["Fold", "Mismatch", "Place", "Result", "Session", "Txn", "Vchannel", "Verdict"]
 
 # A row of these tables can serve several channels, so both sides of a split may keep it.
 SHARED_TABLES = ("sessions", "archive_objects")
 
 _ConsumerRecord = QueueRecord | SubscriptionRecord | ShareRecord
+
+
+class Mismatch(Corrupt):
+    """A batch cannot follow the ones before it. The fold is unchanged."""
+
+
+def _mismatch_at(meta: BatchMeta, problem: str) -> Mismatch:
+    return Mismatch(f"stream batch at seq {meta.seq}: {problem}", where=f"seq {meta.seq}")
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -164,45 +179,48 @@ class Fold:
         return child_for(self.ceded, vcid)
 
     def apply(self, meta: BatchMeta) -> None:
-        """Apply the next batch of the log.
+        """Check and apply the next batch of the log, for its leader and for a replay alike [C334].
 
-        Raises:
-            Corrupt: the batch cannot follow the ones before it. The fold is then unchanged.
+        Raises: Mismatch.
         """
         if problem := self._mismatch(meta):
-            raise Corrupt(f"stream batch at seq {meta.seq}: {problem}", where=f"seq {meta.seq}")
+            raise _mismatch_at(meta, problem)
         column = meta.column
-        body, vcid = column.body, column.vcid
+        body = column.body
         if isinstance(body, kinds.Records) and column.offset >= 0:
-            self.apply_records(meta, body)
-        elif type(body) is Data:
-            self.apply_data(meta, body)
+            self._count(column, body.count, body.newest_ms)
+            if body.producer >= 0:
+                self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
+            if type(body) is kinds.TxnRecords:
+                self.open_txns.add_write(column.vcid, meta, body)
+            elif type(body) is kinds.MirroredRecords:
+                self._apply_mirror(meta, body, column.vcid)
+            self._advance(meta, body.size_bytes)
+            return
+        if column.offset >= 0:
+            self._count(column, delivered(body, meta.count), newest_of(meta))
+        if type(body) is Data:
+            self._apply_data(meta, body)
         else:
-            if column.offset >= 0:
-                self._count(column, delivered(body, meta.count), newest_of(meta))
-            self._apply_other(meta, body, vcid)
-            self._advance(meta, meta.size_bytes)
+            self._apply_other(meta, body, column.vcid)
+        self._advance(meta, meta.size_bytes)
 
-    def apply_data(self, meta: BatchMeta, body: Data) -> None:
-        """Apply a native batch that is known to be the next one. ``apply`` would check that."""
-        if meta.column.offset >= 0:
-            self._count(meta.column, delivered(body, meta.count), newest_of(meta))
+    def check_kafka_session(self, meta: BatchMeta, records: kinds.Records) -> None:
+        """Raise Mismatch unless a new batch is the next one of its idempotent producer.
+
+        A replay leaves this out, so that a log opens whichever release has admitted its batches.
+        """
+        if not follows(self.kafka_sessions.get((meta.column.vcid, records.producer)), records):
+            raise _mismatch_at(
+                meta,
+                f"sequence {records.sequence} under epoch {records.epoch} does not continue the "
+                f"session of Kafka producer {records.producer}",
+            )
+
+    def _apply_data(self, meta: BatchMeta, body: Data) -> None:
         self.sessions.touch(meta, body, self.limits)
         total = self.open.add_batch(meta, body, self.sessions) if body.txn >= 0 else None
         self.sessions.add_result(meta, body, total)
-        self._advance(meta, body.size_bytes)
-
-    def apply_records(self, meta: BatchMeta, body: kinds.Records) -> None:
-        """Apply a Kafka batch that is known to be the next one. ``apply`` would check that."""
-        self._count(meta.column, body.count, body.newest_ms)
-        if body.producer >= 0:
-            self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
-        if type(body) is not kinds.Records:
-            if type(body) is kinds.TxnRecords:
-                self.open_txns.add_write(meta.column.vcid, meta, body)
-            elif type(body) is kinds.MirroredRecords:
-                self._apply_mirror(meta, body, meta.column.vcid)
-        self._advance(meta, body.size_bytes)
 
     def _count(self, column: StreamColumn, count: int, newest_ms: int) -> None:
         vcid = column.vcid
@@ -212,13 +230,13 @@ class Fold:
 
     def _advance(self, meta: BatchMeta, size_bytes: int) -> None:
         """Move past a batch, and add its messages' bytes to those that its channel keeps."""
-        end, vcid = meta.seq + meta.count, meta.column.vcid
+        end, vcid = meta.end, meta.column.vcid
         if size_bytes and vcid in self.offsets:
             marks, age_s = self.kept.get(vcid, ()), self.vchannels[vcid].retention_age_s
             if age_s is not None and vcid not in self.mirrors:
                 marks = left(marks, 0, meta.tick - age_s * 1_000_000)
             self.kept[vcid] = written(marks, meta.seq, end, meta.tick, size_bytes)
-        self.next_seq, self.last_tick = end, meta.tick + meta.count - 1
+        self.next_seq, self.last_tick = end, meta.last_tick
         self.limit = meta.column.limit
 
     def _apply_other(self, meta: BatchMeta, body: Body, vcid: int) -> None:

@@ -65,6 +65,9 @@ class KafkaSession(Struct, frozen=True, kw_only=True):
     results: tuple[Written, ...]  # oldest first, at least one
 
 
+_WITH_COUNT = Records, Gap
+
+
 def delivered(body: Body, entries: int) -> int:
     """Return how many offsets a batch of ``entries`` entries takes.
 
@@ -72,14 +75,14 @@ def delivered(body: Body, entries: int) -> int:
     has gaps.
     """
     # This runs several times for each batch, and class patterns would take thrice as long.
+    if isinstance(body, _WITH_COUNT):
+        return body.count
     if type(body) is Data:
         if body.txn < 0:
             return 0 if body.hollow else entries
         if not body.commit:
             return 0
         return min(1, body.entries) if body.join else body.entries
-    if isinstance(body, (Records, Gap)):
-        return body.count
     return entries if isinstance(body, (Broadcast, Marker)) else 0
 
 
@@ -120,7 +123,7 @@ def newest_of(meta: BatchMeta) -> int:
     if isinstance(body, Records):
         return body.newest_ms
     # Markers and gaps are no messages, so a lookup by time must not find them.
-    return -1 if isinstance(body, (Marker, Gap)) else (meta.tick + meta.count - 1) // 1000
+    return -1 if isinstance(body, (Marker, Gap)) else meta.last_tick // 1000
 
 
 def session_after(session: KafkaSession | None, meta: BatchMeta, records: Records) -> KafkaSession:

@@ -11,6 +11,7 @@ LOGIN_OVER = "login over"  # the ``Refusal.reason`` when a token is refused and 
 TABLE_FULL = (
     "table full"  # the ``Refusal.reason`` when a log has too many producers or transactions
 )
+SERVER_BUG = "server bug"  # the ``Refusal.reason`` when a batch fails the check before its write
 
 
 class ErrorCode(StrEnum):

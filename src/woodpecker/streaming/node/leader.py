@@ -161,6 +161,7 @@ class PchannelLeader:
             runtime,
             fold,
             Ticks(last=start - 1, limit=fold.limit, acked=start - 1),
+            name=name,
             step_us=settings.tick_step_us,
             on_acked=self._acked,
             is_followed=self.listeners.listen_to,
@@ -353,8 +354,8 @@ class PchannelLeader:
             answer: is called when the record is durable or has failed.
 
         Raises:
-            Refused: MOVED if the leader has stopped; LATER if the queue or the log is full; INVALID
-                if the record is too large; UNKNOWN if it may have been written.
+            Refused: MOVED if the leader has stopped; LATER if the queue or the log is full, or the
+                fold rejects the record; INVALID if it is too large; UNKNOWN if it may be written.
         """
         self._check_writable()
         try:
@@ -380,13 +381,13 @@ class PchannelLeader:
             text = f"the log of {self.name} is not accepting writes at the moment"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=RETRY_FULL_MS))
 
-    def refusal_of_write(self, error: WoodpeckerError) -> Refusal:
+    def refusal_of_write(self, error: WoodpeckerError, after_ms: int = RETRY_FULL_MS) -> Refusal:
         """Return the refusal for batches that the sequencer did not accept."""
         if isinstance(error, InvalidRequest):
             return Refusal(kind=ErrorCode.INVALID, message=str(error))
         # A log that has no space refuses the record and stays open.
         if isinstance(error, NotWritten) and self.sequencer.ended is None:
-            return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=RETRY_FULL_MS)
+            return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=after_ms)
         return refusal_of(error)
 
     # --- connected streams ---
@@ -582,26 +583,25 @@ class PchannelLeader:
         if self._is_closed:
             # The acknowledgement arrived after a shutdown that could not wait for it.
             return
-        metas, vcids, listeners = turn.metas, turn.vcids, self.listeners
+        metas, listeners = [one.meta for one in turn.batches], self.listeners
+        # A record of the leader is alone in its turn, and so is a batch that has listeners.
+        first = metas[0].column
         self.written_bytes += turn.size_bytes
         self.counts.written(metas)
         self.index.add(metas, turn.size_bytes)
-        if vcids[0]:
+        if first.vcid:
             self.subscriptions.idle_from = self.sequencer.acked
-        body = None  # of a record of the leader, which is alone in its turn
         if not turn.is_plain:
-            body = metas[0].column.body
             for meta in metas:
                 self._take_note(meta)
-        elif not turn.columns:
+        elif not turn.is_packed:
             self._steps = self._first_steps  # no longer idle
         self.tail.extend(turn)
-        if listeners.watchers and (turn.next_offsets or isinstance(body, _MOVING_BOUNDS)):
-            listeners.tell(vcids)
-        # The sequencer has split up a turn that has listeners.
-        if vcids[0] in listeners.by_vcid or (body is not None and type(body) is Grant):
+        if listeners.watchers and (first.offset >= 0 or isinstance(first.body, _MOVING_BOUNDS)):
+            listeners.tell(turn.first_offsets)
+        if first.vcid in listeners.by_vcid or type(first.body) is Grant:
             number, acked = self.tail.next_number - 1, self.sequencer.acked
-            listeners.show(Slot(number, acked, turn.first_batch(), metas[0], vcids[0]))
+            listeners.show(Slot(number, acked, turn.batches[0].unpack(), metas[0], first.vcid))
 
     def _take_note(self, meta: BatchMeta) -> None:
         """Follow a durable batch that is more than a plain delivery of messages."""

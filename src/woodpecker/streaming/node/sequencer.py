@@ -3,38 +3,53 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
-from collections.abc import Callable, Sequence
-from operator import attrgetter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from msgspec import Struct
 
 from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.errors import Fenced, InvalidRequest, NotWritten, OutcomeUnknown, WoodpeckerError
+from woodpecker.observability.refusals import Seldom
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.core.batch_meta import (
+    NO_OFFSET,
     BatchMeta,
     Body,
     Close,
     Limit,
     Records,
-    StreamColumn,
 )
-from woodpecker.streaming.core.fold import Fold
-from woodpecker.streaming.core.refusals import ErrorCode, Refusal
+from woodpecker.streaming.core.fold import Fold, Mismatch
+from woodpecker.streaming.core.refusals import SERVER_BUG, ErrorCode, Refusal
 from woodpecker.streaming.core.values import Properties
-from woodpecker.streaming.core.write.admission import Admit, data_meta, meta_of
+from woodpecker.streaming.core.write.admission import Admit, data_of, meta_of
 from woodpecker.streaming.core.write.ticks import OwnerClock, TickClock, Ticks, next_limit
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, type_of
 from woodpecker.streaming.node.write.turn import Answer as Answer  # noqa: PLC0414  offered here
-from woodpecker.streaming.node.write.turn import Turn
+from woodpecker.streaming.node.write.turn import Sequenced, Turn
 
 COLUMN_MAX_BYTES = 64 << 10  # the most metadata that the log stores with a batch
 NOTHING = Messages(payloads=[b""])  # the single entry of a batch without messages
-_COUNT = attrgetter("count")
+
+WriteRecords = Callable[[Records, int, bytes], int]
+"""Sequences a Kafka batch, given with its vcid and its payload, and returns its first offset."""
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class Rejected(NotWritten):
+    """A bug has built a batch that cannot follow the log's earlier ones. Nothing was changed."""
+
+    @property
+    def refusal(self) -> Refusal:
+        """What its producer is told. It is final, because a retry would meet the same bug."""
+        return Refusal(kind=ErrorCode.INVALID, message=str(self), reason=SERVER_BUG)
 
 
 class ClockReading(Struct, frozen=True):
@@ -55,9 +70,10 @@ class _Response(Struct, eq=False):
 class Sequencer:
     """Assigns seq and tick to each batch and queues it for the log.
 
-    Batches are applied to the fold and handed to the writer in one step. The fold comes first, so
-    that a batch which the fold rejects never reaches the log. The batches of one turn share the
-    clock, the tick limit, one call of the writer, and their acknowledgement.
+    Batches are applied to the fold and handed to the writer in one step. The fold comes first, and
+    makes the same check as in a replay, so a batch that it rejects never reaches the log [C334].
+    The batches of one turn share the clock, the tick limit, one call of the writer, and their
+    acknowledgement.
 
     Responses leave in log order [C6]. A written batch is answered when it is acknowledged. Anything
     that is not written (a refusal, a duplicate, an ephemeral message) is answered when all earlier
@@ -66,6 +82,7 @@ class Sequencer:
     Use it from one event loop. Only ``next_write`` awaits.
 
     Args:
+        name: the name of the pchannel, for messages.
         fold: the tables, folded up to the writer's next seq. The sequencer takes ownership of them.
         ticks: the tick state at the start of the term.
         on_acked: called for each durable turn, in log order and before its batches are answered.
@@ -85,9 +102,10 @@ class Sequencer:
         fold: Fold,
         ticks: Ticks,
         *,
+        name: str,
         step_us: int,
         on_acked: Callable[[Turn], None],
-        is_followed: Callable[[Sequence[int]], bool],
+        is_followed: Callable[[Iterable[int]], bool],
         on_settled: Callable[[], None],
         on_end: Callable[[WoodpeckerError], None],
     ) -> None:
@@ -101,7 +119,8 @@ class Sequencer:
         self.ended: WoodpeckerError | None = None
         # Why the log had no room for a batch; empty once it has accepted messages again.
         self.refused = ""
-        self._writer = writer
+        self._name, self._writer = name, writer
+        self._rejections = Seldom(runtime)
         self._clock = OwnerClock(
             ticking=TickClock(at_us=ticks.last + 1, monotonic_us=self.proven_us)
         )
@@ -110,8 +129,8 @@ class Sequencer:
         self._is_followed = is_followed
         self._on_settled = on_settled
         self._on_end = on_end
-        # The first batch that is in the fold but may be missing from the log.
-        self._lost: BatchMeta | None = None
+        # The batches that are in the fold but may be missing from the log.
+        self._lost: list[BatchMeta] = []
         self._waiting: deque[Turn | _Response] = deque()
         self._turns: deque[Turn] = deque()  # the entries of _waiting that are batches
         self.on_next_write: list[Callable[[], object]] = []
@@ -152,6 +171,10 @@ class Sequencer:
         """The tick that the first entry of a batch would get if it were sequenced now."""
         return self.ticks.first(self.clock_us)
 
+    def tick_at(self, now: ClockReading) -> int:
+        """Return the same as ``next_tick``, without reading the clock again."""
+        return self.ticks.first(now.clock_us)
+
     @property
     def wait_ms(self) -> float:
         """How long to wait before sequencing more, so that ticks do not outrun the clock."""
@@ -165,18 +188,21 @@ class Sequencer:
     @property
     def low(self) -> int:
         """The seq to read from to see every transaction delivered from ``acked`` on in full."""
-        open_ended = [self._lost, self._turns[0].metas[0] if self._turns else None]
-        return min(
-            (meta.column.low for meta in open_ended if meta is not None), default=self.fold.low
-        )
+        open_ended = [*self._lost, self._turns[0].batches[0].meta] if self._turns else self._lost
+        return min((meta.column.low for meta in open_ended), default=self.fold.low)
 
     def acked_offset(self, vcid: int) -> int:
         """Return the offset after a channel's last acknowledged message, or 0 if none is kept."""
-        for turn in self._turns:
-            if turn.next_offsets and vcid in turn.vcids:
-                return turn.metas[turn.vcids.index(vcid)].column.offset
         known = self.fold.offsets.get(vcid)
-        return 0 if known is None else known.next
+        offset = 0 if known is None else known.next
+        for turn in self._turns:
+            if (first := turn.first_offsets.get(vcid, NO_OFFSET)) >= 0:
+                offset = first
+                break
+        for meta in self._lost:
+            if meta.column.vcid == vcid and meta.column.offset >= 0:
+                offset = min(offset, meta.column.offset)
+        return offset
 
     @property
     def signal(self) -> int:
@@ -190,121 +216,83 @@ class Sequencer:
 
     # --- sequencing ---
 
-    def begin(self, count: int, now: ClockReading) -> Turn:
-        """Return an empty turn for at most ``count`` entries, which changes nothing.
+    @contextmanager
+    def kafka_turn(
+        self, count: int, size_bytes: int, now: ClockReading, answer: Answer
+    ) -> Iterator[WriteRecords]:
+        """Yield a function that sequences up to ``count`` Kafka batches of this total size.
 
-        For Kafka's batches, call ``reserve``, then ``add`` for each, and then ``submit``. Nothing
-        else may be sequenced or answered in between, and nothing awaited.
+        The function raises the same errors as ``write``. However the block ends, the batches that
+        it has sequenced go to the log together. The block must not await, or write in another way.
+
+        Args:
+            answer: is called once with their outcome, unless there are none.
         """
-        ticks, clock_us = self.ticks, now.clock_us
-        tick = ticks.first(clock_us)
-        limit = next_limit(
-            limit=ticks.limit, last_tick=tick + count - 1, clock_us=clock_us, step_us=self._step_us
-        )
-        return Turn(tick, limit, now.monotonic_us)
+        turn = self._begin(count, now, [answer])
+        turn.is_packed = True
+        payloads: list[bytes] = []
 
-    def reserve(self, size_bytes: int, count: int, *, has_messages: bool = True) -> None:
-        """Make sure that the log takes ``count`` entries of this total size now.
+        def write(records: Records, vcid: int, payload: bytes) -> int:
+            # This is not done earlier, so that a duplicate is answered even if the log is full.
+            if not payloads:
+                self._reserve(size_bytes, count, has_messages=True)
+            batch = self._sequence(turn, records, vcid, 1, payload)
+            payloads.append(payload)
+            if type(records) is not Records:
+                turn.is_plain = False
+            return batch.meta.column.offset
 
-        Raises: the same errors as ``write``.
-        """
-        if self.ended is not None:
-            raise self.ended
-        # If the seqs differ, the writer has dropped batches that the fold already contains.
-        if self._writer.next_seq != self.fold.next_seq:
-            self.end(NotWritten("batches before this one were refused by the writer"))
-            raise NotWritten("this leader has stopped; a new one is starting")
         try:
-            # Messages are refused first, so that consumers can go on and space can still be freed.
-            self._writer.reserve(size_bytes, count, leave_headroom=has_messages)
-        except NotWritten as error:
-            self.refused = str(error)
-            raise
-        if has_messages:
-            self.refused = ""
-
-    def add(self, turn: Turn, records: Records, vcid: int, payload: bytes) -> int:
-        """Apply a Kafka batch that a serving leader has admitted to the fold, and return its offset.
-
-        Raises: InvalidRequest: its column cannot be stored, and nothing was changed.
-        """
-        fold = self.fold
-        offset = fold.offsets[vcid].next
-        column = StreamColumn(fold.term, turn.limit, fold.low, records, vcid, offset)
-        if len(encoded := encode_column(column)) > COLUMN_MAX_BYTES:
-            raise _too_long(encoded)
-        meta = BatchMeta(fold.next_seq, 1, turn.tick + len(turn.metas), column)
-        fold.apply_records(meta, records)
-        turn.metas.append(meta)
-        turn.vcids.append(vcid)
-        turn.contents.append(payload)
-        turn.columns.append(encoded)
-        turn.next_offsets.append(offset + records.count)
-        return offset
-
-    def submit(self, turn: Turn, size_bytes: int) -> None:
-        """Hand the batches of a turn to the writer, given the size of their payloads.
-
-        Raises: WoodpeckerError: the sequencer has ended.
-        """
-        turn.size_bytes = size_bytes + ENTRY_OVERHEAD_BYTES * len(turn.metas)
-        self._hand_over(turn, turn.contents, None, turn.columns)
+            yield write
+        finally:
+            if payloads:
+                turn.size_bytes = sum(map(len, payloads)) + ENTRY_OVERHEAD_BYTES * len(payloads)
+                try:
+                    self._hand_over(turn, payloads, None)
+                except WoodpeckerError as error:
+                    answer(refusal_of(error))
 
     def write(
-        self, turn: Turn, admit: Admit, messages: Messages, size_bytes: int,
-        headers: Sequence[Properties] | None,
+        self, admit: Admit, messages: Messages, headers: Sequence[Properties] | None,
+        now: ClockReading, answer: Answer,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence an admitted batch of a native producer, in a turn that was begun for it.
+        """Sequence an admitted batch of a native producer.
 
         Those that arrive together share their item in the writer's queue, and their acknowledgement.
 
-        Raises: WoodpeckerError: either nothing was changed, or the sequencer has ended.
+        Raises: WoodpeckerError: either nothing was changed, or the sequencer has ended. ``answer``
+            is then not called.
         """
-        fold, count, is_hollow = self.fold, admit.count, admit.data.hollow
-        meta = data_meta(fold, admit, tick=turn.tick, limit=turn.limit)
-        column = meta.column
-        if len(encoded := encode_column(column)) > COLUMN_MAX_BYTES:
-            raise _too_long(encoded)
-        self.reserve(size_bytes, count, has_messages=not is_hollow)
-        fold.apply_data(meta, column.body)  # type: ignore[arg-type]  # it is that of ``admit``
-        turn.is_plain = admit.data.number < 0 and column.offset >= 0
-        self._submit_one(
-            turn, meta, encoded, NOTHING if is_hollow else messages, size_bytes, headers
-        )
-        return meta
+        data = data_of(self.fold, admit)
+        turn = self._begin(admit.count, now, [answer])
+        self._reserve(data.size_bytes, admit.count, has_messages=not data.hollow)
+        batch = self._sequence(turn, data, admit.vcid, admit.count)
+        turn.is_plain = data.number < 0 and batch.next_offset >= 0
+        self._hand_over_alone(turn, NOTHING if data.hollow else messages, data.size_bytes, headers)
+        return batch.meta
 
     def write_entry(
         self, body: Body, *, vcid: int = 0, payload: bytes = b"", answer: Answer | None = None,
         term: int = 0, step_us: int = 0, now: ClockReading | None = None,
     ) -> BatchMeta:  # fmt: skip
-        """Sequence a batch of one entry, such as a record of the leader.
+        """Sequence a batch of one entry, such as a record of the leader or a mirror's copy.
 
         Code that serves a request calls ``PchannelLeader.write_record`` instead.
 
         Raises: the same errors as ``write``.
         """
-        turn = self.begin(1, now := now or self.read_clock())
+        turn = self._begin(1, now or self.read_clock(), [answer] if answer else [], step_us)
+        turn.is_plain = False
         if isinstance(body, Close):
             # The limit can be exact, because no unpersisted tick is handed out after Close.
             turn.limit = turn.tick + 1
-        elif step_us:
-            turn.limit = next_limit(
-                limit=self.ticks.limit, last_tick=turn.tick, clock_us=now.clock_us, step_us=step_us
-            )
-        meta = meta_of(self.fold, body, tick=turn.tick, limit=turn.limit, term=term, vcid=vcid)
-        if len(encoded := encode_column(meta.column)) > COLUMN_MAX_BYTES:
-            raise _too_long(encoded)
-        self.reserve(len(payload), 1, has_messages=isinstance(body, Records))
-        # Apply first: a batch that the fold rejects must never reach the log.
-        self.fold.apply(meta)
+        self._reserve(len(payload), 1, has_messages=isinstance(body, Records))
+        batch = self._sequence(turn, body, vcid, 1, term=term)
+        type_ = type_of(batch.meta)
         # Unlike a list, a tuple of bytes is soon ignored by the garbage collector.
-        type_ = type_of(meta)
         messages = Messages(payloads=(payload,), types=(type_,) if type_ else ())
-        turn.is_plain = False
-        if answer is not None:
-            turn.answers.append(answer)
-        self._submit_one(turn, meta, encoded, messages, len(payload), None)
-        return meta
+        self._hand_over_alone(turn, messages, len(payload), None)
+        return batch.meta
 
     def after_all(
         self, answer: Answer, *, tick: int | None = None, is_repeat: bool = False
@@ -367,43 +355,110 @@ class Sequencer:
 
     # --- internals ---
 
-    def _submit_one(
-        self, turn: Turn, meta: BatchMeta, encoded: bytes, messages: Messages, size_bytes: int,
-        headers: Sequence[Properties] | None,
-    ) -> None:  # fmt: skip
-        """Hand over a batch that the fold contains as a turn of its own, which may join the last."""
-        column, count = meta.column, meta.count
-        turn.size_bytes = size_bytes + ENTRY_OVERHEAD_BYTES * count
-        turn.metas, turn.vcids = [meta], [column.vcid]
-        turn.contents = [LogBatch(meta, turn.size_bytes, messages)]
-        if column.offset >= 0:
-            turn.next_offsets = [self.fold.offsets[column.vcid].next]
-        self._hand_over(turn, messages.payloads, headers, [encoded])
+    def _begin(
+        self, count: int, now: ClockReading, answers: list[Answer], step_us: int = 0
+    ) -> Turn:
+        """Return an empty turn for at most ``count`` entries, which changes nothing."""
+        ticks, clock_us = self.ticks, now.clock_us
+        tick = ticks.first(clock_us)
+        limit = next_limit(
+            limit=ticks.limit, last_tick=tick + count - 1, clock_us=clock_us,
+            step_us=step_us or self._step_us,
+        )  # fmt: skip
+        return Turn(tick, limit, now.monotonic_us, answers)
+
+    def _reserve(self, size_bytes: int, count: int, *, has_messages: bool) -> None:
+        """Make sure that the log takes ``count`` entries of this total size now."""
+        if self.ended is not None:
+            raise self.ended
+        # If the seqs differ, the writer has dropped batches that the fold already contains.
+        if self._writer.next_seq != self.fold.next_seq:
+            self.end(NotWritten("batches before this one were refused by the writer"))
+            raise NotWritten("this leader has stopped; a new one is starting")
+        try:
+            # Messages are refused first, so that consumers can go on and space can still be freed.
+            self._writer.reserve(size_bytes, count, leave_headroom=has_messages)
+        except NotWritten as error:
+            self.refused = str(error)
+            raise
+        if has_messages:
+            self.refused = ""
+
+    def _sequence(
+        self, turn: Turn, body: Body, vcid: int, count: int, payload: bytes = b"", term: int = 0
+    ) -> Sequenced:
+        """Build the next batch, check it as a replay would, apply it, and add it to its turn.
+
+        Every batch enters the log through this function [C334].
+
+        Raises:
+            InvalidRequest, Rejected: nothing was changed.
+            NotWritten: the fold may be half changed, so the sequencer has ended.
+        """
+        fold, batches = self.fold, turn.batches
+        # Only Kafka's batches are sequenced behind others in a turn, and each has one entry.
+        tick = turn.tick + len(batches)
+        meta = meta_of(fold, body, tick=tick, limit=turn.limit, term=term, vcid=vcid, count=count)
+        column = meta.column
+        if len(encoded := encode_column(column)) > COLUMN_MAX_BYTES:
+            raise InvalidRequest(f"names in this batch take {len(encoded)} bytes: shorten them")
+        try:
+            if isinstance(column.body, Records) and column.body.producer >= 0:
+                fold.check_kafka_session(meta, column.body)
+            fold.apply(meta)
+            next_offset = fold.offsets[vcid].next if column.offset >= 0 else NO_OFFSET
+        except Mismatch as error:
+            raise self._rejected(error) from error
+        except Exception as error:
+            self._lost.append(meta)
+            raise self._abandon(turn, error) from error
+        turn.first_offsets.setdefault(vcid, column.offset)
+        batches.append(batch := Sequenced(meta, encoded, next_offset, payload))
+        return batch
+
+    def _rejected(self, mismatch: Mismatch) -> Rejected:
+        """Log a batch that the fold has rejected, and return the error for its writer."""
+        text = f"a bug in the server built a wrong batch, which was not written ({mismatch})"
+        if count := self._rejections.add(self._name, None):
+            more = f"; {count - 1} more since the last report" if count > 1 else ""
+            _log.error("%s: %s%s", self._name, text, more, stack_info=True)
+        return Rejected(f"{text}: please report this, with the server's log")
+
+    def _abandon(self, turn: Turn, error: Exception) -> WoodpeckerError:
+        """End the sequencer, because the fold has changes of this turn that the log lacks.
+
+        They cannot be taken back. The next leader rebuilds the fold from the log, and this one
+        stores no checkpoint any more, because that would have to wait for ``after_all``.
+        """
+        self._lost += [one.meta for one in turn.batches]
+        if not isinstance(error, WoodpeckerError):
+            _log.error(
+                "%s: a batch failed on a bug, and was not written", self._name, exc_info=error
+            )
+            error = NotWritten(f"internal error: {error!r}")
+        self.end(error)
+        return error
+
+    def _hand_over_alone(
+        self, turn: Turn, messages: Messages, size_bytes: int, headers: Sequence[Properties] | None
+    ) -> None:
+        """Hand over a turn of one batch, which may join the turn before it."""
+        (batch,) = turn.batches
+        turn.size_bytes = size_bytes + ENTRY_OVERHEAD_BYTES * batch.meta.count
+        batch.unpacked = LogBatch(batch.meta, turn.size_bytes, messages)
+        self._hand_over(turn, messages.payloads, headers)
 
     def _hand_over(
-        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[Properties] | None,
-        columns: Sequence[bytes],
-    ) -> None:  # fmt: skip
+        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[Properties] | None
+    ) -> None:
         """Give the writer a turn whose batches the fold already contains."""
-        fold, turns, future = self.fold, self._turns, None
-        ticks = range(turn.tick, fold.last_tick + 1)
+        if self.ended is not None:
+            raise NotWritten(f"this leader has stopped: {self.ended}")
+        fold, turns = self.fold, self._turns
         try:
-            if self.on_next_write:
-                # Their writes must be scheduled before the writer, which would send the block.
-                while self.on_next_write:
-                    self.on_next_write.pop(0)()
-            elif turn.columns:
-                # Kafka's batches were gathered already, so nothing would join them in the queue.
-                future = self._writer.send_at_once(payloads, ticks, columns)
-            if future is None:
-                counts = [*map(_COUNT, turn.metas)]
-                future = self._writer.submit(payloads, headers, ticks, counts, columns)
-        except WoodpeckerError as error:
-            self._lost = turn.metas[0]
-            # The fold cannot be taken back, so the sequencer cannot continue.
-            self.end(error)
-            raise
-        turn.future = future
+            future = turn.future = self._submit(turn, payloads, headers)
+        except Exception as error:
+            raise self._abandon(turn, error) from error
         self.queued_bytes += turn.size_bytes
         self.ticks = self.ticks.sequenced(fold.last_tick, fold.limit, is_close=fold.is_closed)
         if not turns or turns[-1].future is not future:
@@ -412,6 +467,24 @@ class Sequencer:
             return
         self._waiting.append(turn)
         turns.append(turn)
+
+    def _submit(
+        self, turn: Turn, payloads: Sequence[bytes], headers: Sequence[Properties] | None
+    ) -> asyncio.Future[Any]:
+        ticks = range(turn.tick, self.fold.last_tick + 1)
+        # A replay takes seqs and ticks from the log's entries, so these must match the fold's.
+        if not len(payloads) == len(ticks) == self.fold.next_seq - turn.batches[0].meta.seq:
+            raise RuntimeError(f"{len(payloads)} entries do not match their seqs and {ticks}")
+        columns = [one.column for one in turn.batches]
+        if self.on_next_write:
+            # Their writes must be scheduled before the writer, which would send the block.
+            while self.on_next_write:
+                self.on_next_write.pop(0)()
+        # Kafka's batches were gathered already, so nothing would join them in the queue.
+        elif turn.is_packed and (sent := self._writer.send_at_once(payloads, ticks, columns)):
+            return sent
+        counts = [one.meta.count for one in turn.batches]
+        return self._writer.submit(payloads, headers, ticks, counts, columns)
 
     def _settle(self, _: object = None) -> None:
         """Give all responses that are due, in order."""
@@ -441,8 +514,8 @@ class Sequencer:
         return unknown(self.ended) if response.is_repeat else moved(str(self.ended))
 
     def _settle_turn(self, turn: Turn) -> None:
-        metas, future, refusal = turn.metas, turn.future, None
-        if len(metas) > 1 and self._is_followed(turn.vcids):
+        batches, future, refusal = turn.batches, turn.future, None
+        if len(batches) > 1 and self._is_followed(turn.first_offsets):
             # A listener takes the leader's position for its own while it is shown a batch.
             singles = list(turn.singles())[::-1]
             self._waiting.extendleft(singles)
@@ -450,22 +523,17 @@ class Sequencer:
             return
         self.queued_bytes -= turn.size_bytes
         if future.cancelled() or future.exception() is not None:
-            if self._lost is None or metas[0].seq < self._lost.seq:
-                self._lost = metas[0]
+            self._lost += [one.meta for one in batches]
             self.end(error := _error_of(future))
             refusal = refusal_of(error)
         else:
-            last = metas[-1]
-            self.acked = last.seq + last.count
+            last = batches[-1].meta
+            self.acked = last.end
             self.proven_us = max(self.proven_us, turn.sent_us)
-            self.ticks = self.ticks.acknowledged(last.tick + last.count - 1)
+            self.ticks = self.ticks.acknowledged(last.last_tick)
             self._on_acked(turn)
         for answer in turn.answers:
             answer(refusal)
-
-
-def _too_long(column: bytes) -> InvalidRequest:
-    return InvalidRequest(f"names in this batch take {len(column)} bytes: shorten them")
 
 
 def _error_of(future: asyncio.Future[Any]) -> WoodpeckerError:

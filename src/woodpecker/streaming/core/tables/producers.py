@@ -106,7 +106,7 @@ class ProducerTable(Table[str, Session]):
 
     def add_result(self, meta: BatchMeta, data: Data, total: int | None) -> None:
         """Record the batch's answer. ``total`` counts the messages that it committed, if any."""
-        end, last_tick = meta.seq + meta.count, meta.tick + meta.count - 1
+        end, last_tick = meta.end, meta.last_tick
         if total is None:
             seq, tick, count = meta.seq, meta.tick, 0 if data.hollow else meta.count
         else:

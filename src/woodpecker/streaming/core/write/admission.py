@@ -5,8 +5,7 @@ here changes the fold.
 
 - [C4] A repeat gets its first result before the size, channel, transaction or rate is checked.
   Limits may have changed since, and a batch that is in the log must not be refused.
-- [C5] To admit a batch, do all of this without an await: call ``judge``, take the ticks and the
-  writer's ``next_seq``, and call ``data_meta``, ``fold.apply_data`` and ``BatchQueue.submit``.
+- [C5] Nothing is awaited between ``judge`` and the sequencing of the batch that it has admitted.
 - [C6] A response that depends on unacknowledged batches waits until they are acknowledged.
 - [C7] A final refusal that rests on something *missing* from the fold needs a proof of ownership
   that began after the batch arrived. A replaced leader has not seen its successor's channels or
@@ -74,9 +73,9 @@ class Pressure(Struct, frozen=True, kw_only=True):
 
 
 class Admit(Struct, frozen=True, kw_only=True):
-    """The decision to write the batch. ``data_meta`` builds its metadata."""
+    """The decision to write the batch."""
 
-    data: Data  # ``data_meta`` fills in ``txn``
+    data: Data  # ``data_of`` fills in ``txn``
     vcid: int
     count: int  # entries of the log batch: one if it has no messages
 
@@ -438,14 +437,20 @@ def _admit(asked: Asked, txn: Txn | None, settings: StreamSettings) -> Admit:
 # ------------------------------------------------------------------------- building metadata
 
 
-def data_meta(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
-    """Return the metadata of an admitted batch at the fold's next seq."""
+def data_of(fold: Fold, admit: Admit) -> Data:
+    """Return the body of an admitted batch at the fold's next seq."""
     data = admit.data
     if data.begin:
-        data = structs.replace(data, txn=fold.next_seq)
-    elif data.number >= 0:
+        return structs.replace(data, txn=fold.next_seq)
+    if data.number >= 0:
         txn_id = open_txn(fold, data.producer, data.number)
-        data = structs.replace(data, txn=NO_TXN if txn_id is None else txn_id)
+        return structs.replace(data, txn=NO_TXN if txn_id is None else txn_id)
+    return data
+
+
+def data_meta(fold: Fold, admit: Admit, *, tick: int, limit: int) -> BatchMeta:
+    """Return the metadata of an admitted batch at the fold's next seq."""
+    data = data_of(fold, admit)
     return meta_of(fold, data, tick=tick, limit=limit, vcid=admit.vcid, count=admit.count)
 
 
@@ -453,12 +458,6 @@ def meta_of(
     fold: Fold, body: Body, *, tick: int, limit: int, term: int = 0, vcid: int = 0, count: int = 1
 ) -> BatchMeta:
     """Return the metadata of a batch at the fold's next seq. ``term`` defaults to the fold's."""
-    column = StreamColumn(
-        term=term or fold.term,
-        limit=limit,
-        low=fold.low,
-        body=body,
-        vcid=vcid,
-        offset=fold.first_offset(body, vcid, count),
-    )
-    return BatchMeta(seq=fold.next_seq, count=count, tick=tick, column=column)
+    offset = fold.first_offset(body, vcid, count)
+    column = StreamColumn(term or fold.term, limit, fold.low, body, vcid, offset)
+    return BatchMeta(fold.next_seq, count, tick, column)

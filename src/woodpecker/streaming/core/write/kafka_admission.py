@@ -62,8 +62,10 @@ def validate_records(
         if isinstance(found, Again):
             return found
         refusal = found
-    elif vcid not in fold.offsets or vcid in fold.mirrors:
-        refusal = write_refusal(fold, vcid) or _NOT_COUNTED
+    elif closed := write_refusal(fold, vcid):
+        refusal = closed
+    elif vcid not in fold.offsets:
+        refusal = _NOT_COUNTED
     elif records.size_bytes > BATCH_MAX_BYTES:
         text = f"a batch of {records.size_bytes} bytes; the limit is {BATCH_MAX_BYTES}"
         refusal = Refusal(kind=ErrorCode.INVALID, message=text, reason=TOO_LARGE)

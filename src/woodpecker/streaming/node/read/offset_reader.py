@@ -228,7 +228,7 @@ def has_messages(serving: Serving, meta: BatchMeta, *, committed: bool) -> bool:
     Its channel must exist. The result is valid until the next await [C77].
     """
     body = meta.column.body
-    if meta.seq + meta.count <= serving.sequencer.fold.vchannels[meta.column.vcid].trim_before:
+    if meta.end <= serving.sequencer.fold.vchannels[meta.column.vcid].trim_before:
         return False
     if type(body) is Records:
         return True

@@ -5,9 +5,7 @@ They share one memory budget with the runs that are read for lagging consumers (
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from functools import partial
-from operator import add, attrgetter
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Protocol
 
 from woodpecker.observability.base import SILENT, Observer
@@ -27,9 +25,6 @@ PACKED_SLOT_BYTES = 168  # the same for a Kafka batch, of which only bytes and n
 # server. The step grows with the number of holders, because each eviction sorts them.
 STEP_BYTES, STEP_HOLDER_BYTES = 256 << 10, 4 << 10
 EVICT_SHARE = 16  # a step is at most this fraction of the budget
-
-_SIZE = attrgetter("size_bytes")
-_with_slot, _with_packed_slot = partial(add, SLOT_BYTES), partial(add, PACKED_SLOT_BYTES)
 
 
 class Holder(Protocol):
@@ -130,12 +125,21 @@ class Tail:
 
     def extend(self, turn: Turn) -> None:
         """Append the next acknowledged batches."""
-        if turn.columns:
-            sizes = [*map(_with_packed_slot, map(len, turn.contents))]
+        batches, columns = turn.batches, None
+        contents: Sequence[Content | bytes]
+        if turn.is_packed:
+            contents = payloads = [one.payload for one in batches]
+            sizes = [len(payload) + PACKED_SLOT_BYTES for payload in payloads]
+            columns = [one.column for one in batches]
         else:
-            sizes = [*map(_with_slot, map(_SIZE, turn.contents))]
-        self._buffer.extend(turn.metas, turn.contents, sizes, turn.next_offsets, turn.columns)
-        self.next_offsets.update(zip(turn.vcids, turn.next_offsets, strict=False))
+            contents = unpacked = [one.unpack() for one in batches]
+            sizes = [one.size_bytes + SLOT_BYTES for one in unpacked]
+        next_offsets = []
+        # A batch that takes no offset is alone in its turn.
+        if batches[0].next_offset >= 0:
+            next_offsets = [one.next_offset for one in batches]
+            self.next_offsets.update({one.meta.column.vcid: one.next_offset for one in batches})
+        self._buffer.extend([one.meta for one in batches], contents, sizes, next_offsets, columns)
         self._budget.grew(sum(sizes))
 
     def append_ephemeral(self, ephemeral: Ephemeral) -> Slot[Content] | None:

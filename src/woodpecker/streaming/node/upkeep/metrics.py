@@ -84,7 +84,7 @@ class Counts:
                 size_bytes = meta.size_bytes
             else:
                 continue
-            self.end_seqs[column.vcid] = meta.seq + meta.count
+            self.end_seqs[column.vcid] = meta.end
             traffic = self._recent[column.vcid]
             traffic.messages += messages
             traffic.size_bytes += size_bytes

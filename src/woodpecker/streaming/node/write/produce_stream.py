@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 
-from woodpecker.errors import InvalidRequest, NotWritten, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
@@ -39,10 +39,9 @@ from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.outbox import FRAME_BYTES
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, Ephemeral
 from woodpecker.streaming.node.read.outgoing_batches import cost_of
-from woodpecker.streaming.node.sequencer import Answer, ClockReading, Sequencer, moved, refusal_of
+from woodpecker.streaming.node.sequencer import Answer, ClockReading, Rejected, moved
 from woodpecker.streaming.node.served_stream import ServedStream
 from woodpecker.streaming.node.write.columns import batch_type, headers_of, missing_key, problem_of
-from woodpecker.streaming.node.write.turn import Turn
 from woodpecker.streaming.ports import Stream
 
 # The limit for one stream's unanswered requests, and separately for its unsent responses.
@@ -238,13 +237,13 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 self._ephemeral(batch, size, cost)
             return
         sequencer, vcid = leader.sequencer, batch.vcid
-        fold, turn = sequencer.fold, sequencer.begin(count or 1, now)
+        fold, tick = sequencer.fold, sequencer.tick_at(now)
         if vcid in fold.policies and fold.policies[vcid].compact:
             malformed = malformed or missing_key(batch, leader.settings)
         asked, pressure = _asked(batch, session, count, size), leader.pressure_on(vcid)
-        judged = judge(fold, asked, tick=turn.tick, pressure=pressure, settings=leader.settings)
+        judged = judge(fold, asked, tick=tick, pressure=pressure, settings=leader.settings)
         if type(judged) is Admit and malformed is None:
-            self._write(turn, batch, judged, size, cost)
+            self._write(batch, judged, cost, now)
         elif isinstance(judged, Repeat):
             # A duplicate gets its first result even if it is malformed now [C4].
             leader.counts.repeat()
@@ -274,22 +273,21 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
             return Refusal(kind=ErrorCode.INVALID, message=f"sequence {batch.sequence}: from 0 on")
         return leader.refusal
 
-    def _write(self, turn: Turn, batch: frames.Batch, admit: Admit, size: int, cost: int) -> None:
-        leader, data, sent_us = self._leader, admit.data, turn.sent_us
-        sequencer = leader.sequencer
+    def _write(self, batch: frames.Batch, admit: Admit, cost: int, now: ClockReading) -> None:
+        leader, data = self._leader, admit.data
+        sequencer, size = leader.sequencer, data.size_bytes
 
         def say() -> frames.Ack:
-            leader.counts.ack(1, size, (sequencer.settled_us - sent_us) / 1000)
+            leader.counts.ack(1, size, (sequencer.settled_us - now.monotonic_us) / 1000)
             return ack
 
         answer = self._reply(batch.session, batch.sequence, cost, say)
-        turn.answers = [answer]
         try:
             headers = headers_of(batch.messages, data.type)
-            meta = sequencer.write(turn, admit, batch.messages, size, headers)
+            meta = sequencer.write(admit, batch.messages, headers, now, answer)
             leader.context.quotas.wrote(leader.name, sequencer.fold, batch.vcid, size)
         except WoodpeckerError as error:
-            refusal = _refusal_of(error, sequencer)
+            refusal = _refusal_of(error, leader)
             sequencer.after_all(lambda _: answer(refusal))
             return
         ack = _ack(batch, sequencer.fold.sessions[data.producer].results[-1])
@@ -336,7 +334,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
         try:
             tick = self._leader.sequencer.unpersisted_tick()
         except WoodpeckerError as error:
-            self._refuse(session, sequence, _refusal_of(error, self._leader.sequencer), cost)
+            self._refuse(session, sequence, _refusal_of(error, self._leader), cost)
             return None
         if tick is None:
             self._refuse(session, sequence, moved("this owner leaves"), cost)
@@ -384,7 +382,7 @@ class ProduceStream(ServedStream[frames.ProduceDown, frames.ProduceUp]):
                 sequencer.write_entry(abort, vcid=fold.open[abort.txn].vcid)
             sequencer.write_entry(body)
         except WoodpeckerError as error:
-            self._refuse(frame.session, -1, _refusal_of(error, sequencer))
+            self._refuse(frame.session, -1, _refusal_of(error, self._leader))
             return
         self._leader.timers.decided()
         self._attached(frame.session, granted(fold, producer))
@@ -462,11 +460,8 @@ def _refused(session: int, sequence: int, refusal: Refusal) -> frames.BatchRefus
     return frames.BatchRefused(session=session, sequence=sequence, refusal=refusal)
 
 
-def _refusal_of(error: WoodpeckerError, sequencer: Sequencer) -> Refusal:
+def _refusal_of(error: WoodpeckerError, leader: PchannelLeader) -> Refusal:
     """Return the refusal for a batch that the sequencer did not accept."""
-    # The sequencer is still running, so the queue or the disk is full.
-    if isinstance(error, NotWritten) and sequencer.ended is None:
-        return Refusal(kind=ErrorCode.LATER, message=str(error), after_ms=LATER_MS)
-    if isinstance(error, InvalidRequest):
-        return Refusal(kind=ErrorCode.INVALID, message=str(error))
-    return refusal_of(error)
+    if isinstance(error, Rejected):
+        return error.refusal
+    return leader.refusal_of_write(error, LATER_MS)

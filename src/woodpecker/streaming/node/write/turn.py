@@ -6,72 +6,85 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from msgspec import Struct, field
+from msgspec import Struct, field, structs
 
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.refusals import Refusal
-from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch, kafka_batch
+from woodpecker.streaming.node.read.log_batch import LogBatch, kafka_batch
 
 Answer = Callable[[Refusal | None], None]
 """A callback that is called once, with None on success and otherwise with the refusal."""
 
 
+class Sequenced(Struct, gc=False):
+    """A batch that the fold has accepted.
+
+    Attributes:
+        column: its encoded stream column.
+        next_offset: its channel's next offset after it, or ``NO_OFFSET`` if it takes no offset.
+        payload: the record batch of a Kafka producer, which stays packed until somebody needs it.
+        unpacked: any other batch, as consumers see it.
+    """
+
+    meta: BatchMeta
+    column: bytes
+    next_offset: int
+    payload: bytes
+    unpacked: LogBatch | None = None
+
+    def unpack(self) -> LogBatch:
+        """Return it as consumers see it."""
+        return self.unpacked or kafka_batch(self.meta, self.payload)
+
+
 class Turn(Struct, eq=False):
     """Consecutive batches of one block, which are acknowledged together.
 
-    The lists have one item for each batch. A record of the leader is always alone in its turn.
+    A record of the leader is always alone in its turn.
 
     Attributes:
         tick: the tick of the first entry.
         limit: the tick limit of the first batch.
         sent_us: when the first batch was sequenced.
+        answers: are called after all batches were acknowledged, or have failed.
         is_plain: whether all batches deliver their messages at once, outside any transaction.
-        contents: the batches, or only their payloads if there are ``columns``.
-        columns: the encoded stream columns if these are Kafka's batches, which the tail buffer packs.
-        next_offsets: each channel's next offset after its batch. A lone batch may have none.
+        is_packed: whether these are batches of Kafka producers, which the tail buffer keeps packed.
+        first_offsets: by vcid, the offset of each channel's first batch, which may be ``NO_OFFSET``.
         size_bytes: the size of all batches, as ``LogBatch`` counts it.
         future: completes when the block is durable.
-        answers: are called after all batches were acknowledged, or have failed.
     """
 
     tick: int
     limit: int
     sent_us: int
+    answers: list[Answer]
     is_plain: bool = True
-    metas: list[BatchMeta] = field(default_factory=list)
-    vcids: list[int] = field(default_factory=list)
-    contents: list[Any] = field(default_factory=list)
-    columns: list[bytes] = field(default_factory=list)
-    next_offsets: list[int] = field(default_factory=list)
+    is_packed: bool = False
+    batches: list[Sequenced] = field(default_factory=list)
+    first_offsets: dict[int, int] = field(default_factory=dict)
     size_bytes: int = 0
     future: asyncio.Future[Any] = None  # type: ignore[assignment]  # set before anybody waits
-    answers: list[Answer] = field(default_factory=list)
 
     def absorb(self, later: Turn) -> bool:
         """Take over the batches that follow, if they can be acknowledged together with these."""
-        is_alike = self.is_plain and later.is_plain and bool(self.columns) == bool(later.columns)
+        is_alike = self.is_plain and later.is_plain and self.is_packed == later.is_packed
         if is_alike:
-            self.metas += later.metas
-            self.vcids += later.vcids
-            self.contents += later.contents
-            self.columns += later.columns
-            self.next_offsets += later.next_offsets
+            self.batches += later.batches
+            for vcid, offset in later.first_offsets.items():
+                self.first_offsets.setdefault(vcid, offset)
             self.size_bytes += later.size_bytes
             self.answers += later.answers
         return is_alike
 
     def singles(self) -> Iterator[Turn]:
         """Yield a turn for each batch. The last one has the answers."""
-        for at, meta in enumerate(self.metas):
-            one, content = slice(at, at + 1), self.contents[at]
-            size_bytes = len(content) + ENTRY_OVERHEAD_BYTES if self.columns else content.size_bytes
-            yield Turn(
-                meta.tick, meta.column.limit, self.sent_us, self.is_plain, [meta], self.vcids[one],
-                [content], self.columns[one], self.next_offsets[one], size_bytes, self.future,
-                self.answers if meta is self.metas[-1] else [],
-            )  # fmt: skip
-
-    def first_batch(self) -> LogBatch:
-        """Return the first batch as consumers see it."""
-        content = self.contents[0]
-        return kafka_batch(self.metas[0], content) if self.columns else content
+        for one in self.batches:
+            yield structs.replace(
+                self,
+                tick=one.meta.tick,
+                limit=one.meta.column.limit,
+                answers=self.answers if one is self.batches[-1] else [],
+                batches=[one],
+                first_offsets={one.meta.column.vcid: one.meta.column.offset},
+                size_bytes=one.unpack().size_bytes,
+            )
