@@ -7,8 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import field
-from functools import partial
-from typing import Any, Protocol, cast
+from typing import Protocol, cast
 
 from msgspec import Struct
 
@@ -52,13 +51,6 @@ NOT_OFFERED = (
 _log = logging.getLogger("woodpecker.kafka")
 
 
-class Later(Struct, frozen=True):
-    """Defers a response: ``answer`` builds it once ``wait`` is done. Later requests go ahead."""
-
-    wait: asyncio.Future[Any]
-    answer: Callable[[], object]
-
-
 class Last(Struct, frozen=True):
     """Wraps a response after which the connection is closed."""
 
@@ -70,7 +62,7 @@ class HangUp(Exception):
 
 
 Answer = Callable[[Request], Awaitable[object]]
-"""Handles any request but Produce, and returns the body of its response, ``Later`` or ``Last``."""
+"""Handles any request but Produce, and returns the body of its response or ``Last``."""
 
 
 class Producing(Protocol):
@@ -105,7 +97,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
     """Starts one client's requests in turns and sends the responses in order, in bounded memory.
 
     Requests start one after the other, and a task exists only while one of them has to wait. A
-    Produce request counts as started once the log has its batches, so many can be in flight. A
+    Produce request counts as started once the log has its batches, so many can be in flight. Any
+    other request counts as started when it ends, or calls ``session.free_connection``. A
     connection that has used up its turn is not read until its next one. All responses that become
     ready together are sent in one write.
 
@@ -148,6 +141,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         keep_alive(transport.get_extra_info("socket"), after_s=PROBE_S, dead_ms=UNREAD_MS)
         self._shared.connections[self] = None
         self.session.producers.watchers.append(self._flush_soon)
+        self.session.free_connection = self._free
         self._deadline = asyncio.get_running_loop().call_later(FIRST_REQUEST_S, self.close)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -257,20 +251,35 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 request, session = call.request, self.session
                 session.client, session.version = request.client, request.version
                 answer = await self._answer(request)
-                self._current = self._handler = None
-                if type(answer) is Later:
-                    answer.wait.add_done_callback(partial(self._fill_later, call, answer))
-                else:
-                    self._fill(call, answer)
-        except HangUp as error:
+                # Otherwise it has freed the connection, and another request may be the current one.
+                if self._current is call:
+                    self._current = self._handler = None
+                self._fill(call, answer)
+        except Exception as error:  # noqa: BLE001  a bug closes only this connection
+            self._give_up(error, is_current=type(call) is not Call or self._current is call)
+        if type(call) is not Call:
+            self._handler = None
+        self._end_turn()
+
+    def _give_up(self, error: Exception, *, is_current: bool) -> None:
+        """Close the connection, because a request will get no response."""
+        if is_current:
             self._forget_current()
+        # Once later requests have started, no response can be left out.
+        if is_current and isinstance(error, HangUp):
             self._hang_up(error)
             self._flush_soon()
-        except Exception as bug:  # noqa: BLE001  a bug closes only this connection
-            self._forget_current()
-            self._fail(bug)
-        self._handler = None
-        self._end_turn()
+        else:
+            self._fail(error)
+
+    def _free(self) -> None:
+        """Let later requests start as soon as the calling handler has to wait."""
+        task = self._handler
+        if task is not None and task is asyncio.current_task():
+            self.session.tasks.add(task)
+            task.add_done_callback(self.session.tasks.discard)
+            self._current = self._handler = None
+            self._end_turn()
 
     def _end_turn(self) -> None:
         """Line up if there is more to do, and read only while the backlog can be cleared soon."""
@@ -298,14 +307,6 @@ class KafkaConnection(asyncio.BufferedProtocol):
         return held > HELD_MAX_BYTES + self._shared.borrowed_bytes()
 
     # --- responding ---
-
-    def _fill_later(self, call: Call, later: Later, _: object) -> None:
-        try:
-            self._fill(call, later.answer())
-        except asyncio.CancelledError:  # the connection or the process is ending
-            self._close_now()
-        except Exception as bug:  # noqa: BLE001  a bug closes only this connection
-            self._fail(bug)
 
     def _fill(self, call: Call, body: object) -> None:
         if type(body) is Last:
@@ -411,6 +412,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_closing = True
         self._shared.connections.pop(self, None)
         self.session.producers.watchers = []
+        self.session.free_connection = lambda: None
         for task in self.session.tasks:
             task.cancel()
         self._cancel_handler()

@@ -111,7 +111,7 @@ _BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest
 
 
 async def answer(context: RequestContext, request: Request) -> object:
-    """Handle a request and return the response body, ``Later`` or ``Last``.
+    """Handle a request and return the response body or ``Last``.
 
     Raises:
         HangUp: The connection must be closed, for example because the client has not logged in.

@@ -524,9 +524,13 @@ class GroupLog(ShareLog, Protocol):
     async def prove(self) -> None:
         """Prove that this member led the log after the call began and ``groups`` is durable."""
 
+    async def allow_commits(self) -> None:
+        """Return when the log accepts commits, as it does once any group has members."""
+
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Commit offsets by vcid and keep the group's other offsets.
 
+        After ``allow_commits``, they are sequenced before anything is awaited.
         A commit that changes nothing is written at most once a day.
         """
 

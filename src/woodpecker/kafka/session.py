@@ -41,7 +41,10 @@ class KafkaConnectionState:
         set_offsets: The (group, topic) pairs for which the audit log already says that this client
             commits offsets without being a group member.
         has_added_offsets: Whether an AddOffsetsToTxn has succeeded, and no EndTxn has followed.
-        tasks: Work that only serves a response, and so ends with the connection.
+        free_connection: Lets later requests start as soon as the calling handler has to wait. The
+            responses keep their order. A handler calls it in its own task, and awaits nothing
+            between that and its last change. Afterwards, ``version`` may be another request's.
+        tasks: The handlers that have done so. They end with the connection.
         on_close: Is called when the connection has ended, to release what it holds.
         pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
@@ -70,6 +73,7 @@ class KafkaConnectionState:
     producers: Connection = field(default_factory=Connection)
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
     has_added_offsets: bool = False
+    free_connection: Callable[[], None] = lambda: None
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)
     on_close: Callable[[], None] = lambda: None
     pace: CatchUpPace = field(default_factory=CatchUpPace)

@@ -60,6 +60,7 @@ class Faults:
             often.
         max_delay_ms: every request takes a random time up to this, half before it takes effect and
             half after.
+        delay_ms: every request also takes this fixed time, which is divided in the same way.
     """
 
     runtime: Runtime
@@ -70,6 +71,7 @@ class Faults:
     injected: Counter[Fault] = field(default_factory=Counter)
     requests: list[tuple[str, str]] = field(default_factory=list)
     gate: asyncio.Event = field(default_factory=asyncio.Event)  # lets HELD requests go on
+    delay_ms: float = 0.0
 
     def __post_init__(self) -> None:
         self._rng = random.Random(self.seed)
@@ -126,6 +128,8 @@ class Faults:
         await asyncio.gather(request(), return_exceptions=True)
 
     async def _pause(self) -> None:
+        if self.delay_ms:
+            await self.runtime.sleep_ms(self.delay_ms / 2)
         if self.max_delay_ms:
             await self.runtime.sleep_ms(self._rng.random() * self.max_delay_ms / 2)
 

@@ -233,6 +233,9 @@ class MemoryLog:
         self.tick += 1
         return self.tick
 
+    async def allow_commits(self):
+        pass
+
     async def commit(self, group, offsets):
         before = self.groups.get(group, Group())
         self.groups[group] = committed(before, offsets.items(), self._now())

@@ -6,12 +6,15 @@ import asyncio
 import socket
 import struct
 
-from tests.unit.kafka.service_kit import bare_connection
+import pytest
+from tests.unit.kafka.service_kit import Wire, bare_connection
 
-from woodpecker.kafka.connection import Later
+from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.wire.apis import API_VERSIONS
 from woodpecker.kafka.wire.frames import versions_offered, write_request
 from woodpecker.kafka.wire.groups_api import SyncGroupRequest, SyncGroupResponse
+from woodpecker.kafka.wire.session_api import ApiVersionsRequest
+from woodpecker.testing.virtual import on_virtual_time
 
 SYNC_GROUP = 14
 # ApiVersions, version 0, without a client's name.
@@ -33,7 +36,9 @@ async def seen_while_answering(requests):
 
     async def answer(request):
         begun.put_nowait(request)
-        return Later(disk, lambda: versions_offered(request))
+        connection.session.free_connection()
+        await disk
+        return versions_offered(request)
 
     connection = bare_connection(answer)
     await loop.create_connection(lambda: connection, sock=near)
@@ -56,6 +61,24 @@ async def test_a_lone_answer_leaves_at_once_and_several_leave_together():
     assert size > 0
     assert later == 0
     assert await seen_while_answering(3) == [0, 0, 0, 3 * size]
+
+
+@pytest.mark.parametrize("error", [HangUp("no"), KeyError("a bug")])
+@on_virtual_time
+async def test_no_response_is_left_out_if_a_handler_fails_after_freeing_its_connection(error):
+    async def answer(request):
+        if request.version == 0:
+            connection.session.free_connection()
+            await asyncio.sleep(1)
+            raise error
+        return versions_offered(request)
+
+    connection = bare_connection(answer)
+    wire = Wire(connection, "test")
+    for version in (0, 1):
+        wire.send(ApiVersionsRequest(), version)
+    with pytest.raises(EOFError):
+        await wire.answer(ApiVersionsRequest, 0)
 
 
 async def test_a_response_that_ends_in_an_empty_field_leaves_nothing_to_send(monkeypatch):

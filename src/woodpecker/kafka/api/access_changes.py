@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from woodpecker.errors import InvalidRequest, WoodpeckerError
-from woodpecker.kafka.connection import Later
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
@@ -25,13 +24,11 @@ async def change_rules(context: RequestContext, decide: Callable[[Rules], Rules]
         raise KafkaRefusal(Error.REQUEST_TIMED_OUT, text) from error
 
 
-def once_known(context: RequestContext, response: object) -> Later:
-    """Hold a response back until the other members enforce the change too.
+async def wait_until_known(context: RequestContext) -> None:
+    """Free the connection, and wait until the other members enforce a change too.
 
     Tools read their change back from any broker, and clients give up after one refusal.
     """
     assert context.access is not None
-    task = context.runtime.spawn(context.access.wait_until_known(), "wait for new access rules")
-    context.session.tasks.add(task)
-    task.add_done_callback(context.session.tasks.discard)
-    return Later(task, lambda: response)
+    context.session.free_connection()
+    await context.access.wait_until_known()

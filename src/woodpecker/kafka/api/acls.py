@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka.api.access_changes import change_rules, once_known
+from woodpecker.kafka.api.access_changes import change_rules, wait_until_known
 from woodpecker.kafka.api.login import about_users, check, note
 from woodpecker.kafka.api.operations import OPERATION_CODES
 from woodpecker.kafka.context import RequestContext
@@ -195,7 +195,8 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
         else wire.AclCreationResult(error_code=Error.INVALID_REQUEST, error_message=one)
         for one in outcomes
     ]
-    return once_known(context, wire.CreateAclsResponse(results=results))
+    await wait_until_known(context)
+    return wire.CreateAclsResponse(results=results)
 
 
 def _validated(creations: Iterable[wire.AclCreation], *, has_groups: bool) -> list[Acl | str]:
@@ -249,7 +250,8 @@ async def delete(context: RequestContext, request: wire.DeleteAclsRequest) -> ob
         wire.AclFilterResult(matching_acls=[_deleted(a, is_grant=a in granted) for a in found])
         for found in matches
     ]
-    return once_known(context, wire.DeleteAclsResponse(filter_results=results))
+    await wait_until_known(context)
+    return wire.DeleteAclsResponse(filter_results=results)
 
 
 def _deleted(acl: Acl, *, is_grant: bool) -> wire.DeletedAcl:

@@ -8,6 +8,7 @@ from woodpecker.kafka.api.group_access import topic_error
 from woodpecker.kafka.api.login import check_group, note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.coordinator import UNPROVEN
 from woodpecker.kafka.groups.values import Beat
 from woodpecker.kafka.ports import KafkaRefusal, Topic
 from woodpecker.kafka.wire.errors import Error
@@ -106,13 +107,17 @@ async def _write(
     running = context.coordinator.find(request.group_id)
     member, instance = request.member_id, request.group_instance_id or ""
     generation = request.generation_id_or_member_epoch
-    # A commit also counts as a heartbeat.
-    if generation >= 0:
+    if generation < 0:
+        await running.log.allow_commits()
+    # A commit also counts as a heartbeat. That of a stranger would only wait for one more proof.
+    elif running.may_commit(member, instance, generation) not in UNPROVEN:
         await running.ask(
             lambda call: Beat(call=call, member=member, instance=instance, generation=generation)
         )
-    # Await nothing between this check and the write, or a new generation could begin in between.
+    # Await nothing between this check and the write, or a new generation or a later commit of this
+    # connection could come in between [C350].
     error = running.may_commit(member, instance, generation)
+    context.session.free_connection()
     if error:
         await running.log.prove()
     elif offsets:

@@ -9,7 +9,6 @@ from woodpecker.kafka.api.commits import all_vcids
 from woodpecker.kafka.api.group_access import all_topics, sees_offsets, topic_error
 from woodpecker.kafka.api.login import check, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
-from woodpecker.kafka.connection import Later
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
@@ -32,19 +31,17 @@ PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for a response
 PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)
 
 
-async def fetch(context: RequestContext, request: OffsetFetchRequest) -> Later:
+async def fetch(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:
     """Handle OffsetFetch. A request without topics gets all offsets of the group.
 
     A partition without a commit has offset -1 and no error. Any broker responds, and it keeps
     retrying while the coordinator moves or the store is unreachable. After an error, librdkafka
-    would stay in the group, never ask again and read nothing. The work runs in a task, so
-    heartbeats that follow on the same connection are processed in the meantime.
+    would stay in the group, never ask again and read nothing. Heartbeats that follow on the
+    same connection are processed in the meantime.
     """
     respond = _fetch_many if context.session.version >= MANY_GROUPS_VERSION else _fetch_one
-    task = context.runtime.spawn(respond(context, request), "kafka committed offsets")
-    context.session.tasks.add(task)
-    task.add_done_callback(context.session.tasks.discard)
-    return Later(task, task.result)
+    context.session.free_connection()
+    return await respond(context, request)
 
 
 async def _fetch_one(context: RequestContext, request: OffsetFetchRequest) -> OffsetFetchResponse:

@@ -61,6 +61,10 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
             if answer.offset >= 0 and asked.max_num_offsets > 0:
                 answer.old_style_offsets = (answer.offset,)
 
+    # Many clients send one request for each partition, and these can share a proof of ownership. A
+    # search by time reads messages, so a connection runs only one at a time.
+    if all(asked.timestamp in (LATEST, EARLIEST) for _, _, asked, _ in opened):
+        context.session.free_connection()
     wants_ends = all(asked.timestamp == LATEST for _, _, asked, _ in opened)
     await in_pool(look_up, opened, ENDS_AT_ONCE if wants_ends else AT_ONCE)
     return ListOffsetsResponse(topics=topics)

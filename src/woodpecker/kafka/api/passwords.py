@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka.api.access_changes import change_rules, once_known
+from woodpecker.kafka.api.access_changes import change_rules, wait_until_known
 from woodpecker.kafka.api.login import about_users, check, note
 from woodpecker.kafka.connection import Last
 from woodpecker.kafka.context import RequestContext
@@ -69,8 +69,9 @@ async def alter(context: RequestContext, request: wire.AlterPasswordsRequest) ->
         session.is_changing_passwords = False
     if session.principal is not None and not context.authorizer.is_current(session.principal):
         return Last(response)
-    is_changed = any(not one.error_code for one in response.results)
-    return once_known(context, response) if is_changed else response
+    if any(not one.error_code for one in response.results):
+        await wait_until_known(context)
+    return response
 
 
 async def _alter(

@@ -235,6 +235,8 @@ async def _commit(
         error = context.coordinator.find(group).may_commit(
             request.member_id, instance, request.generation_id, is_transactional=True
         )
+        # The offsets are sequenced before anything is awaited, so no later request overtakes them.
+        context.session.free_connection()
         if error:
             raise _NotMember(error)
 

@@ -80,6 +80,10 @@ class LedGroupLog:
         except refusals.Refused as error:
             raise refused(error.refusal) from error
 
+    async def allow_commits(self) -> None:
+        """Return when the log accepts commits. Raises: KafkaRefusal."""
+        await self._check()
+
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Commit offsets by vcid, writing only those that need it. Raises: KafkaRefusal."""
         if changed := self.leader.sequenced.offsets_to_write(group, offsets):
