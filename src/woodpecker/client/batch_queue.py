@@ -27,6 +27,8 @@ class BatchQueue:
     def __init__(self, writer: LogWriter) -> None:
         self._committer = writer._committer  # noqa: SLF001  this class is a part of the writer
         self._queue = self._committer.queue
+        self._pacer = self._committer.pacer
+        self._pacer.serves_clients = True
         self.send_at_once = LoneAppender(self._committer).append_batches
         self._newest: asyncio.Future[Any] = self._committer.loop.create_future()
         self._joins = False  # whether the reserved batches fit into the newest item
@@ -75,6 +77,8 @@ class BatchQueue:
 
         Raises: InvalidRequest: a block cannot hold them, or the log rejects their timestamps.
         """
+        if self._pacer.is_holding:
+            self._pacer.arrived(len(counts))
         if self._joins:
             self._queue.put_batches(None, payloads, headers, timestamps_us, counts, columns)
             return self._newest

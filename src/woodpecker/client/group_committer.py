@@ -269,6 +269,8 @@ class GroupCommitter:
         queue.release(draft)
         if self.growth.is_on:
             self.growth.acknowledged(draft.queued_bytes)
+        if self.pacer.serves_clients:
+            self.pacer.acknowledged(len(draft.batches), took_ms, len(self._in_flight))
         self.made_durable(header, draft.payload_bytes, took_ms)
         # Only plain entries can skip the queue, so a block of batches can only end a streak.
         if not draft.batches or self.streak.is_established:

@@ -1,6 +1,6 @@
-"""Holds back blocks that are not full, so that a log makes fewer requests.
+"""Holds back blocks that are not full, so that more entries share a request.
 
-``core/costs.py`` has the rules.
+``core/costs.py`` and ``core/hold.py`` have the rules.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.core.costs import due_ms, paid_until, spaced_until
+from woodpecker.core.hold import Hold
 from woodpecker.core.ids import Kind
 from woodpecker.runtime.runtime import Runtime
 
@@ -18,8 +19,9 @@ from woodpecker.runtime.runtime import Runtime
 class Pacer:
     """Decides when a writer may send a block that is not full. Use it on the writer's event loop.
 
-    Two things can delay a block: the log's stored options ``linger_ms`` and ``max_cost_per_month``,
-    and a spacing that the owner of the writer sets while it runs.
+    Three things can delay a block, and they overlap: the log's stored options ``linger_ms`` and
+    ``max_cost_per_month``, a spacing that the owner of the writer sets while it runs, and the hold
+    for clients that were just answered.
 
     Args:
         on_due: is called when a block that had to wait may be sent.
@@ -27,11 +29,16 @@ class Pacer:
     Attributes:
         spacing_ms: the least average time between two blocks, or 0. Set it with ``space``.
         blocks: the number of blocks that the writer has sent.
+        serves_clients: whether the log is one of the streaming service. Only such a log holds
+            blocks, so only its writer calls ``acknowledged``.
+        is_holding: whether a hold may be on, so that ``arrived`` must be called.
     """
 
     def __init__(self, runtime: Runtime, chain: SegmentChain, on_due: Callable[[], None]) -> None:
         self.spacing_ms = 0.0
         self.blocks = 0
+        self.serves_clients = self.is_holding = False
+        self._hold = Hold()
         self._runtime = runtime
         self._chain = chain
         self._on_due = on_due
@@ -43,7 +50,7 @@ class Pacer:
     @property
     def may_wait(self) -> bool:
         """Whether any block can be delayed at all."""
-        return self._chain.may_linger or self.spacing_ms > 0
+        return self._chain.may_linger or self.spacing_ms > 0 or self.is_holding
 
     @property
     def writes_objects(self) -> bool:
@@ -66,6 +73,7 @@ class Pacer:
         if not self.may_wait:
             return True
         due = max(due_ms(self._chain.options, first_ms, self._paid_until_ms), self._spaced_until_ms)
+        due = max(due, self._hold.until_ms)
         left_ms = due - self._runtime.monotonic_ms()
         if left_ms <= 0:
             return True
@@ -84,6 +92,21 @@ class Pacer:
             self._paid_until_ms = paid_until(self._paid_until_ms, now_ms, self._chain.dollars)
         if self.spacing_ms:
             self._spaced_until_ms = spaced_until(self._spaced_until_ms, now_ms, self.spacing_ms)
+
+    def acknowledged(self, batches: int, took_ms: float, in_flight: int) -> None:
+        """Account for a durable block, after which the next one may be held."""
+        if not self.writes_objects:
+            return
+        now_ms = self._runtime.monotonic_ms()
+        self._hold.acknowledged(now_ms, batches=batches, took_ms=took_ms, in_flight=in_flight)
+        self.is_holding = self._hold.until_ms > now_ms
+
+    def arrived(self, batches: int) -> None:
+        """Account for batches that were just queued, which may end the hold."""
+        self._hold.arrived(batches)
+        if self._hold.until_ms <= self._runtime.monotonic_ms():
+            self.is_holding = False
+            self._on_due()
 
     def cancel(self) -> None:
         """Cancel the pending call of ``on_due``, if there is one."""

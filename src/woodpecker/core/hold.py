@@ -1,0 +1,41 @@
+"""The rule that lets clients who were just answered join the next block of a distant bucket.
+
+On a busy log, the next block would leave the moment the last one is acknowledged. A client that
+waits for each response would always just miss it, and so wait for two PUTs instead of one.
+"""
+
+from __future__ import annotations
+
+import math
+
+# This covers the default linger of Kafka's clients and a round trip of 5 ms.
+HOLD_MS = 12.0
+# With faster PUTs, holding a block would cost about as much as missing it.
+SLOW_PUT_MS = 20.0
+SMOOTHING = 16
+
+
+class Hold:
+    """Holds a partial block until as many batches have arrived as were just acknowledged [C351].
+
+    Attributes:
+        until_ms: no partial block is sent before this time.
+    """
+
+    def __init__(self) -> None:
+        self.until_ms = -math.inf
+        self._put_ms = 0.0
+        self._missing = 0
+
+    def acknowledged(self, now_ms: float, *, batches: int, took_ms: float, in_flight: int) -> None:
+        """Note a block that has become durable, while ``in_flight`` others have not."""
+        self._put_ms += (took_ms - self._put_ms) / (SMOOTHING if self._put_ms else 1)
+        begins = batches > 0 and not in_flight and self._put_ms >= SLOW_PUT_MS
+        self.until_ms = now_ms + HOLD_MS if begins else -math.inf
+        self._missing = batches
+
+    def arrived(self, batches: int) -> None:
+        """Note batches that have just been queued."""
+        self._missing -= batches
+        if self._missing <= 0:
+            self.until_ms = -math.inf
