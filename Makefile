@@ -29,8 +29,8 @@ LOCKED := pyproject.toml constraints-dev.txt
 
 .DEFAULT_GOAL := help
 .PHONY: help demo demo-channels test test-integration test-deep test-slow test-all test-newest
-.PHONY: test-promises test-share shares durations kafka-jars lint-macos demo-macos test-newest-short
-.PHONY: servers installed sim kill-short kill counts bench-guard check lint proto openapi reference docs manifests screenshots format clean
+.PHONY: test-long test-release kafka-jars lint-macos demo-macos test-newest-short
+.PHONY: servers installed sim kill-short kill counts check lint proto openapi reference docs manifests screenshots format clean
 .DELETE_ON_ERROR:
 .NOTPARALLEL:
 
@@ -41,18 +41,15 @@ help:
 	@echo 'make test-integration  run the tests with processes, real servers, Kafka clients and a browser'
 	@echo 'make test-deep  run the model checks, the simulator tests and the long variants of fast tests'
 	@echo 'make kill-short run the tests that kill, pause and disconnect real processes'
-	@echo 'make test-slow  run the longest tests in their short form (FULL_SIZE=1 for the long one)'
-	@echo 'make test-promises  run one test with real processes for each promise about data'
-	@echo "make test-share run this commit's share of the long tests (SHARE=3 or SHARE=all for others)"
-	@echo 'make shares     list the shares'
-	@echo 'make durations  enter files with long tests into the shares (ARGS=tests/kill/test_new.py)'
+	@echo 'make test-long  run those three tiers together, as CI does'
+	@echo 'make test-slow  run tests of the release suite (ARGS=PATH; FULL_SIZE=1 for their long form)'
+	@echo 'make test-release  run or resume the whole release suite, and record that it passed'
 	@echo 'make test-all   run all five tiers of tests, and make sim'
 	@echo 'make test-newest  run the fast tests with the newest dependencies and without uvloop'
 	@echo 'make kill       kill, pause and disconnect real processes for hours (KILLS=500)'
 	@echo 'make servers    install Go and the servers that tests start (needs micromamba and npm)'
 	@echo 'make counts     fail if a small request costs more bytecodes than its limit'
-	@echo 'make bench-guard run make counts, and fail if a benchmark is much slower than in .ci/bench-baseline.json'
-	@echo 'make sim        run the four fault simulators with the seeds of this commit'
+	@echo 'make sim        run the four fault simulators with the seeds of this source'
 	@echo 'make check      check lint, formatting, types and imports, and test the architecture and the manual'
 	@echo 'make docs       build the manual as a site with search, and fail on a broken link'
 	@echo 'make proto      regenerate the Python code after a change of a .proto file'
@@ -94,20 +91,14 @@ kill-short: $(DEV)
 test-slow: $(DEV)
 	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist worksteal $(HUNG)1900 $(ARGS)
 
-test-promises: $(DEV)
-	@$(PYTEST) --promises -n $(WAITING_JOBS) --dist load --maxschedchunk 1 $(PATIENT) $(ARGS)
+# Tests are handed out by file, because those of a file share their servers.
+BY_FILE = -n $(WAITING_JOBS) --dist loadfile --no-loadscope-reorder $(PATIENT)
 
-# With exit code 5, pytest says that the share has only steps of make.
-test-share: $(DEV)
-	@$(PYTEST) --share -n $(WAITING_JOBS) --no-loadscope-reorder $(PATIENT) $(ARGS) || test $$? = 5
-	@steps=$$($(BIN)/python -m tests.shares steps) && for step in $$steps; do \
-	    $(MAKE) --no-print-directory $$step ARGS= || exit; done
+test-long: $(DEV)
+	@$(PYTEST) --tier integration --tier deep --tier kill $(BY_FILE) $(ARGS)
 
-shares: $(DEV)
-	@$(BIN)/python -m tests.shares $(ARGS)
-
-durations: $(DEV)
-	@$(PYTEST) --record-durations -n $(WAITING_JOBS) --dist loadfile $(PATIENT) $(ARGS)
+test-release: $(DEV)
+	@$(PYTEST) --release -n $(WAITING_JOBS) --dist load --maxschedchunk 1 $(PATIENT) $(ARGS)
 
 test-all: test test-integration test-deep sim kill-short test-slow
 
@@ -122,7 +113,7 @@ test-newest:
 NEAR_DEPENDENCIES := $(addprefix tests/,smoke conformance golden) \
     $(addprefix tests/unit/,arrow cli codec rpc runtime schemas) --tier=deep --ignore=tests/conformance/uvloop
 
-# `.ci/install python` installs this interpreter.
+# `.ci/install release` installs this interpreter.
 test-newest-short:
 	@$(MAKE) --no-print-directory test-newest PYTHON=.cache/newest-python/bin/python ARGS="$(NEAR_DEPENDENCIES)"
 
@@ -168,9 +159,6 @@ kill: $(DEV)
 
 counts: $(DEV)
 	@$(BIN)/python -m tests.counts $(ARGS)
-
-bench-guard: $(DEV) counts
-	@$(BIN)/python -m woodpecker bench guard --baseline .ci/bench-baseline.json
 
 check: lint lint-macos
 	@$(BIN)/python -m pytest -q tests/architecture tests/docs

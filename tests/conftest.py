@@ -30,7 +30,7 @@ pytest_plugins = [
     "tests.garbage",
     "tests.seeds",
     "tests.tiers",
-    "tests.rotation",
+    "tests.release",
     "woodpecker.testing.kafka_plugin",
     "woodpecker.testing.pytest_plugin",
 ]

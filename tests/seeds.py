@@ -1,18 +1,19 @@
-"""Gives every commit its own seeds, so that randomized tests keep trying new cases.
+"""Gives each state of the source its own seeds, so that randomized tests keep trying new cases.
 
-The seeds of a commit are consecutive, and begin at a number that is taken from its hash.
-``FIRST_SEED`` overrides that number, and ``python -m tests.seeds`` prints it.
+The seeds are consecutive, and begin at a number that is computed from the files in ``src``.
+Rewording a commit, or changing a test, therefore changes nothing. ``FIRST_SEED`` overrides that
+number, and ``python -m tests.seeds`` prints it.
 """
 
 from __future__ import annotations
 
 import functools
 import os
+import random
 import shlex
-import subprocess
 import sys
 import zlib
-from collections.abc import Generator
+from collections.abc import Generator, Iterable
 from pathlib import Path
 
 import pytest
@@ -20,11 +21,7 @@ import pytest
 ROOT = Path(__file__).parent.parent
 # Servers inherit it, and they refuse unknown variables that begin with WOODPECKER_.
 VARIABLE = "FIRST_SEED"
-
-
-def first_seed_of(revision: str, root: Path = ROOT) -> int:
-    command = ["git", "-C", str(root), "rev-parse", "--verify", f"{revision}^{{commit}}"]
-    return int(subprocess.run(command, capture_output=True, check=True).stdout[:8], 16)
+SOURCES = {".py", ".proto", ".json", ".js", ".css", ".html"}
 
 
 def choose_first_seed(root: Path) -> int:
@@ -32,11 +29,16 @@ def choose_first_seed(root: Path) -> int:
         if not chosen.isdecimal():
             sys.exit(f"{VARIABLE} must be a whole number, not {chosen!r}")
         return int(chosen)
-    try:
-        return first_seed_of("HEAD", root)
-    except (OSError, subprocess.CalledProcessError):
-        # Without a commit, the seeds still change with the code, and only with it.
-        return zlib.crc32(b"".join(map(Path.read_bytes, sorted(root.glob("src/**/*.py")))))
+    # Other files, such as bytecode and an editor's backups, differ between clones.
+    files = {
+        path.relative_to(root).as_posix(): path
+        for path in (root / "src").rglob("*")
+        if path.suffix in SOURCES
+    }
+    checksum = 0
+    for name, path in sorted(files.items()):
+        checksum = zlib.crc32(name.encode() + path.read_bytes(), checksum)
+    return checksum
 
 
 @functools.cache
@@ -45,9 +47,9 @@ def first_seed() -> int:
 
 
 def seeds(new: int, *, fast: int = 0) -> list[object]:
-    """Parameters for a randomized test: ``fast`` fixed seeds, and ``new`` seeds of this commit.
+    """Parameters for a randomized test: ``fast`` fixed seeds, and ``new`` seeds of this source.
 
-    The new ones belong to the deep tier, so a commit does not change what ``make test`` runs.
+    The new ones belong to the deep tier, so a change of the source does not change what ``make test`` runs.
     A case is named after its position, which is the same in every commit.
     """
     marks = [pytest.mark.deep, pytest.mark.new_seeds]
@@ -55,9 +57,31 @@ def seeds(new: int, *, fast: int = 0) -> list[object]:
     return [*range(fast), *chosen]
 
 
+def chance() -> random.Random:
+    """Returns the same random numbers to every worker, and others after a change of the source."""
+    return random.Random(first_seed())
+
+
+def drawn(count: int, cases: Iterable[object]) -> list[object]:
+    """Parameters for a costly test. CI runs ``count`` of them, and the release suite the others."""
+    cases = list(cases)
+    return in_ci(chance().sample(cases, count), cases)
+
+
+def in_ci(chosen: list[object], cases: Iterable[object]) -> list[object]:
+    """Parameters that leave all cases but the chosen ones to the release suite."""
+    return [
+        pytest.param(
+            *(case if isinstance(case, tuple) else [case]),
+            marks=() if case in chosen else pytest.mark.slow,
+        )
+        for case in cases
+    ]
+
+
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "new_seeds: depends on the seeds of this commit")
-    # Workers inherit the variable, so they agree even if somebody commits during the run.
+    config.addinivalue_line("markers", "new_seeds: depends on the seeds of this source")
+    # Workers inherit the variable, so they agree even if somebody edits the source during the run.
     os.environ[VARIABLE] = str(first_seed())
 
 

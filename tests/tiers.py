@@ -1,5 +1,7 @@
 """Sorts the tests into tiers by what they cost. ``pytest --tier NAME`` runs one tier.
 
+CI runs every tier but the slow one, which is the release suite.
+
 A test's folder sets its tier. A marker moves it to a later one, never to an earlier one, so a run
 imports only the folders of its tier, and those files of earlier tiers that name its marker.
 """
@@ -44,13 +46,16 @@ FOLDERS = {
     "kill": "kill",
 }
 
+# The longest files are here. Started last, they would keep one worker busy after the others.
+LONGEST = {"day", "kafka", "kill", "power"}
+
 
 def is_full_size() -> bool:
     return os.environ.get("FULL_SIZE") == "1"
 
 
 def size(short: T, *, full: T) -> T:
-    """Chooses between a test's short form, which CI runs, and the one that takes much longer."""
+    """Chooses between a test's short form, which both suites run, and the one that takes much longer."""
     return full if is_full_size() else short
 
 
@@ -64,6 +69,7 @@ def tier_of_path(path: Path) -> str:
 def tiers_in(file: Path) -> set[str]:
     """Returns the tiers that a file's tests can belong to, without importing it."""
     text = file.read_text(encoding="utf-8").replace("seeds(", "mark.deep")
+    text = text.replace("drawn(", "mark.slow").replace("in_ci(", "mark.slow")
     return {tier_of_path(file), *(tier for tier in TIERS if f"mark.{tier}" in text)}
 
 
@@ -120,8 +126,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (selected if runs else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = selected
-    # The longest files are here. Started last, they would keep one worker busy after the others.
-    items.sort(key=lambda item: not item.path.is_relative_to(ROOT / "kafka"))
+    items.sort(key=lambda item: item.path.relative_to(ROOT).parts[0] not in LONGEST)
 
 
 def _refuse_process(*_: object, **__: object) -> None:

@@ -28,38 +28,21 @@ jobs:
           path: dist
           if-no-files-found: error
 
-  shares:
-    needs: package
-    runs-on: ubuntu-latest
-    timeout-minutes: 15
-    outputs:
-      numbers: ${{ steps.list.outputs.numbers }}
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - run: make installed
-      - id: list
-        run: |
-          numbers=$(make --silent shares SHARE=all ARGS=numbers)
-          echo "numbers=[$(paste -sd, <<<"$numbers")]" >>"$GITHUB_OUTPUT"
-
-  # The first job runs all steps of CI, and each of the others runs one more share.
   test:
-    needs: shares
+    needs: package
     strategy:
       fail-fast: false
       matrix:
-        share: ${{ fromJSON(needs.shares.outputs.numbers) }}
+        # Without steps, the script runs those of CI.
+        steps: ["", install release]
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 240
     container:
       image: debian:12
       # The tests mount file systems, make loop devices and enter namespaces.
       options: --privileged --init --volume /dev:/dev
     env:
-      SHARE: ${{ matrix.share }}
-      STEPS: ${{ matrix.share != 1 && 'install share' || '' }}
+      STEPS: ${{ matrix.steps }}
     steps:
       - run: apt-get update -qq && apt-get install -y -qq bzip2 ca-certificates curl git procps
       - uses: actions/checkout@v5
@@ -67,7 +50,7 @@ jobs:
           fetch-depth: 0 # tests read the sources of earlier releases
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
-      - name: Run CI
+      - name: Run CI or the release suite
         run: |
           git config --global --add safe.directory "$PWD"
           # shellcheck disable=SC2086

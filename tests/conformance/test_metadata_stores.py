@@ -119,6 +119,7 @@ class _Etcd(MetadataStoreSuite):
         return lambda: EtcdMetadata(cluster.endpoints, prefix, RUNTIME)
 
 
+@pytest.mark.slow
 class TestEtcd(_Etcd):
     @pytest.fixture
     def open_store(self, newer_etcd):

@@ -13,7 +13,7 @@ import pytest_asyncio
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.membership import Load, NodeState
 from woodpecker.errors import Conflict
-from woodpecker.host.programs import HOW_TO_GET_ETCD, find_newer_etcd
+from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.metadata.etcd import EtcdMetadata
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
@@ -214,7 +214,7 @@ class TestEtcd(NodesSuite):
 
 @pytest.fixture(scope="module")
 def etcd(tmp_path_factory: pytest.TempPathFactory):
-    binary = find_newer_etcd()
+    binary = find_etcd()
     if binary is None:
         pytest.skip(HOW_TO_GET_ETCD)
     with EtcdCluster(tmp_path_factory.mktemp("etcd"), binary=binary) as cluster:

@@ -93,7 +93,7 @@ class TestMinio(ObjectStoreSuite):
         await super().test_replace_refuses_a_deleted_object_and_an_etag_from_before(store)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 class TestAzure(ObjectStoreSuite):
     prefixes = itertools.count()
 
@@ -104,7 +104,7 @@ class TestAzure(ObjectStoreSuite):
         return lambda: CloudObjectStore(patient_settings(url, **keys), RUNTIME)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 class TestGcs(ObjectStoreSuite):
     @pytest_asyncio.fixture
     async def gcs(self, tmp_path):
@@ -145,6 +145,5 @@ class TestAlibabaOss(ForbiddingSuite):
     scheme = "oss"
 
 
-@pytest.mark.slow
 class TestTencentCos(ForbiddingSuite):
     scheme = "cos"

@@ -113,7 +113,7 @@ class TestDirect(Directly, TestGrpc):
     pass
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 class TestDirectWithTlsAndToken(Directly, TestGrpcWithTlsAndToken):
     pass
 

@@ -1,4 +1,4 @@
-"""``make`` works beside a virtual environment of the reader's own, and leaves it alone."""
+"""``make`` works beside a virtual environment of the reader's own, and checks other platforms."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from tests.docs.pages import ROOT
+from tests.processes import clean_env
 
 pytestmark = pytest.mark.integration
 
@@ -41,3 +42,17 @@ def test_an_environment_that_is_named_is_not_overwritten(tmp_path: Path) -> None
     assert done.returncode == 2
     assert "VENV=another-directory" in done.stderr
     assert list(mine.iterdir()) == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("target", ["lint-macos", "demo-macos", "test-newest-short"])
+def test_the_checks_for_other_platforms_pass(target: str) -> None:
+    # Other tests run beside this one, and the variables of their pytest are not meant for this one.
+    env = {
+        name: value
+        for name, value in clean_env().items()
+        if not name.startswith(("PYTEST", "MAKE"))
+    }
+    done = subprocess.run(["make", target, "JOBS=1"], cwd=ROOT, env=env, check=False)
+    assert done.returncode == 0

@@ -6,12 +6,14 @@ import asyncio
 import random
 from collections import Counter
 from dataclasses import replace
+from itertools import product
 from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 from tests.growth.load import PACE_S, PARTITIONS, PAYMENTS, SETTINGS, Load, until
 from tests.growth.steps import STEPS, after_each_step
+from tests.seeds import drawn
 from tests.stateful.cluster import without_threads_and_sockets
 from tests.stateful.kafka_client import TRANSACTIONAL_ID, KafkaClient
 from tests.unit.backup.kit import back_up
@@ -26,16 +28,7 @@ from woodpecker.testing.sim.weather import Weather
 from woodpecker.testing.sim.world import Machine
 from woodpecker.testing.sim_disk import SimDisk
 
-DEEP = {("object", "seal", "one"), ("quorum", "decision", "all")}
-CASES = [
-    pytest.param(*case, marks=pytest.mark.deep if case in DEEP else pytest.mark.slow)
-    for case in (
-        (mode, step, victims)
-        for mode in ("object", "quorum")
-        for step in STEPS
-        for victims in ("one", "all")
-    )
-]
+CASES = list(product(("object", "quorum"), STEPS, ("one", "all")))
 
 
 class Kafka:
@@ -133,7 +126,8 @@ def simulate(scenario):
         assert not loop.complaints
 
 
-@pytest.mark.parametrize(("mode", "step", "victims"), CASES)
+@pytest.mark.deep
+@pytest.mark.parametrize(("mode", "step", "victims"), drawn(len(CASES) // 3, CASES))
 def test_a_kill_during_a_split_loses_nothing(mode, step, victims, tmp_path):
     simulate(grow(mode, step, victims, tmp_path))
 
@@ -164,12 +158,7 @@ async def back_up_under_load(mode, directory):
     assert len(set(Counter(key for key, _ in found).values())) == 1
 
 
-@pytest.mark.parametrize(
-    "mode",
-    [
-        pytest.param("quorum", marks=pytest.mark.deep),
-        pytest.param("object", marks=pytest.mark.slow),
-    ],
-)
+@pytest.mark.deep
+@pytest.mark.parametrize("mode", ["quorum", "object"])
 def test_a_backup_of_split_logs_under_load_has_whole_transactions(mode, tmp_path):
     simulate(back_up_under_load(mode, tmp_path))

@@ -12,12 +12,14 @@ import json
 import os
 import re
 import time
+from itertools import product
 
 import pytest
 from tests.integration.cluster.test_members import Cluster
 from tests.kafka.conftest import built_by_go
 from tests.kafka.test_cluster import start_for_kafka
 from tests.processes import running_async
+from tests.seeds import drawn
 from tests.tiers import size
 
 PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
@@ -105,10 +107,10 @@ def inconclusive_error(strike, said):
     return first if MOVING.search(first) or (strike is kill and CUT_OFF.search(first)) else None
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1500)
-@pytest.mark.parametrize("test", ["TestGroupETL", "TestTxnEtl"])
-@pytest.mark.parametrize("strike", [kill, move, drain])
+@pytest.mark.parametrize(
+    ("strike", "test"), drawn(1, product([kill, move, drain], ["TestGroupETL", "TestTxnEtl"]))
+)
 async def test_groups_of_franz_go(test, strike, tmp_path, record_property):
     def notify(text):
         record_property("notice", f"{test} under {strike.__name__} {text}")

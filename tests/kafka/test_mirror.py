@@ -27,8 +27,6 @@ from woodpecker.bench.peers.base import NotHere
 from woodpecker.bench.peers.kafka_server import kafka_server
 from woodpecker.testing.servers.member import WOODPECKER
 
-pytestmark = pytest.mark.slow
-
 TIMEOUT_S = 90
 BROKER = """log.retention.ms=259200000
 offsets.topic.num.partitions=1

@@ -24,13 +24,14 @@ from tests.kafka.test_mirror import (
     until,
 )
 from tests.processes import running
+from tests.seeds import drawn
 from tests.unit.cli.kit import Cli
 from tests.unit.mirror.token_kit import JAVA, LIBRDKAFKA, OAUTH, SECRET, a_token_endpoint
 
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.member import WOODPECKER
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 COMMITTED = [40, 17, 0]
 AUTHORIZERS = {
@@ -176,7 +177,7 @@ USERS_ACLS = (
 )
 
 
-@pytest.mark.parametrize("version", AUTHORIZERS)
+@pytest.mark.parametrize("version", drawn(1, AUTHORIZERS))
 def test_an_older_kafka_is_moved_across_its_restart(tmp_path, cleanup, version):
     source = SourceCluster(tmp_path, version, settings=WITH_ACLS.format(AUTHORIZERS[version]))
     move = Move(source, tmp_path, cleanup, USER)
@@ -190,6 +191,7 @@ def test_an_older_kafka_is_moved_across_its_restart(tmp_path, cleanup, version):
     move.finish("--acls")
 
 
+@pytest.mark.slow
 def test_three_brokers_with_tls_restart_in_turn(tmp_path, cleanup):
     files = make_certificates(tmp_path)
     settings = tls_settings(files, tmp_path) + "ssl.client.auth=required\nmin.insync.replicas=2\n"
@@ -209,6 +211,7 @@ def test_three_brokers_with_tls_restart_in_turn(tmp_path, cleanup):
     move.finish()
 
 
+@pytest.mark.slow
 def test_a_login_with_tokens_outlasts_them_and_a_promoted_topic_keeps_its_acls(tmp_path, cleanup):
     files, file = make_certificates(tmp_path), tmp_path / "properties"
     endpoint = cleanup.enter_context(a_token_endpoint(files))

@@ -118,14 +118,12 @@ async def test_javas_client_of_version_3(compare):
     assert await compare([*JAVA, "-cp", f"{jars}/*", HERE / "Programs.java"], "java-3")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("client", ["franz", "sarama"])
 async def test_clients_in_go(compare, client, tmp_path):
     program = await asyncio.to_thread(built_by_go, tmp_path / client, "build", f"./{client}")
     assert "delete topic: <nil>" in await compare([program], client)
 
 
-@pytest.mark.slow
 async def test_kafkajs(compare):
     env = await asyncio.to_thread(node_with, "kafkajs@2.2.4")
     assert "create again false" in await compare(["node", HERE / "programs.js"], "kafkajs", env)
@@ -138,7 +136,7 @@ async def test_kcat(compare):
 
 
 # Version 1.9 comes with a Python of its own: too much to fetch for each run of CI.
-@pytest.mark.parametrize("version", [pytest.param("1.9.2", marks=pytest.mark.slow), "2.0.2"])
+@pytest.mark.parametrize("version", ["1.9.2", "2.0.2"])
 async def test_older_versions_of_librdkafka(compare, version):
     """They know fewer requests, and choose among versions in their own way."""
     python, env = await asyncio.to_thread(python_with, version)
@@ -163,33 +161,26 @@ def interpret(same, tmp_path):
     return run
 
 
-@pytest.mark.parametrize(
-    "library",
-    [*LIBRARIES[:2], *(pytest.param(one, marks=pytest.mark.slow) for one in LIBRARIES[2:])],
-)
+@pytest.mark.parametrize("library", LIBRARIES)
 async def test_transactions(interpret, library):
     assert await interpret(library, programs.transactions)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("library", LIBRARIES)
 async def test_a_transaction_that_times_out(interpret, library):
     assert await interpret(library, programs.timeout)
 
 
-@pytest.mark.slow
 async def test_javas_producer_continues_after_a_timeout(interpret):
     assert await interpret("java", programs.recovery, {"idle": None, "same": 0, "other": 1})
 
 
-@pytest.mark.slow
 async def test_librdkafkas_producer_continues_after_a_timeout(ours, tmp_path):
     """Kafka offers this only with transaction version 2, which librdkafka lacks."""
     async with interpreter(*await interpreter_for("librdkafka", tmp_path), ours, "late") as client:
         await programs.recovery(client, {"idle": None, "other": 1})
 
 
-@pytest.mark.slow
 class TestWithQuickArchive:
     @pytest_asyncio.fixture
     async def ours(self, tmp_path):

@@ -8,7 +8,7 @@ from tests.tiers import size
 
 from woodpecker.testing.internal.faults.archive_kills import archive_kills
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+pytestmark = pytest.mark.timeout(1200)
 
 
 async def test_kills_during_archiving_and_compaction(tmp_path):

@@ -34,9 +34,7 @@ async def test_smoke_a_few_kills(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(
-    "kind", ["file", *(pytest.param(one, marks=pytest.mark.slow) for one in STORES[1:])]
-)
+@pytest.mark.parametrize("kind", STORES)
 async def test_kills(tmp_path: Path, kind: str) -> None:
     kills = size(40, full=100)
     report = await kill_loop(tmp_path, kind=kind, kills=kills, seed=1, command=AGAIN)
@@ -71,7 +69,6 @@ async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.slow
 async def test_outages_of_the_object_store(tmp_path: Path) -> None:
     report = await outages(tmp_path, metadata="", times=11, seed=4, command=AGAIN)
     assert_good(report)

@@ -9,7 +9,7 @@ import pytest
 from woodpecker.testing.internal.faults.kill import kill_loop
 from woodpecker.testing.internal.faults.paused import paused
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.mark.parametrize("mutant", ["forget_the_last_block", "acknowledge_at_once"])

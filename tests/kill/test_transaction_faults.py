@@ -10,7 +10,6 @@ from woodpecker.testing.internal.faults.transaction_load import PLACES, violatio
 from woodpecker.testing.internal.faults.transactions import STRIKES, transactions
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(1500)
 async def test_kills_and_pauses(tmp_path):
     rounds = size(1, full=4)
@@ -21,7 +20,6 @@ async def test_kills_and_pauses(tmp_path):
     assert report.counts["transactions aborted"] > rounds
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_a_transaction_over_two_modes_stays_whole(tmp_path):
     modes = ("quorum", "object")

@@ -28,7 +28,6 @@ async def restart(process: Process, env: dict[str, str]) -> None:
     await process.start(env=env)
 
 
-@pytest.mark.slow
 async def test_each_process_is_updated_and_set_back_under_load(tmp_path, released):
     async with (
         dev_cluster(tmp_path, "--streaming", "2", env=released) as cluster,
@@ -70,7 +69,6 @@ def member_of(node: Process, directory: Path) -> ClusterMember:
     return found
 
 
-@pytest.mark.slow
 async def test_separate_roles_become_members_and_go_back_under_load(tmp_path, released):
     """Machine by machine: ``up`` with the directory of a ``logstore serve``; then the other roles end."""
     async with dev_cluster(tmp_path, "--streaming", "2", env=released) as cluster:

@@ -25,7 +25,7 @@ from woodpecker.bench.servers import started
 from woodpecker.testing.servers.member import ClusterMember
 from woodpecker.testing.servers.process import Host, free_port
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 HISTORY_PARTITIONS, HISTORY_COUNT, VALUE_BYTES = 32, 256, 4096
 KEYS = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from functools import partial
 
 from tests.growth.steps import STEPS
-from tests.power import channel_load, kafka_load, log_load, split_member
+from tests.power import channel_load, kafka_load, log_load, split_member, split_request
 from tests.power.disk import wait_for
 from tests.processes import COMMAND
 
@@ -164,7 +164,7 @@ def splits(machine, _cuts):
             start({1: disk, 2: disk})
         else:
             _start(machine, [topics])
-            machine.start(*COMMAND, "--store", store, "cluster", "rebalance")
+            machine.start(sys.executable, "-m", split_request.__name__)
         wait_for(lambda: disk.is_off, f"the step {step!r}")
         machine.cut()
         is_decided = is_decided or step == "decision"

@@ -1,4 +1,4 @@
-"""Runs the scenarios of this folder: a few cuts in the integration tier, and the rest in the slow one."""
+"""Runs the scenarios of this folder: each on ext4 in CI, and on XFS and btrfs before a release."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.processes import clean_env, running
+from tests.seeds import in_ci
 from tests.tiers import size
 
 from woodpecker.host.programs import require_program
@@ -51,19 +52,12 @@ def test_a_cut_that_tears_writes_loses_nothing(scenario):
 
 
 @pytest.mark.parametrize(
-    "scenario",
-    [
-        "unreadable_metadata",
-        "dead_store",
-        pytest.param("dead_buffer", marks=pytest.mark.slow),
-        pytest.param("dead_journal", marks=pytest.mark.slow),
-    ],
+    "scenario", ["unreadable_metadata", "dead_store", "dead_buffer", "dead_journal"]
 )
 def test_a_failing_disk_is_reported(scenario):
     check(scenario)
 
 
-@pytest.mark.slow
 def test_a_member_says_what_it_waits_for_after_a_reboot():
     check("silent_predecessor")
 
@@ -83,23 +77,25 @@ def test_further_controls_hold(control, file_system):
     check(control, file_system)
 
 
-@pytest.mark.slow
+MANY_CUTS = [
+    *(("file_log", file_system, 6) for file_system in PACKAGES),
+    *(("commands", file_system, 1) for file_system in PACKAGES),
+    ("object_log", "ext4", 3),
+    ("object_log", "xfs", 3),
+    ("server", "ext4", 4),
+    ("server", "xfs", 4),
+    ("first_start", "ext4", 4),
+    ("first_start", "xfs", 4),
+    ("buffer", "ext4", 3),
+    ("quorum", "ext4", 3),
+    ("quorum", "xfs", 2),
+    ("splits", "ext4", 1),
+]
+
+
 @pytest.mark.parametrize(
     ("scenario", "file_system", "cuts"),
-    [
-        *(("file_log", file_system, 6) for file_system in PACKAGES),
-        *(("commands", file_system, 1) for file_system in PACKAGES),
-        ("object_log", "ext4", 3),
-        ("object_log", "xfs", 3),
-        ("server", "ext4", 4),
-        ("server", "xfs", 4),
-        ("first_start", "ext4", 4),
-        ("first_start", "xfs", 4),
-        ("buffer", "ext4", 3),
-        ("quorum", "ext4", 3),
-        ("quorum", "xfs", 2),
-        ("splits", "ext4", 1),
-    ],
+    in_ci([one for one in MANY_CUTS if "ext4" in one], MANY_CUTS),
 )
 def test_many_cuts_lose_nothing(scenario, file_system, cuts):
     if scenario in ("buffer", "quorum"):

@@ -1,4 +1,4 @@
-"""Runs the seeds of this commit in every kind of simulator, which is what ``make sim`` does.
+"""Runs the seeds of this source in every kind of simulator, which is what ``make sim`` does.
 
 With ``--mutants``, it plants each bug in turn and reports whether those seeds catch it.
 """
@@ -12,7 +12,7 @@ import os
 import sys
 import time
 
-from tests.seeds import first_seed, first_seed_of
+from tests.seeds import first_seed
 from tests.simulation.mutant_kit import OUT_OF_REACH, find_mutant, kind_of, likeliest_first
 
 from woodpecker.testing.sim import campaign
@@ -57,12 +57,11 @@ def hunt(first: int, names: list[str], most_tries: int | None = None) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
-    parser.add_argument("--commit", help="use the seeds of this commit on the present code")
     parser.add_argument("--jobs", type=int, default=os.cpu_count(), help="not for --mutants")
     parser.add_argument("--mutants", nargs="*", choices=all_mutants(), metavar="NAME")
     parser.add_argument("--tries", type=int, help="count a mutant as missed after this many seeds")
     args = parser.parse_args()
-    first = first_seed_of(args.commit) if args.commit else first_seed()
+    first = first_seed()
     campaign.prepare_process()
     if args.mutants is None:
         return not simulate(first, args.jobs)

@@ -1,6 +1,6 @@
 """Bugs planted in rules and drivers: the simulator must find them.
 
-``python -m tests.simulation --mutants`` shows which of them the seeds of this commit catch.
+``python -m tests.simulation --mutants`` shows which of them the seeds of this source catch.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from woodpecker.testing.sim.mutants import all_mutants
 SEARCHED, TRIES = 1_000, 200
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", [name for name in all_mutants() if name not in OUT_OF_REACH])
 def test_a_seed_fails_with_a_planted_bug_and_passes_without(name: str) -> None:

@@ -1,4 +1,4 @@
-"""The seeds of randomized tests follow the commit, and a failure says how to repeat it."""
+"""The seeds of randomized tests follow the source, and a failure says how to repeat it."""
 
 import os
 import re
@@ -7,28 +7,35 @@ import subprocess
 import sys
 
 import pytest
-from tests.seeds import ROOT, VARIABLE, choose_first_seed
+from tests.seeds import ROOT, VARIABLE, choose_first_seed, drawn
 
 pytestmark = pytest.mark.integration
 
 
-def test_seeds_follow_the_commit_or_else_the_code(tmp_path, monkeypatch):
-    def git(*words):
-        author = ["-c", "user.name=a", "-c", "user.email=a@example.com"]
-        return subprocess.check_output(["git", *author, *words], cwd=tmp_path, text=True)
+def test_seeds_follow_the_source_and_nothing_else(tmp_path, monkeypatch):
+    def seed_after_writing(name, text):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+        return choose_first_seed(tmp_path)
 
     monkeypatch.delenv(VARIABLE)
-    monkeypatch.setenv("GIT_CEILING_DIRECTORIES", str(tmp_path.parent))
-    (tmp_path / "src").mkdir()
-    found = []
-    for code in ("a", "a", "b"):
-        (tmp_path / "src/code.py").write_text(code)
-        found.append(choose_first_seed(tmp_path))
-    assert found[0] == found[1] != found[2]
-    git("init", "-q")
-    for message in ("one", "two"):
-        git("commit", "--allow-empty", "-m", message)
-        assert choose_first_seed(tmp_path) == int(git("rev-parse", "HEAD")[:8], 16)
+    first = seed_after_writing("src/code.py", "a")
+    for name in (".git/HEAD", "tests/test_it.py", "src/__pycache__/code.pyc", "src/code.py~"):
+        assert seed_after_writing(name, "b") == first
+    assert seed_after_writing("src/code.py", "b") != first
+    assert seed_after_writing("src/code.py", "a") == first
+
+
+def test_the_release_suite_gets_the_cases_that_were_not_drawn(monkeypatch):
+    def cases_of_ci(first):
+        monkeypatch.setattr("tests.seeds.first_seed", lambda: first)
+        cases = drawn(2, "abcde")
+        assert [case.values for case in cases] == [(one,) for one in "abcde"]
+        assert sorted(mark.name for case in cases for mark in case.marks) == ["slow"] * 3
+        return [case.values[0] for case in cases if not case.marks]
+
+    assert cases_of_ci(1) == cases_of_ci(1)
+    assert {case for first in range(20) for case in cases_of_ci(first)} == set("abcde")
 
 
 def test_a_failure_prints_the_command_that_repeats_it(tmp_path):

@@ -1,4 +1,4 @@
-"""``bench guard``: ratios of a short run beside those of a baseline that is kept in the repository.
+"""``bench guard``: ratios of a short run beside those of a baseline from an earlier run.
 
 Only ratios to a limit of the same run are compared, never times, and each is turned so that more is better:
 a busy machine slows both sides. A part that has fallen below half of its baseline is measured up to three times,

@@ -20,7 +20,6 @@ class TestTcpOnUvloop(TransportSuite):
         assert isinstance(asyncio.get_running_loop(), uvloop.Loop)
 
 
-@pytest.mark.slow
 class TestTlsOnUvloop(TransportSuite):
     @pytest.fixture
     def place(self, files):  # noqa: F811  the fixture

@@ -131,7 +131,6 @@ async def test_with_etcd(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(find_weed() is None, reason=HOW_TO_GET_S3)
-@pytest.mark.slow
 async def test_with_a_bucket_and_its_conditional_writes_for_metadata(tmp_path: Path) -> None:
     async with dev_cluster(tmp_path, "--s3") as cluster:
         await use(cluster.url)

@@ -130,7 +130,6 @@ async def test_a_node_with_an_empty_disk_has_no_vote(cluster) -> None:
         assert len(await read_all(log)) == 21
 
 
-@pytest.mark.slow
 async def test_a_rolling_restart_fails_no_append(cluster) -> None:
     async with wp.connect(cluster.url) as client:
         log = await client.create_log("orders", append_timeout_ms=APPEND_TIMEOUT_MS)

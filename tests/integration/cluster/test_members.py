@@ -67,7 +67,6 @@ async def cluster(tmp_path):
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.slow
 async def test_three_started_at_once_share_the_work_and_survive_a_kill(cluster) -> None:
     await cluster.start()
     names = ["member-1", "member-2", "member-3"]

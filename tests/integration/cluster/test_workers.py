@@ -149,7 +149,6 @@ async def test_rebalancing_gives_a_new_worker_half_of_an_existing_channel(up, tm
     assert "ERROR" not in service.log
 
 
-@pytest.mark.slow
 async def test_a_store_goes_from_one_worker_to_two_and_back(up, tmp_path):
     sent = {}
 
@@ -178,7 +177,6 @@ async def test_a_store_goes_from_one_worker_to_two_and_back(up, tmp_path):
         assert "ERROR" not in service.log
 
 
-@pytest.mark.slow
 async def test_a_member_runs_workers_beside_its_journal(up, tmp_path):
     journal = ("--dir", str(tmp_path / "disk"), "--journal-port", str(free_port()))
     service = up("--workers", "2", "--advertise", "127.0.0.1", *journal)
@@ -198,7 +196,6 @@ async def test_a_member_runs_workers_beside_its_journal(up, tmp_path):
     assert "worker" not in await asyncio.to_thread(run, tmp_path / "store", "node", "list")
 
 
-@pytest.mark.slow
 async def test_workers_that_cannot_verify_each_other_end_the_start_with_the_reason(up, tmp_path):
     files = make_certificates(tmp_path)
     tls = (
@@ -213,7 +210,6 @@ async def test_workers_that_cannot_verify_each_other_end_the_start_with_the_reas
     assert "worker 2 cannot be reached" in service.log
 
 
-@pytest.mark.slow
 async def test_a_worker_whose_port_is_taken_ends_the_start_with_the_reason(up):
     service = up("--workers", "2")
     with socket.create_server(("127.0.0.1", service.kafka_port + 1)):

@@ -19,7 +19,7 @@ from tests.unit.streaming.client.test_shared import fill, worker
 import woodpecker as wp
 
 
-@pytest.mark.parametrize("name", ["SIGINT", pytest.param("SIGKILL", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("name", ["SIGINT", "SIGKILL"])
 def test_a_signal_to_the_workers_group_kills_the_jobs(tmp_path, name):
     with start(tmp_path, "hang", processes=1) as process:
         wait_for_line(process, "asleep")

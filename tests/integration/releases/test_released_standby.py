@@ -34,7 +34,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", ["81fc9c8", "6b252928"])
 async def test_its_writer_is_fenced_and_its_export_keeps_the_snapshots(release, tmp_path):
     url, path = (tmp_path / "store").as_uri(), str(tmp_path / "orders.wal")

@@ -72,6 +72,7 @@ async def test_bucket_with_a_buffer_directory(seaweed, tmp_path, monkeypatch):
     assert not list((tmp_path / "buffer").rglob("*.seg"))
 
 
+@pytest.mark.slow
 async def test_azure(tmp_path):
     try:
         program = await install_azurite()
@@ -91,6 +92,7 @@ async def test_azure(tmp_path):
         await server.stop()
 
 
+@pytest.mark.slow
 async def test_gcs(tmp_path):
     server = GcsServer(tmp_path / "gcs")
     await server.start()

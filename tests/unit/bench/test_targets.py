@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import pkgutil
+from importlib import import_module
 
 import pytest
+from tests.seeds import in_ci
 
 from woodpecker.bench import goals, targets
 from woodpecker.bench.goals.table import HEAD, Found, Goal
@@ -44,6 +47,12 @@ def test_every_module_of_goals_is_a_part():
     assert modules == {*targets.PARTS, "table"}
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize("part", targets.PARTS)
+def test_a_part_can_be_imported(part):
+    assert inspect.iscoroutinefunction(import_module(f"{goals.__name__}.{part}").measure)
+
+
 async def test_an_unknown_part_is_refused(tmp_path):
     async with open_target(str(tmp_path)) as target:
         with pytest.raises(InvalidRequest, match=r"--only 'fast': choose from .*lone"):
@@ -52,10 +61,7 @@ async def test_an_unknown_part_is_refused(tmp_path):
 
 @pytest.mark.integration
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "part",
-    [pytest.param(one, marks=() if one == "lone" else pytest.mark.slow) for one in targets.PARTS],
-)
+@pytest.mark.parametrize("part", in_ci(["lone"], targets.PARTS))
 async def test_a_part_makes_rows_of_the_table(part, tmp_path, monkeypatch):
     if part in ("jobs", "queues"):
         # These compare with Redis, whose client is in the extra `peers`.

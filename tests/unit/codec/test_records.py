@@ -20,6 +20,7 @@ from tests.golden.samples import (
     STORE_MARKER,
     Golden,
 )
+from tests.tiers import size
 from tests.unit.codec.forging import record
 
 from woodpecker.codec import records
@@ -92,17 +93,18 @@ def test_a_record_comes_back_and_is_one_line_of_json(golden: Golden) -> None:
 def test_cut_at_every_byte(golden: Golden) -> None:
     data = golden.make()
     decode = DECODERS[kind_of(data)]
-    for size in range(len(data)):
+    for length in range(len(data)):
         with pytest.raises(Corrupt, match="here: "):
-            decode(data[:size], where="here")
+            decode(data[:length], where="here")
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("golden", JSON, ids=name_of)
-def test_every_flipped_bit(golden: Golden) -> None:
+def test_a_flipped_bit_in_any_byte(golden: Golden) -> None:
     data = bytearray(golden.make())
     decode = DECODERS[kind_of(data)]
-    for bit in range(8 * len(data)):
+    # The bit changes from byte to byte. A checksum finds one flipped bit as surely as another.
+    for bit in size([8 * at + at % 8 for at in range(len(data))], full=range(8 * len(data))):
         data[bit // 8] ^= 1 << bit % 8
         with pytest.raises(Corrupt):
             decode(bytes(data))

@@ -174,7 +174,7 @@ async def test_a_reader_at_a_tick_is_warned_of_a_gap_and_of_nothing_else(idle_s,
             assert not await is_warned(start)
 
 
-@pytest.mark.slow
+@pytest.mark.deep
 @on_virtual_time
 async def test_a_reader_is_warned_when_all_evidence_has_expired(caplog):
     async with a_channel() as (client, channel), channel.producer() as producer:

@@ -1,0 +1,51 @@
+"""CI keeps every test that a promise about data depends on, whatever cases it draws."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+import pytest
+from tests.power.scenarios import SCENARIOS
+from tests.processes import clean_env
+from tests.seeds import ROOT
+
+pytestmark = pytest.mark.integration
+
+GUARDS = [
+    "tests/exhaustive",
+    "tests/growth",
+    "tests/integration/releases",
+    "tests/kafka/test_same_answers.py",
+    "tests/kill",
+    "tests/power",
+    "tests/stores",
+]
+# These check the tests themselves, or repeat a model with more states.
+RELEASE_ONLY = {
+    "test_a_lost_entry_is_found",
+    "test_a_node_that_takes_blocks_behind_its_fence_is_found",
+    "test_a_planted_bug_is_found",
+    "test_a_writer_that_goes_on_after_the_fence_is_found",
+    "test_further_controls_hold",
+    "test_the_rules_hold_in_large_worlds",
+}
+
+
+def collected(*tiers):
+    argv = [sys.executable, "-m", "pytest", "--collect-only", "-q", "-o", "addopts=", *GUARDS]
+    argv += [f"--tier={tier}" for tier in tiers]
+    output = subprocess.check_output(argv, cwd=ROOT, env=clean_env(), text=True)
+    return [line for line in output.splitlines() if "::" in line]
+
+
+def functions(tests):
+    return {test.partition("[")[0] for test in tests}
+
+
+def test_only_further_cases_of_the_guards_wait_for_a_release():
+    in_ci = collected("fast", "integration", "deep", "kill")
+    missing = functions(collected("slow")) - functions(in_ci)
+    assert {name.rpartition("::")[2] for name in missing} == RELEASE_ONLY
+    for scenario in SCENARIOS:
+        assert any(f"[{scenario.__name__}-ext4-" in test for test in in_ci), scenario

@@ -1,0 +1,78 @@
+"""The release suite resumes where it stopped, and names a commit only once all its tests passed."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+from tests.release import RECORD
+from tests.seeds import ROOT
+
+pytestmark = pytest.mark.integration
+
+SUITE = """
+import os, pathlib, pytest
+
+@pytest.mark.parametrize("name", "abc")
+def test_it(name):
+    with open(".cache/ran", "a") as ran:
+        ran.write(name)
+    if os.environ["TROUBLE"] == f"{name} dies":
+        os._exit(9)
+    if os.environ["TROUBLE"] == f"{name} skips":
+        pytest.skip()
+    assert os.environ["TROUBLE"] != f"{name} fails"
+"""
+
+
+class Project:
+    def __init__(self, root):
+        self.root, self.record = root, root / RECORD
+        self.record.parent.mkdir()
+        (root / "test_it.py").write_text(SUITE)
+        (root / ".gitignore").write_text(".cache\n.pytest_cache\n__pycache__\n")
+        self.git("init", "-q")
+        self.commit()
+
+    def git(self, *words):
+        author = ["-c", "user.name=a", "-c", "user.email=a@example.com"]
+        return subprocess.check_output(["git", *author, *words], cwd=self.root, text=True).strip()
+
+    def commit(self):
+        self.git("add", ".")
+        self.git("commit", "--allow-empty", "-m", "a change")
+
+    def run(self, *words, trouble=""):
+        """Returns the exit code, and the names of the tests that ran."""
+        ran = self.root / ".cache/ran"
+        ran.unlink(missing_ok=True)
+        env = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "TROUBLE": trouble}
+        argv = [sys.executable, "-m", "pytest", "-p", "tests.release", "--release", *words]
+        done = subprocess.run(argv, cwd=self.root, env=os.environ | env, check=False)
+        return done.returncode, ran.read_text() if ran.exists() else ""
+
+
+@pytest.fixture
+def project(tmp_path):
+    return Project(tmp_path)
+
+
+def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
+    assert project.run(trouble="b dies") == (9, "ab")
+    assert project.run(trouble="c fails") == (1, "bc")
+    assert project.run(trouble="c skips") == (1, "c")
+    assert not project.record.exists()
+    assert project.run() == (0, "c")
+    commit, count, retried = project.record.read_text().splitlines()
+    assert project.git("rev-parse", "HEAD") in commit
+    assert "3 tests" in count
+    assert retried == "Passed only on a later try: test_it.py::test_it[c]"
+    project.commit()
+    assert project.run() == (0, "abc")
+
+
+def test_a_part_of_the_suite_or_uncommitted_code_is_refused(project):
+    assert project.run("-k", "a") == (pytest.ExitCode.USAGE_ERROR, "")
+    (project.root / "test_it.py").write_text("def test_nothing(): pass")
+    assert project.run() == (pytest.ExitCode.USAGE_ERROR, "")
+    assert not project.record.exists()
