@@ -9,14 +9,15 @@ and starts a new one with a full request.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Sized
 from itertools import compress, count
-from operator import attrgetter, itemgetter, ne
+from operator import attrgetter, ne
+from typing import cast
 
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.encoded import Rows
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest
+from woodpecker.kafka.wire.records_api import FetchPartition, FetchRequest, FetchTopic
 
 NEW_EPOCH, NO_EPOCH = 0, -1  # a full request that starts a session, and one without a session
 INT32_MAX = 0x7FFFFFFF
@@ -24,22 +25,26 @@ INT32_MAX = 0x7FFFFFFF
 SESSION_MAX_BYTES = 1 << 20
 _ROW_BYTES = 28
 _UNSENT = b""
-_NAME_AND_ROWS, _ROWS = attrgetter("topic", "partitions"), itemgetter(1)
-
-Asked = Sequence[tuple[str, Rows[FetchPartition]]]
-"""The topics of a Fetch by name, each with at least one partition."""
+_NAME, _ROWS = attrgetter("topic"), attrgetter("partitions")
+_KEY, _ASKED = attrgetter("key"), attrgetter("asked")
 
 
 class _Topic:
-    """Holds the partitions of one topic. Both dicts are by partition, and in the same order."""
+    """Holds the partitions of one topic. Both dicts are by partition, and in the same order.
 
-    def __init__(self, rows: Rows[FetchPartition]) -> None:
+    Attributes:
+        key: Stands for the topic's request among idle topics. It is new whenever the client has
+            named the topic, so an idle topic is one about which the client knows everything.
+    """
+
+    def __init__(self, name: str, rows: Rows[FetchPartition]) -> None:
+        self.key = b""
         self.asked: dict[int, bytes] = {}  # the latest encoded request
         self.sent: dict[int, bytes] = {}  # the latest encoded response, if it had no records
-        self._read = rows.read
+        self._name, self._read = name, rows.read
 
-    def rows(self) -> Rows[FetchPartition]:
-        return Rows(list(self.asked.values()), self._read)
+    def request(self) -> FetchTopic:
+        return FetchTopic(topic=self._name, partitions=Rows([*self.asked.values()], self._read))
 
 
 class FetchSession:
@@ -53,19 +58,21 @@ class FetchSession:
         self.id = 0
         self._last_id = self._next_epoch = self._version = 0
         self._topics: dict[str, _Topic] = {}
+        # No encoded topic begins like these keys, because the length of its name would be negative.
+        self._keys = map(b"\xff\xff\xff\xff\xff%d".__mod__, count())
 
-    def partitions_for(self, request: FetchRequest, version: int) -> Asked:
-        """Apply a request to the session, and return all the partitions that it stands for.
+    def topics_for(self, request: FetchRequest, version: int) -> Rows[FetchTopic]:
+        """Apply a received request to the session, and return all the topics that it stands for.
 
         Raises:
             KafkaRefusal: FETCH_SESSION_ID_NOT_FOUND or INVALID_FETCH_SESSION_EPOCH.
         """
-        named: Asked = [*filter(_ROWS, map(_NAME_AND_ROWS, request.topics))]
+        named: Rows[FetchTopic] = request.topics  # type: ignore[assignment]  # it stays encoded
         epoch = request.session_epoch
         if epoch in (NEW_EPOCH, NO_EPOCH):
             if self.id:
                 self._close()
-            if epoch == NO_EPOCH or not _fits((name, len(rows)) for name, rows in named):
+            if epoch == NO_EPOCH or not _fits(map(_NAME, named), map(_ROWS, named)):
                 return named
             self.id = self._last_id = _following(self._last_id)
             self._version = version
@@ -80,10 +87,11 @@ class FetchSession:
         if epoch != NEW_EPOCH:
             for topic in request.forgotten_topics_data:
                 self._forget(topic.topic, topic.partitions)
-        if not _fits((name, len(topic.asked)) for name, topic in self._topics.items()):
+        if not _fits(self._topics, map(_ASKED, self._topics.values())):
             self._close()
             raise KafkaRefusal(Error.FETCH_SESSION_ID_NOT_FOUND, "the session has grown too large")
-        return [(name, topic.rows()) for name, topic in self._topics.items()]
+        by_key = dict(zip(map(_KEY, self._topics.values()), self._topics.values(), strict=True))
+        return Rows([*by_key], lambda key: by_key[key].request())
 
     def respond(self, name: str, idle: Sequence[bytes | None], served: Sequence[int]) -> list[int]:
         """Return the positions of those partitions of a topic that the response must include.
@@ -104,16 +112,20 @@ class FetchSession:
             self._topics[name] = self._topics.pop(name)
         return changed
 
-    def _add(self, named: Asked) -> None:
-        for name, rows in named:
-            topic = self._topics.get(name) or self._topics.setdefault(name, _Topic(rows))
-            for asked, row in zip(rows, rows.encoded, strict=True):
-                topic.asked[asked.partition], topic.sent[asked.partition] = row, _UNSENT
+    def _add(self, named: Rows[FetchTopic]) -> None:
+        for one in filter(_ROWS, map(named.read, named.encoded)):
+            name, rows = one.topic, cast("Rows[FetchPartition]", one.partitions)
+            topic = self._topics.get(name) or self._topics.setdefault(name, _Topic(name, rows))
+            topic.key = next(self._keys)
+            for row in rows.encoded:
+                index = rows.read(row).partition
+                topic.asked[index], topic.sent[index] = row, _UNSENT
 
     def _forget(self, name: str, indexes: Sequence[int]) -> None:
         topic = self._topics.get(name)
         if topic is None:
             return
+        topic.key = next(self._keys)
         for index in indexes:
             topic.asked.pop(index, None)
             topic.sent.pop(index, None)
@@ -129,5 +141,5 @@ def _following(number: int) -> int:
     return number % INT32_MAX + 1
 
 
-def _fits(topics: Iterable[tuple[str, int]]) -> bool:
-    return sum(len(name) + _ROW_BYTES * size for name, size in topics) <= SESSION_MAX_BYTES
+def _fits(names: Iterable[str], partitions: Iterable[Sized]) -> bool:
+    return sum(map(len, names)) + _ROW_BYTES * sum(map(len, partitions)) <= SESSION_MAX_BYTES

@@ -2,25 +2,29 @@
 
 A consumer names all its partitions in every Fetch, although few have new records. The encoded
 request for a partition that is at its end is mapped to the encoded response, so such a partition
-costs one lookup in a dict.
+costs one lookup in a dict. So does a whole topic, if all its partitions are idle.
 
 Three things can make an entry wrong. A change of the partition calls its watcher, which drops the
 entry. A change of its whole log shows in ``PartitionLog.revision``, which ``revalidate`` compares.
-Permissions are not cached here.
+A topic's entry also stands for the permission to read it, so ``revalidate`` drops all topics when the
+rules of access or the login have changed.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from operator import methodcaller
 
 from msgspec import Struct
 
 from woodpecker.kafka.ports import Partition, PartitionLog
+from woodpecker.streaming.core.access.grants import Rules
 
 OWNERSHIP_MS = 1_000  # how often a log is told that its partitions are served from this cache
+# A longer request for one topic is not kept. Its cost lies in its partitions anyway.
+TOPIC_MAX_BYTES = 4 << 10
 _REVISION = methodcaller("revision")
 
 
@@ -70,18 +74,25 @@ class Watched(Struct, eq=False):
 class IdlePartitions:
     """Caches the responses for unchanged partitions. Close it when the connection ends.
 
-    It holds at most one entry for each partition that this member leads.
+    It holds at most one entry for each partition that this member leads, and for each of their topics.
 
     Attributes:
         changed: Is set when a watched partition changes.
         watched: The partitions that were read, by topic and index.
         responses: By topic, the encoded responses of idle partitions by their encoded requests.
+        topics: The encoded responses of idle topics, by the keys of their requests.
+        permitted: Some of the topics that the client was found to be allowed to read.
     """
 
     def __init__(self) -> None:
         self.changed = Changes()
         self.watched: dict[tuple[str, int], Watched] = {}
         self.responses: dict[str, dict[bytes, bytes]] = {}
+        self.topics: dict[bytes, bytes] = {}
+        self.permitted: set[str] = set()
+        self._topic_keys: dict[str, bytes] = {}
+        self._rules: Rules | None = None
+        self._login: object = None
         self._revisions: dict[PartitionLog, object] = {}
         self._form: object = None
         self._ownership_ms = 0.0
@@ -96,12 +107,18 @@ class IdlePartitions:
             self._ownership_ms = now_ms + OWNERSHIP_MS
             for log in self._revisions:
                 log.check_ownership()
+            # A client counts against such a quota only for a while after its topics were checked.
+            if self._rules and any(quota.consumers for quota in self._rules.quotas.values()):
+                self._clear_topics()
 
-    def revalidate(self) -> None:
-        """Forget everything if a log has changed, and begin to wait for the next change."""
+    def revalidate(self, rules: Rules | None, login: object) -> None:
+        """Drop what is outdated, and begin to wait for the next change."""
         self.changed.is_set = False
         if [*map(_REVISION, self._revisions)] != [*self._revisions.values()]:
             self._clear()
+        if rules is not self._rules or login is not self._login:
+            self._rules, self._login = rules, login
+            self._clear_topics()
 
     def watch(self, topic: str, index: int, partition: Partition) -> Watched:
         """Start watching a partition. Call this before reading it, so that no change is missed."""
@@ -130,6 +147,20 @@ class IdlePartitions:
                 del responses[watched.row]
             watched.row, responses[row] = row, response
 
+    def permit(self, name: str) -> None:
+        """Note that the client may read a topic, unless none of its partitions was ever found."""
+        if name in self.responses:
+            self.permitted.add(name)
+
+    def remember_topic(
+        self, name: str, rows: Sequence[bytes], used: list[bytes], key: bytes, response: bytes
+    ) -> None:
+        """Cache a permitted topic's response, if those ``used`` for its ``rows`` are still cached."""
+        if len(key) <= TOPIC_MAX_BYTES and [*map(self.responses.get(name, {}).get, rows)] == used:
+            if name in self._topic_keys:
+                del self.topics[self._topic_keys[name]]
+            self._topic_keys[name], self.topics[key] = key, response
+
     def close(self) -> None:
         """Stop watching, also for a Fetch that is still in progress."""
         self._is_closed = True
@@ -145,6 +176,8 @@ class IdlePartitions:
             self._forget(name)
 
     def _invalidate(self, watched: Watched) -> None:
+        if watched.topic in self._topic_keys:
+            del self.topics[self._topic_keys.pop(watched.topic)]
         if watched.row is not None:
             del self.responses[watched.topic][watched.row]
         watched.is_current, watched.at_end, watched.row = False, None, None
@@ -154,8 +187,14 @@ class IdlePartitions:
         watched.unwatch()
         self._invalidate(watched)
 
+    def _clear_topics(self) -> None:
+        self.topics.clear()
+        self._topic_keys.clear()
+        self.permitted.clear()
+
     def _clear(self) -> None:
         for name in list(self.watched):
             self._forget(name)
         self._revisions.clear()
         self.responses.clear()
+        self._clear_topics()

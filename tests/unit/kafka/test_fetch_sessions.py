@@ -23,12 +23,12 @@ from woodpecker.testing.virtual import on_virtual_time
 
 
 class SessionClient:
-    def __init__(self, client):
-        self.client, self.id, self.epoch = client, 0, 0
+    def __init__(self, client, version=None):
+        self.client, self.version, self.id, self.epoch = client, version, 0, 0
 
     async def ask(self, asked):
         response = await self.client.ask(
-            replace(asked, session_id=self.id, session_epoch=self.epoch)
+            replace(asked, session_id=self.id, session_epoch=self.epoch), self.version
         )
         assert not response.error_code
         assert response.session_id

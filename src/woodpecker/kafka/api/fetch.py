@@ -1,6 +1,7 @@
 """Handles Fetch, which responds once there is enough data or the client's wait is over.
 
-Only partitions that have changed are read. ``idle_partitions.py`` has the responses for the others.
+Only partitions that have changed are read, and only their topics are decoded. ``idle_partitions.py``
+has the responses for the others.
 A waiting Fetch keeps the batches that it has read, and counts them as delivered when it responds.
 
 [C313] A partition that waits for a quota on reading is treated as if it had nothing new. The Fetch
@@ -12,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import functools
 from collections.abc import Callable, Mapping, Sequence
-from itertools import compress, count, starmap
+from itertools import compress, count
 from operator import attrgetter, not_
 from typing import Any
 
@@ -32,7 +33,7 @@ from woodpecker.kafka.wire.records_api import (
     FetchPartitionResponse,
     FetchRequest,
     FetchResponse,
-    FetchTopicResponse,
+    FetchTopic,
 )
 from woodpecker.kafka.wire.tables import encode, packer
 from woodpecker.kafka.wire.varints import NO_TAGS, varint
@@ -50,7 +51,7 @@ THROTTLE_MAX_MS = 1_000
 _PATCHED = 16
 _DATA = attrgetter("data")
 _NO_RESPONSES: Mapping[bytes, bytes] = {}
-_UNCHECKED = object()
+_NO_NEWS = b"no news"  # is cached for an idle topic of a session, and never sent
 
 
 class _Read(Struct):
@@ -83,25 +84,23 @@ class _Topic(Struct, eq=False):
     idle: list[Any] = field(default_factory=list)
     reads: dict[int, _Read] = field(default_factory=dict)
 
-    def full_response(self) -> Encoded:
-        """Join the responses of all partitions, without copying any records."""
+    def add_all(self, parts: list[Part]) -> int:
+        """Append the responses of all partitions without copying records, and return how many."""
         idle, begin = self.idle, 0
-        parts: list[Part] = []
-        for position, read in sorted(self.reads.items()):
-            parts += b"".join(idle[begin:position]), *read.parts
+        for position in sorted(self.reads):
+            parts += b"".join(idle[begin:position]), *self.reads[position].parts
             begin = position + 1
         parts.append(b"".join(idle[begin:]))
-        return Encoded(len(idle), parts)
+        return len(idle)
 
-    def incremental_response(self, session: FetchSession) -> Encoded:
-        """Join the responses of the partitions about which the session's client lacks news."""
+    def add_news(self, parts: list[Part], session: FetchSession) -> int:
+        """Append only the responses that are news to the session's client, and return how many."""
         served = [position for position, read in sorted(self.reads.items()) if read.size_bytes]
         positions = session.respond(self.name, self.idle, served)
-        parts: list[Part] = []
         for position in positions:
             idle = self.idle[position]
             parts += self.reads[position].parts if idle is None else (idle,)
-        return Encoded(len(positions), parts)
+        return len(positions)
 
 
 class _Limited(Struct):
@@ -117,29 +116,45 @@ async def fetch(context: RequestContext, request: FetchRequest) -> FetchResponse
     """Return whole batches from the requested partitions, in the order of the request or session."""
     session = context.session.fetch_session
     try:
-        asked = session.partitions_for(request, context.session.version)
+        asked = session.topics_for(request, context.session.version)
     except KafkaRefusal as refusal:
         return FetchResponse(error_code=refusal.reason, responses=())
-    topics = [*starmap(_Topic, asked)]
     poll = _FetchPoll(context, request)
-    await poll.run(topics)
-    responses = []
-    for topic in topics:
-        poll.deliver(topic)
-        encoded: Any = topic.incremental_response(session) if session.id else topic.full_response()
-        if encoded.count:
-            responses.append(FetchTopicResponse(topic=topic.name, partitions=encoded))
-    throttle_ms = poll.throttle_ms(topics) if poll.delaying else 0
+    responses: Any = await poll.run(asked)
+    throttle_ms = poll.throttle_ms(len(asked)) if poll.delaying else 0
     return FetchResponse(throttle_time_ms=throttle_ms, session_id=session.id, responses=responses)
 
 
+class _Encoders(Struct, frozen=True):
+    """Encode the pieces of a response in one version, which is much cheaper than its messages.
+
+    Attributes:
+        topic: Encodes what precedes the partitions of a topic, given its name and their number.
+        partition: Encodes what precedes the records of a partition.
+        end: What follows the partitions of a topic, and the records of a partition.
+    """
+
+    topic: Callable[[bytes, int], bytes]
+    partition: Callable[[int, int, int, int, int], bytes]
+    end: Sequence[bytes] = ()
+
+
 @functools.cache
-def _packer(version: int) -> tuple[Callable[[int, int, int, int, int], bytes], Sequence[bytes]]:
-    """Return the encoder of a partition's response up to its records, and what follows records."""
+def _encoders(version: int) -> _Encoders:
     if version >= FLEXIBLE_VERSION:
-        return _pack_flexible, (NO_TAGS,)
+        return _Encoders(_pack_flexible_topic, _pack_flexible, (NO_TAGS,))
     names = "partition_index", "high_watermark", "last_stable_offset", "log_start_offset", "records"
-    return packer(FetchPartitionResponse(partition_index=0), version, *names), ()
+    return _Encoders(
+        _pack_topic, packer(FetchPartitionResponse(partition_index=0), version, *names)
+    )
+
+
+def _pack_topic(name: bytes, partitions: int) -> bytes:
+    return len(name).to_bytes(2) + name + partitions.to_bytes(4)
+
+
+def _pack_flexible_topic(name: bytes, partitions: int) -> bytes:
+    return varint(len(name) + 1) + name + varint(partitions + 1)
 
 
 def _pack_flexible(index: int, end: int, stable: int, start: int, size: int) -> bytes:
@@ -175,35 +190,40 @@ class _FetchPoll:
     def __init__(self, context: RequestContext, request: FetchRequest) -> None:
         self._context, self._request = context, request
         self._cache = context.session.idle_partitions
-        self._pack, self._after_records = _packer(context.session.version)
+        self._encoders = _encoders(context.session.version)
         self._max_bytes = min(request.max_bytes, ANSWER_MAX_BYTES)
         self._is_committed = request.isolation_level == READ_COMMITTED
         self._limited: dict[tuple[_Topic, int], _Limited] = {}  # those that are not read yet
         self.delaying: dict[_Topic, Rates] = {}
 
-    async def run(self, topics: Sequence[_Topic]) -> None:
-        """Read what has changed, and do so again after each change during the wait."""
+    async def run(self, asked: Rows[FetchTopic]) -> Encoded:
+        """Read what has changed, and do so again after each change. Return the response's topics."""
         context, cache, request = self._context, self._cache, self._request
+        session, authorizer = context.session, context.authorizer
+        topics: dict[int, _Topic] = {}  # those without a cached response, by position
         now_ms = context.runtime.monotonic_ms()
         self._deadline_ms = now_ms + within_session(context, min(request.max_wait_ms, WAIT_MAX_MS))
-        context.session.pace.begin_fetch()
-        cache.begin_fetch((context.session.version, request.isolation_level), now_ms)
+        session.pace.begin_fetch()
+        cache.begin_fetch((session.version, request.isolation_level), now_ms)
         min_bytes = min(request.min_bytes, self._max_bytes)
-        permitted_by: object = _UNCHECKED
         while True:
-            cache.revalidate()
-            rules = context.authorizer.rules
-            for topic in topics:
-                # The permissions that it has checked hold for as long as the rules stay the same.
-                if context.authorizer.rules is permitted_by or self._is_permitted(topic):
+            cache.revalidate(rules := authorizer.rules, session.principal)
+            idle = [*map(cache.topics.get, asked.encoded)]
+            for position in compress(count(), map(not_, idle)):
+                if position not in topics:
+                    one: Any = asked.read(asked.encoded[position])
+                    topics[position] = _Topic(one.topic, one.partitions)
+                topic = topics[position]
+                # The rules may have changed while an earlier topic was read.
+                is_known = topic.name in cache.permitted and authorizer.rules is rules
+                if is_known or self._is_permitted(topic):
                     await self._update(topic)
             if self._limited:
                 await self._read_limited()
             if self._is_due or self._size >= min_bytes:
-                return
-            permitted_by, left_ms = rules, self._deadline_ms - context.runtime.monotonic_ms()
-            if left_ms <= 0:
-                return
+                break
+            if (left_ms := self._deadline_ms - context.runtime.monotonic_ms()) <= 0:
+                break
             if not cache.changed.is_set:
                 loop = asyncio.get_running_loop()
                 timer = loop.call_later(left_ms / 1000, self._time_out)
@@ -211,21 +231,45 @@ class _FetchPoll:
                     await cache.changed.next(loop)
                 finally:
                     timer.cancel()
+        return self._respond(asked.encoded, idle, topics)
 
-    def deliver(self, topic: _Topic) -> None:
-        """Complete the responses of the partitions that have records, and count those."""
-        for read in topic.reads.values():
-            if read.size_bytes and read.watched is not None:
-                read.parts += self._after_records
-                read.watched.partition.count_delivered(read.messages, read.size_bytes)
+    def _respond(self, keys: list[bytes], idle: list[Any], topics: dict[int, _Topic]) -> Encoded:
+        """Join the responses of idle and other topics, count the records and cache what is idle."""
+        session, encoders = self._context.session.fetch_session, self._encoders
+        begin, number = 0, len(idle) - len(topics)
+        if session.id:
+            # Its client knows everything about the idle topics.
+            idle, number = [], 0
+        parts: list[Part] = []
+        for position in sorted(topics):
+            topic = topics[position]
+            for read in topic.reads.values():
+                if read.size_bytes and read.watched is not None:
+                    read.parts.extend(encoders.end)
+                    read.watched.partition.count_delivered(read.messages, read.size_bytes)
+            if begin < position:
+                parts.append(b"".join(idle[begin:position]))
+            begin = position + 1
+            own: list[Part] = []
+            if size := topic.add_news(own, session) if session.id else topic.add_all(own):
+                own = [encoders.topic(topic.name.encode(), size), *own, *encoders.end]
+                parts += own
+                number += 1
+            if not topic.reads and topic.idle:
+                key, response = keys[position], _NO_NEWS if session.id else b"".join(own)
+                self._cache.remember_topic(
+                    topic.name, topic.rows.encoded, topic.idle, key, response
+                )
+        parts.append(b"".join(idle[begin:]))
+        return Encoded(number, parts)
 
-    def throttle_ms(self, topics: Sequence[_Topic]) -> int:
+    def throttle_ms(self, topics: int) -> int:
         """Return the throttle time for the response, after a quota has delayed it.
 
         Java's client sends this broker no request for that long. So it ends before the next turn, and
         is only nominal if the client also reads other topics.
         """
-        if len(self.delaying) < len(topics):
+        if len(self.delaying) < topics:
             return 1
         wait_ms = min(max(rate.wait_ms for rate in rates) for rates in self.delaying.values())
         return max(1, min(wait_ms // 2, THROTTLE_MAX_MS))
@@ -236,6 +280,8 @@ class _FetchPoll:
 
     def _is_permitted(self, topic: _Topic) -> bool:
         """Return whether the client may read a topic, and refuse all its partitions if not."""
+        if not topic.rows.encoded:
+            return False
         try:
             check(self._context, Action.READ, topic.name)
             count_consumer(self._context, topic.name)
@@ -244,6 +290,7 @@ class _FetchPoll:
             for position, asked in enumerate(topic.rows):
                 self._refuse(topic, position, asked, refusal)
             return False
+        self._cache.permit(topic.name)
         return True
 
     async def _update(self, topic: _Topic) -> None:
@@ -253,13 +300,11 @@ class _FetchPoll:
             read = topic.reads.get(position)
             if read is not None and read.watched is not None and read.watched.is_current:
                 continue
-            row = encoded[position]
-            asked = topic.rows.read(row)
-            watched = cache.watched.get((topic.name, asked.partition))
+            asked = topic.rows.read(row := encoded[position])
             # The client has moved past the batches that it got, and nothing has come since.
             if (
                 read is None
-                and watched is not None
+                and (watched := cache.watched.get((topic.name, asked.partition))) is not None
                 and (at_end := watched.at_end) is not None
                 and asked.fetch_offset in at_end.offsets
                 and asked.current_leader_epoch in (-1, watched.partition.leader_epoch)
@@ -288,7 +333,9 @@ class _FetchPoll:
         """Read what is new in a partition, or leave it to ``_read_limited``. Raises: KafkaRefusal."""
         index = asked.partition
         if self._size and self._is_full:
-            topic.reads.setdefault(position, _Read([self._pack(index, -1, -1, -1, 0)]))
+            topic.reads.setdefault(
+                position, _Read([self._encoders.partition(index, -1, -1, -1, 0)])
+            )
             return
         partition = await self._context.partitions.open(topic.name, index)
         if asked.current_leader_epoch not in (-1, partition.leader_epoch):
@@ -306,7 +353,7 @@ class _FetchPoll:
         if partition.read_rates() and read.next_offset < partition.end:
             known = partition.peek()
             if read.next_offset < (known.stable if self._is_committed else known.end):
-                self._describe(read, asked, known)
+                self._describe(read, asked, known, known.stable)
                 self._limited[topic, position] = _Limited(topic, position, asked, partition)
                 return
         found = partition.fetch_newest(read.next_offset, committed=self._is_committed)
@@ -379,7 +426,7 @@ class _FetchPoll:
         watched = read.watched
         assert watched is not None
         end = stable if self._is_committed else found.end
-        empty = self._pack(asked.partition, found.end, stable, found.start, 0)
+        empty = self._encoders.partition(asked.partition, found.end, stable, found.start, 0)
         if watched.is_current:
             watched.at_end = AtEnd(range(end, found.end + 1), empty)
         if asked.fetch_offset >= end:
@@ -398,22 +445,24 @@ class _FetchPoll:
                 head = head_with(batch.base_offset, batch.leader_epoch, batch.data)
                 read.parts += head, memoryview(batch.data)[_PATCHED:]
                 read.messages += batch.count
-            read.messages -= found.has_marker
+            if found.has_marker:
+                read.messages -= 1
             read.next_offset = batch.base_offset + batch.count
             read.size_bytes += size
             self._size += size
-        self._describe(read, asked, found)
+        self._describe(read, asked, found, stable)
         # Waiting is useless while a partition has a backlog.
-        self._is_due |= read.next_offset < end
+        if read.next_offset < end:
+            self._is_due = True
         return size
 
-    def _describe(self, read: _Read, asked: FetchPartition, found: Fetched) -> None:
+    def _describe(self, read: _Read, asked: FetchPartition, found: Fetched, stable: int) -> None:
         """Encode the partition's newest offsets before its records. Raises: KafkaRefusal."""
         if read.size_bytes and asked.fetch_offset < found.start:
             text = f"offset {asked.fetch_offset} was removed while the Fetch waited"
             raise KafkaRefusal(Error.OFFSET_OUT_OF_RANGE, text)
-        read.parts[0] = self._pack(
-            asked.partition, found.end, found.stable, found.start, read.size_bytes
+        read.parts[0] = self._encoders.partition(
+            asked.partition, found.end, stable, found.start, read.size_bytes
         )
 
     def _refuse(

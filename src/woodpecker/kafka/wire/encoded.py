@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Callable, Sequence
-from itertools import chain
+from itertools import chain, islice, takewhile
+from operator import itemgetter
 from typing import Any, TypeVar
 
 from msgspec import Struct
@@ -12,10 +14,11 @@ from msgspec import Struct
 T = TypeVar("T")
 
 Part = bytes | bytearray | memoryview
+_MATCHED = itemgetter(0)
 
 
 class Rows(Sequence[T]):
-    """A received array of messages of one fixed size, which are decoded only when they are used.
+    """A received array of messages, which are decoded only when they are used.
 
     Attributes:
         encoded: The bytes of each element. They can serve as its key in a cache.
@@ -48,6 +51,25 @@ class Rows(Sequence[T]):
 
     def __repr__(self) -> str:
         return repr(list(self))
+
+
+class UsualTopics:
+    """Finds the ends of encoded topics, each a name and an array of rows, without decoding them.
+
+    A regular expression does that several times as fast as a loop. It has one alternative for each
+    length, so it only knows ASCII names and arrays whose lengths fit into a byte. The version must
+    not be flexible.
+    """
+
+    def __init__(self, row_bytes: int) -> None:
+        names = b"|".join(rb"\x%02x[ -~]{%d}" % (size, size) for size in range(256))
+        rows = b"|".join(rb"\x%02x.{%d}" % (count, count * row_bytes) for count in range(256))
+        # The empty alternative keeps the search from skipping what does not match.
+        self._find = re.compile(rb"\0(?:%b)\0\0\0(?:%b)|" % (names, rows), re.DOTALL).finditer
+
+    def split(self, data: memoryview, at: int, most: int) -> list[bytes]:
+        """Return up to ``most`` topics from ``data[at]`` on, stopping at the first unusual one."""
+        return [*takewhile(len, map(_MATCHED, islice(self._find(data, at), most)))]
 
 
 class Encoded(Struct, frozen=True):

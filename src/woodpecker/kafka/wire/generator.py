@@ -17,7 +17,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from woodpecker.kafka.wire.encoded import Encoded, Rows
+from woodpecker.kafka.wire.encoded import Encoded, Rows, UsualTopics
 from woodpecker.kafka.wire.varints import (
     ELEMENTS_MAX,
     NO_TAGS,
@@ -51,7 +51,7 @@ class Array:
     """Elements that follow their count.
 
     With ``stays_encoded``, the writer also accepts ``Encoded``, and the reader returns ``Rows`` if
-    the elements are messages of numbers only.
+    the elements are messages of numbers only, or topics with such an array.
     """
 
     element: Layout
@@ -80,6 +80,14 @@ def _row_bytes(layout: Layout) -> int:
     fields = layout.fields.values() if isinstance(layout, Message) else ()
     codes = [one.code for one in fields if isinstance(one, Number)]
     return struct.calcsize(">" + "".join(codes)) if len(codes) == len(fields) else 0
+
+
+def _topic_row_bytes(layout: Layout) -> int:
+    """Return the size of a row if the layout is a name and an array of rows, and otherwise 0."""
+    match [*layout.fields.values()] if isinstance(layout, Message) else ():
+        case [Sized("text", False), Array(row, False, True)]:
+            return _row_bytes(row)
+    return 0
 
 
 class _Source:
@@ -125,7 +133,7 @@ class _Reader:
     """Generates ``read(data, at)``, which returns the message that begins at ``data[at]``."""
 
     def __init__(self, message: Message, *, is_flexible: bool) -> None:
-        self.source = source = _Source("data, at")
+        self.source = source = _Source("data, at=0")
         self._is_flexible = is_flexible
         # These numbers come next on the wire and are not unpacked yet, by the names that they get.
         self._pending: dict[str, str] = {}
@@ -218,10 +226,12 @@ class _Reader:
             source.add(f"at += {size}")
             return
         source.add(f"elements += {size}")
-        with source.block(f"if elements > {ELEMENTS_MAX}:"):
-            source.add(f"raise Malformed('arrays of more than {ELEMENTS_MAX} elements')")
+        self._limit_elements()
         if layout.stays_encoded and _row_bytes(layout.element):
             self._rows(layout.element, name, size)
+            return
+        if layout.stays_encoded and _topic_row_bytes(layout.element):
+            self._topics(layout.element, name, size)
             return
         source.add(f"{name} = []")
         with source.block(f"for _ in range({size}):"):
@@ -246,6 +256,35 @@ class _Reader:
             source.add(f"raise Malformed(f'{{{size}}} elements with {{end - begin}} bytes left')")
         source.add(f"{name} = {rows}.split(data[begin:at], {row_bytes}, {read_row})")
 
+    def _topics(self, element: Layout, name: str, size: str) -> None:
+        """Check topics, and keep them encoded. Only unusual ones must be decoded for that."""
+        assert isinstance(element, Message)
+        source, row_bytes, title = self.source, _topic_row_bytes(element), element.cls.__name__
+        if self._is_flexible:
+            read = _Reader(element, is_flexible=True).source
+        else:
+            read = _topic_reader(element)
+        source.constant("read_topic", read.compiled(f"read {title} with rows of {row_bytes} bytes"))
+        source.add(f"{name} = {source.constant('Rows', Rows)}([], read_topic)")
+        with source.block(f"while {size}:"):
+            if not self._is_flexible:
+                split = source.constant("split_topics", UsualTopics(row_bytes).split)
+                source.add(f"{name}.encoded += (usual := {split}(data, at, {size}))")
+                source.add(f"{size} -= len(usual)")
+                source.add("at += (taken := sum(map(len, usual)))")
+                # This counts a few rows too many for long names, and needs no look at each topic.
+                source.add(f"elements += taken // {row_bytes}")
+                self._limit_elements()
+                source.add(f"if not {size}: break")
+            source.add(f"first, {size} = at, {size} - 1")
+            self._message(element)
+            self._unpack()
+            source.add(f"{name}.encoded.append(bytes(data[first:at]))")
+
+    def _limit_elements(self) -> None:
+        with self.source.block(f"if elements > {ELEMENTS_MAX}:"):
+            self.source.add(f"raise Malformed('arrays of more than {ELEMENTS_MAX} elements')")
+
 
 def _row_reader(row: Message) -> _Source:
     """Generate ``read(data)`` for a message of numbers, whose size is known to be right."""
@@ -254,6 +293,21 @@ def _row_reader(row: Message) -> _Source:
     source.add(f"{', '.join(names)}, = {source.packer(codes, 'unpack')}(data)")
     values = ", ".join(f"{name}={name}" for name in names)
     source.add(f"return {source.constant(row.cls.__name__, row.cls)}({values})")
+    return source
+
+
+def _topic_reader(topic: Message) -> _Source:
+    """Generate ``read(data)`` for a topic that has been checked, in a version that is not flexible."""
+    source, ((name, _), (rows, array)) = _Source("data"), topic.fields.items()
+    assert isinstance(array, Array) and isinstance(array.element, Message)
+    row, row_bytes = array.element, _topic_row_bytes(topic)
+    read = _row_reader(row).compiled(f"read {row.cls.__name__} of {row_bytes} bytes")
+    split, read_row = source.constant("split", Rows.split), source.constant("read_row", read)
+    source.add("end = 2 + int.from_bytes(data[:2])")
+    values = (
+        f"{name}=data[2:end].decode(), {rows}={split}(data[end + 4 :], {row_bytes}, {read_row})"
+    )
+    source.add(f"return {source.constant(topic.cls.__name__, topic.cls)}({values})")
     return source
 
 

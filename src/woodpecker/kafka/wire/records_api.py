@@ -102,7 +102,7 @@ class FetchRequest:
     isolation_level: Int8 = 0
     session_id: Int32 = since(7, default=0)
     session_epoch: Int32 = since(7, default=-1)
-    topics: Sequence[FetchTopic]
+    topics: Annotated[Sequence[FetchTopic], STAYS_ENCODED]
     forgotten_topics_data: Sequence[ForgottenTopic] = since(7, default=())
     rack_id: Text = since(11, default="")
 
@@ -136,7 +136,7 @@ class FetchResponse:
     throttle_time_ms: Int32 = 0
     error_code: Int16 = since(7, default=0)
     session_id: Int32 = since(7, default=0)
-    responses: Sequence[FetchTopicResponse]
+    responses: Annotated[Sequence[FetchTopicResponse], STAYS_ENCODED]
 
 
 @message
