@@ -1,7 +1,10 @@
-"""Tells loopback addresses from others, and lets the kernel notice a peer that has vanished."""
+"""Tells loopback addresses from others, and asks the kernel about the end of a connection."""
 
 from __future__ import annotations
 
+import asyncio
+import os
+import select
 import socket
 from contextlib import suppress
 from ipaddress import ip_address
@@ -36,3 +39,29 @@ def keep_alive(sock: socket.socket, *, after_s: int, dead_ms: int) -> None:
         for name, value in options.items():
             if hasattr(socket, name):
                 sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def has_hung_up(sock: socket.socket) -> bool:
+    """Return whether the peer has closed its side, even behind unread bytes. Only Linux can tell."""
+    if not hasattr(select, "POLLRDHUP") or (descriptor := _descriptor(sock)) < 0:
+        return False
+    poll = select.poll()
+    poll.register(descriptor, select.POLLRDHUP)
+    return bool(poll.poll(0))
+
+
+def read_rest(sock: socket.socket, protocol: asyncio.BufferedProtocol) -> None:
+    """Give a protocol the bytes that the kernel still holds of a connection that has ended.
+
+    An event loop leaves them unread if a write fails. Call this in ``connection_lost``, after which
+    the loop closes the socket.
+    """
+    if (descriptor := _descriptor(sock)) >= 0:
+        with suppress(OSError):
+            while size := os.readv(descriptor, [protocol.get_buffer(-1)]):
+                protocol.buffer_updated(size)
+
+
+def _descriptor(sock: socket.socket) -> int:
+    """Return -1 for a socket that is closed or simulated."""
+    return sock.fileno() if hasattr(sock, "fileno") else -1

@@ -11,11 +11,12 @@ from typing import Protocol, cast
 
 from msgspec import Struct
 
-from woodpecker.host.sockets import keep_alive
+from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest
 from woodpecker.kafka.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.limit_log import LimitLog
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
 from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.kafka.turns import Turns
 from woodpecker.kafka.wire.bare import BARE, write_token
 from woodpecker.kafka.wire.errors import Error
@@ -145,7 +146,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._deadline = asyncio.get_running_loop().call_later(FIRST_REQUEST_S, self.close)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._is_lost, self._is_writable, self._transport = True, True, None
+        transport, self._transport = self._transport, None
+        if transport is not None and not self._is_closing:
+            # Nothing starts until the requests that need a response have been taken out below.
+            self._is_writable = False
+            receiver = transport if isinstance(transport, TlsStream) else self
+            read_rest(transport.get_extra_info("socket"), receiver)
+        self._is_lost = self._is_writable = True
         self._cancel_deadline()
         self._reader.discard()
         self.session.idle_partitions.close()
@@ -367,8 +374,13 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._idle_ms = 0 if is_busy else self._idle_ms + passed_ms
         return self._idle_ms
 
-    def forget_ended_leaders(self) -> None:
-        """Check the caches as the next request would. Otherwise a silent client keeps old leaders."""
+    def look_after(self) -> None:
+        """Notice what only reading from the client would show. Call this every few seconds."""
+        transport = self._transport
+        # A client that has given up sends its batches again, so those that wait here must not start.
+        if not self._is_reading and transport and has_hung_up(transport.get_extra_info("socket")):
+            transport.abort()
+        # The caches of a silent client would keep leaders that have ended.
         if not any(type(call) is Call for call in self._started):
             self.session.idle_partitions.revalidate()
             self.session.share_session.detach_ended()

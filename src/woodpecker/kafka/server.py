@@ -15,6 +15,7 @@ from woodpecker.kafka.connection import Answer, KafkaConnection, Producing, Shar
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -102,12 +103,11 @@ class KafkaServer:
         """
         bound = []
         for listener in listeners:
-            make = functools.partial(self.connect, listener.name)
+            make = functools.partial(self._accept, listener.name)
             try:
                 server = await asyncio.get_running_loop().create_server(
-                    make, listener.host, listener.port, ssl=self._tls, start_serving=False,
-                    backlog=BACKLOG,
-                )  # fmt: skip
+                    make, listener.host, listener.port, start_serving=False, backlog=BACKLOG
+                )
                 self._servers.append(server)
                 _claim(server)
             except OSError as error:
@@ -137,6 +137,12 @@ class KafkaServer:
         """Return the protocol for a new connection, to which the caller attaches a transport."""
         return KafkaConnection(self._shared, listener)
 
+    def _accept(self, listener: str) -> asyncio.BufferedProtocol:
+        if self._tls is None:
+            return self.connect(listener)
+        connect = functools.partial(self.connect, listener)
+        return TlsStream(self._tls, connect, self._shared.received)
+
     def _handlers_for(self, session: KafkaConnectionState) -> tuple[Answer, Producing]:
         context = replace(self._context, session=session)
         context = replace(context, topics=SeenTopics(context))
@@ -150,7 +156,7 @@ class KafkaServer:
         while True:
             await self._runtime.sleep_ms(IDLE_CHECK_MS)
             for connection in list(self._connections):
-                connection.forget_ended_leaders()
+                connection.look_after()
                 most_ms = OFFSETS_IDLE_MS if connection.session.has_added_offsets else IDLE_MS
                 if connection.count_idle(IDLE_CHECK_MS) > most_ms:
                     connection.abort()

@@ -1,0 +1,135 @@
+"""TLS between a socket's transport and a Kafka connection, which holds no received bytes back.
+
+The TLS layers of asyncio and uvloop go on reading from the socket while their protocol is paused,
+and discard what they hold when the stream ends. This one passes on all that it gets, and pauses the
+socket itself, so a connection ends in the same way with and without TLS.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, cast
+
+HANDSHAKE_S = 60.0
+# OpenSSL's buffer never shrinks, so a large response passes through it in pieces.
+PIECE_BYTES = 256 << 10
+
+
+class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
+    """Is the protocol of an accepted socket, and the transport of the protocol inside.
+
+    Args:
+        connect: Returns the protocol inside. It is called once the handshake has succeeded.
+        received: A buffer that others may share, because nothing stays in it between calls.
+    """
+
+    def __init__(
+        self, context: ssl.SSLContext, connect: Callable[[], asyncio.BufferedProtocol],
+        received: memoryview,
+    ) -> None:  # fmt: skip
+        super().__init__()
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._connect = connect
+        self._received = received
+        self._inner: asyncio.BufferedProtocol | None = None
+
+    # --- as the socket's protocol ---
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._outer = cast("asyncio.Transport", transport)
+        self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self.abort)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._deadline.cancel()
+        if self._inner is not None:
+            self._inner.connection_lost(exc)
+            self._inner = None
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._received
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._incoming.write(self._received[:nbytes])
+        try:
+            self._decrypt(self._inner or self._shake_hands())
+        except ssl.SSLWantReadError:
+            pass
+        except ssl.SSLError:
+            self.close()
+        self._send()
+
+    def pause_writing(self) -> None:
+        if self._inner is not None:
+            self._inner.pause_writing()
+
+    def resume_writing(self) -> None:
+        if self._inner is not None:
+            self._inner.resume_writing()
+
+    def _shake_hands(self) -> asyncio.BufferedProtocol:
+        self._tls.do_handshake()
+        self._deadline.cancel()
+        self._inner = self._connect()
+        self._inner.connection_made(self)
+        return self._inner
+
+    def _decrypt(self, inner: asyncio.BufferedProtocol) -> None:
+        """Pass on all complete records. Raises: SSLError, also if one is incomplete or the last."""
+        incoming, tls = self._incoming, self._tls
+        while incoming.pending or tls.pending():
+            space, filled = cast("memoryview", inner.get_buffer(-1)), 0
+            try:
+                while filled < len(space) and (incoming.pending or tls.pending()):
+                    # With a buffer, this returns a count, whatever its annotation says.
+                    size = cast("int", tls.read(len(space) - filled, space[filled:]))  # type: ignore[arg-type]
+                    if not size:
+                        raise ssl.SSLZeroReturnError
+                    filled += size
+            finally:
+                if filled:
+                    inner.buffer_updated(filled)
+
+    def _send(self) -> None:
+        if self._outgoing.pending and not self._outer.is_closing():
+            self._outer.write(self._outgoing.read())
+
+    # --- as the transport of the protocol inside ---
+
+    def get_extra_info(self, name: str, default: Any = None) -> Any:  # noqa: ANN401  as in asyncio
+        if name == "ssl_object":
+            return self._tls
+        if name == "peercert":
+            return self._tls.getpeercert()
+        return self._outer.get_extra_info(name, default)
+
+    def writelines(self, list_of_data: Iterable[Any]) -> None:
+        data = memoryview(b"".join(list_of_data))
+        try:
+            for begin in range(0, len(data), PIECE_BYTES):
+                self._tls.write(data[begin : begin + PIECE_BYTES])
+                self._send()
+        except ssl.SSLError:
+            self.abort()
+
+    def pause_reading(self) -> None:
+        self._outer.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._outer.resume_reading()
+
+    def is_closing(self) -> bool:
+        return self._outer.is_closing()
+
+    def close(self) -> None:
+        """Send what is left and TLS's closing alert, without waiting for that of the client."""
+        with suppress(ssl.SSLError):
+            self._tls.unwrap()
+        self._send()
+        self._outer.close()
+
+    def abort(self) -> None:
+        self._outer.abort()
