@@ -19,6 +19,8 @@ from woodpecker.streaming.core.groups.members import MatchedTopic
 KEPT_MIN_MS, KEPT_MAX_MS = 2_000, 300_000
 KEPT_MS_PER_TOPIC, KEPT_MS_PER_MISSING_TOPIC = 1, 100
 PATTERN_MEMORY_BYTES = 1 << 20
+# A heartbeat waits only this long to learn whether its topics have changed.
+LOOKUP_WAIT_S = 1.0
 
 
 @lru_cache(maxsize=64)

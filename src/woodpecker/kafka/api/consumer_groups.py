@@ -20,7 +20,7 @@ from woodpecker.kafka.groups.subscriptions import by_topic
 from woodpecker.kafka.groups.values import MEMBERS_MAX
 from woodpecker.kafka.ports import KafkaRefusal, is_name
 from woodpecker.kafka.topic_ids import topic_id, vcid_in
-from woodpecker.kafka.topic_matching import matcher
+from woodpecker.kafka.topic_matching import LOOKUP_WAIT_S, matcher
 from woodpecker.kafka.wire.consumer_groups_api import (
     Assignment,
     ConsumerDescribeRequest,
@@ -41,8 +41,6 @@ from woodpecker.streaming.core.groups.members import AWAY, GroupMember, MatchedT
 SUBSCRIBED_MAX_COUNT = 10_000
 # Together these fit into every record of a member.
 IDS_MAX_BYTES, PATTERN_MAX_BYTES = 5 << 10, 10 << 10
-# A heartbeat waits only this long to learn whether its topics have changed.
-LOOKUP_WAIT_S = 1.0
 NEEDS_UPGRADE = (
     "group.protocol=consumer needs feature level 3: run `woodpecker cluster upgrade`, "
     "or set group.protocol=classic"

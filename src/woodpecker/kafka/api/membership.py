@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import TypeVar
 
-from woodpecker.kafka.api.group_access import check_newcomer
+from woodpecker.kafka.api.group_access import all_topics, check_newcomer
 from woodpecker.kafka.api.login import check, check_group
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.api.transactions import transactions_for, txn_error_of
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.groups.values import Beat, Join, Joined, Leave, Sync, Synced
 from woodpecker.kafka.ports import KafkaRefusal
+from woodpecker.kafka.topic_matching import LOOKUP_WAIT_S
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.groups_api import (
     FindCoordinatorRequest,
@@ -29,6 +31,7 @@ from woodpecker.kafka.wire.groups_api import (
     SyncGroupResponse,
 )
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.groups.members import MatchedTopic
 
 GROUP, TRANSACTION = 0, 1
 # FindCoordinator waits for a moving coordinator, because some clients would pass the error on to
@@ -182,6 +185,7 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
 
 async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse:
     """Keep the member's session alive. The response tells it when a rebalance is under way."""
+    topics: tuple[MatchedTopic, ...] = ()
 
     def make(call: int) -> Beat:
         return Beat(
@@ -189,9 +193,30 @@ async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> Heart
             member=request.member_id,
             instance=request.group_instance_id or "",
             generation=request.generation_id,
+            topics=topics,
         )
 
-    return HeartbeatResponse(error_code=await _ask(context, request.group_id, make, Error))
+    error = await _ask(context, request.group_id, make, Error)
+    if not error and (topics := await _watched_topics(context, request)):
+        error = await _ask(context, request.group_id, make, Error)
+    return HeartbeatResponse(error_code=error)
+
+
+async def _watched_topics(
+    context: RequestContext, request: HeartbeatRequest
+) -> tuple[MatchedTopic, ...]:
+    """Look up the topics that the coordinator watches for this member, if that is possible now."""
+    try:
+        group = context.coordinator.find(request.group_id).group
+        if not group.watched or group.leader != request.member_id:
+            return ()
+        async with asyncio.timeout(LOOKUP_WAIT_S):
+            found = await context.topic_matcher.match(
+                group.watched, "", all_topics(context), context.runtime, is_new=False
+            )
+    except (KafkaRefusal, TimeoutError):
+        return ()
+    return tuple(found)
 
 
 async def leave_group(context: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse:

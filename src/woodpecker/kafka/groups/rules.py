@@ -17,6 +17,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
+from woodpecker.kafka.groups.subscriptions import assigned_partitions, subscribed_topics
 from woodpecker.kafka.groups.values import (
     FIRST_WAIT_MS,
     MEMBERS_MAX,
@@ -45,6 +46,7 @@ from woodpecker.kafka.groups.values import (
     to_record,
 )
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.streaming.core.groups.members import MatchedTopic
 
 Step = tuple[LiveGroup, tuple[Effect, ...]]
 
@@ -193,6 +195,8 @@ class _Rules:
         if group.phase is not Phase.STABLE or not is_same:
             self._wait_for_others(member, event.call)
             return
+        if leader == member.id:
+            self._change(watched=subscribed_topics(self.group), examined=())
         self._record()
         # The reply names the old leader, so that this member does not compute new assignments.
         self._reply(event.call, self._joined(member, leader=group.leader))
@@ -297,6 +301,8 @@ class _Rules:
             leader=self.group.leader if self.group.leader in ids else ids[0],
             deadline_ms=self._now_ms + self._longest_ms(),
             is_first=False,
+            watched=(),
+            examined=(),
         )
         self._record()
         for one in joined:
@@ -351,6 +357,8 @@ class _Rules:
         self._change(phase=Phase.STABLE)
         for key, member in self.group.members.items():
             self._put(replace(member, assignment=assignments.get(key, b"")))
+        if self.group.left_out:
+            self._change(left_out=self.group.left_out - assigned_partitions(self.group))
         for key, member in self.group.members.items():
             if member.syncing is not None:
                 self._tell(key)
@@ -377,9 +385,22 @@ class _Rules:
             error = Error.ILLEGAL_GENERATION
         if not error:
             self._put(self._alive(self.group.members[event.member]))
+            if event.topics and self.group.watched and self.group.phase is Phase.STABLE:
+                self._examine(event.topics)
             if self.group.phase is Phase.JOINING:
                 error = Error.REBALANCE_IN_PROGRESS
         self._reply(event.call, error)
+
+    def _examine(self, topics: tuple[MatchedTopic, ...]) -> None:
+        """Rebalance if nobody reads a partition, unless the assignor has left it out on purpose."""
+        group = self.group
+        if topics == group.examined:
+            return
+        existing = frozenset((name, index) for name, _, count in topics for index in range(count))
+        unread = existing - assigned_partitions(group)
+        self._change(examined=topics, left_out=unread)
+        if unread - group.left_out:
+            self._rebalance()
 
     def leave(self, event: Leave) -> None:
         key = event.member

@@ -123,6 +123,17 @@ def partitions_in(assignment: bytes) -> list[tuple[str, int]]:
     return sorted((one.topic, index) for one in topics for index in one.partitions)
 
 
+def subscribed_topics(group: LiveGroup) -> tuple[str, ...]:
+    """Return the topics that the members of a group of consumers are known to read, in order."""
+    members = group.members.values() if group.protocol_type == CONSUMER else ()
+    return tuple(sorted({name for one in members for name in topics_of(one) or ()}))
+
+
+def assigned_partitions(group: LiveGroup) -> set[tuple[str, int]]:
+    """Return the topics and indexes that are assigned to any member of a group of consumers."""
+    return {part for one in group.members.values() for part in partitions_in(one.assignment or b"")}
+
+
 def is_subscribed(group: LiveGroup, topic: str) -> bool:
     """Whether a member of a group of consumers reads the topic, or may do so for all that is known."""
     subscriptions = map(topics_of, group.members.values())

@@ -9,6 +9,7 @@ from enum import StrEnum
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.groups import records as durable
+from woodpecker.streaming.core.groups.members import MatchedTopic
 
 SESSION_MIN_MS, SESSION_MAX_MS = 6_000, 1_800_000
 FIRST_WAIT_MS = 3_000
@@ -57,7 +58,16 @@ class LiveMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LiveGroup:
-    """State of one group. ``deadline_ms``: of JOINING and SYNCING. ``pending``: ids promised, until when."""
+    """The state of one group.
+
+    Attributes:
+        pending: The member ids that are promised, and until when.
+        deadline_ms: When JOINING or SYNCING ends.
+        watched: The topics in which the coordinator looks for new partitions, because a static
+            leader has returned and does not know for which ones the assignments were made.
+        examined: What it last found in those topics.
+        left_out: The partitions that the assignor was asked about and has not assigned since.
+    """
 
     phase: Phase = Phase.EMPTY
     generation: int = 0
@@ -68,6 +78,9 @@ class LiveGroup:
     pending: Mapping[str, float] = field(default_factory=dict)
     deadline_ms: float = 0.0
     is_first: bool = False  # JOINING of a group that was empty: wait a moment for others
+    watched: tuple[str, ...] = ()
+    examined: tuple[MatchedTopic, ...] = ()
+    left_out: frozenset[tuple[str, int]] = frozenset()
 
 
 # ---------------------------------------------------------------------------------------- events
@@ -105,12 +118,13 @@ class Sync:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Beat:
-    """Heartbeat, or another sign of life."""
+    """Heartbeat, or another sign of life. It may bring what was found of the watched ``topics``."""
 
     call: int
     member: str
     instance: str = ""
     generation: int
+    topics: tuple[MatchedTopic, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
