@@ -382,7 +382,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             transport.abort()
         # The caches of a silent client would keep leaders that have ended.
         if not any(type(call) is Call for call in self._started):
-            self.session.idle_partitions.revalidate()
+            self.session.idle_partitions.drop_outdated()
             self.session.share_session.detach_ended()
 
     def close(self) -> None:

@@ -120,6 +120,10 @@ class IdlePartitions:
             self._rules, self._login = rules, login
             self._clear_topics()
 
+    def drop_outdated(self) -> None:
+        """Forget everything if a log has changed. Call this only between requests."""
+        self.revalidate(self._rules, self._login)
+
     def watch(self, topic: str, index: int, partition: Partition) -> Watched:
         """Start watching a partition. Call this before reading it, so that no change is missed."""
         watched = self.watched.get((topic, index))
