@@ -1,8 +1,11 @@
-"""The kind ``kafka`` also runs topics of mode ``quorum``."""
+"""The kind ``kafka`` runs topics of mode ``quorum``, and reaches the short cuts of transactions."""
 
 from __future__ import annotations
 
-from woodpecker.testing.internal.kafka_sim.plan import MIXED_SEEDS
+import pytest
+from tests.spares_kit import PATHS, count_paths
+
+from woodpecker.testing.internal.kafka_sim.plan import MIXED_SEEDS, THEMES
 from woodpecker.testing.sim.run import run_seed
 
 
@@ -13,3 +16,14 @@ def test_some_seeds_commit_over_two_modes_while_journals_are_killed():
         if result.coverage["message Append"] and result.coverage["node starts"] > 3:
             return
     raise AssertionError("no journal was restarted in a run that wrote to journals")
+
+
+def test_some_seeds_reach_claims_early_markers_and_spares_after_a_failover(monkeypatch):
+    counts = count_paths(monkeypatch)
+    # A theme leaves out most of the faults that cause a failover.
+    for seed in (one for one in range(400) if one % 10 not in THEMES):
+        result = run_seed(seed, kind="kafka")
+        assert result.is_good, result.violations
+        if set(+counts) == PATHS:
+            return
+    pytest.fail(f"the seeds reach only {counts}")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import struct
 from collections import Counter
@@ -12,6 +13,7 @@ from tests.stateful.reference import Row
 
 from woodpecker.codec.kafka_records import CONTROL, TRANSACTIONAL, Record, pack, read_head, unpack
 from woodpecker.kafka.wire import groups_api, records_api, topics_api, transactions_api
+from woodpecker.kafka.wire import transaction_admin_api as admin_api
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.testing.internal.kafka_sim.client import GROUP, TRANSACTION, Failed, SimClient
 from woodpecker.testing.internal.kafka_sim.ledger import Ledger, Partition, Topic
@@ -107,6 +109,17 @@ class KafkaClient:
             committed=commit,
         )
         await self._client.to_coordinator(TRANSACTION, self.transactional_id, request)
+
+    async def complete_transaction(self):
+        """Wait until the last transaction is recorded as complete, which leaves no spares."""
+        request = admin_api.DescribeTransactionsRequest(transactional_ids=[self.transactional_id])
+        while self.transactional_id in self._producers:
+            found = await self._client.to_coordinator(
+                TRANSACTION, self.transactional_id, request, lambda one: one.transaction_states[0]
+            )
+            if not found.transaction_state.startswith("Prepare"):
+                return
+            await asyncio.sleep(0.05)
 
     async def list_offset(self, partition, time_ms, *, committed=True):
         asked = records_api.ListOffsetsPartition(partition_index=partition, timestamp=time_ms)

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from tests.stateful.administration import Protect, Wait, with_single_restores
 from tests.stateful.backups import with_busy_backup
+from tests.stateful.chaining import with_chains
 from tests.stateful.cluster import without_threads_and_sockets
 from tests.stateful.mirroring import with_mirror
 from tests.stateful.reading import READERS, Read
@@ -50,8 +51,9 @@ def draw(seed, *, new_features=True, sinks=True):
     Each seed uses only some kinds of steps and some values of their fields, so that those meet
     often. It ends with every reader, and with all messages that its subscriptions have left.
     In every fourth seed the channel begins as a mirror, every third one splits logs, and every
-    fifth one makes a backup under load or protects it. Every seventh one mixes modes, and
-    every fourth restores the channel alone. All that is left out if ``new_features`` is false. With ``sinks``, two seeds in nine fill an Iceberg table.
+    fifth one makes a backup under load, chains transactions or protects the channel. Every seventh
+    one mixes modes, and every fourth restores the channel alone. All that is left out if
+    ``new_features`` is false. With ``sinks``, two seeds in nine fill an Iceberg table.
     """
     rng = random.Random(seed)
     every = [kind for _, kind in sorted(KINDS.items())]
@@ -81,6 +83,8 @@ def draw(seed, *, new_features=True, sinks=True):
         middle.insert(0, Protect)
     if new_features and seed % 4 == 2:
         middle = with_single_restores(middle, rng)
+    if new_features and seed % 5 == 3:
+        middle = with_chains(middle, rng)
     if sinks and seed % 9 in (1, 6):
         middle = with_sinks(middle, rng)
     reads = [draw_step(Read, reader=name) for name in rng.sample(list(READERS), len(READERS))]

@@ -134,10 +134,10 @@ class Produce(Step):
 
     @_writes
     async def run(self, trial):
-        await _produce(trial, self.partition, trial.new_entries(self.count, self.keys))
+        await produce(trial, self.partition, trial.new_entries(self.count, self.keys))
 
 
-async def _produce(trial, number, entries, transactional_id=None):
+async def produce(trial, number, entries, transactional_id=None):
     partition = trial.reference.partition(number)
     offset = await trial.kafka.produce(partition.number, entries, transactional_id)
     require_equal(offset, partition.end, "the offset of a new batch")
@@ -159,7 +159,11 @@ class KafkaTransaction(Step):
         for entry in entries:
             entry.state = OPEN
         if entries:
-            await _produce(trial, self.partition, entries, TRANSACTIONAL_ID)
+            # A failover would mark an unclaimed spare, at an offset that depends on the timing of
+            # later steps. ``chaining.py`` has such failovers at known moments.
+            if len(trial.reference.partitions) > 1 and not trial.reference.has_open_transaction:
+                await trial.kafka.complete_transaction()
+            await produce(trial, self.partition, entries, TRANSACTIONAL_ID)
         if self.then != "stay open" and trial.reference.has_open_transaction:
             commit = self.then == "commit"
             await trial.kafka.end_transaction(commit=commit)

@@ -7,6 +7,7 @@ from collections import Counter
 import pytest
 from tests.integration.released_kit import ROOT, released_env
 from tests.seeds import seeds
+from tests.spares_kit import PATHS, count_paths
 from tests.stateful.search import draw, run, shrink
 from tests.stateful.step import parse
 
@@ -137,6 +138,17 @@ def test_a_sink_stops_only_at_a_gap(steps, gaps):
     start = "Setup(members=2, eager_archive=True); Send(); Sink()"
     assert run(parse(f"{start}; {steps}; Read(reader='lags')"), coverage) is None
     assert coverage["sinks out of range"] == gaps
+
+
+@pytest.mark.deep
+def test_chained_transactions_reach_claims_early_markers_and_spares_after_a_failover(monkeypatch):
+    steps = (
+        "Setup(); Chain(claims=True); Chain(restart='while open'); Chain(restart='after the end'); "
+        "Split(); Chain(); Chain(restart='while open', then='abort'); Restore(); Chain(); Read()"
+    )
+    counts = count_paths(monkeypatch)
+    assert run(parse(steps)) is None
+    assert set(+counts) == PATHS
 
 
 def test_printed_steps_can_be_replayed():

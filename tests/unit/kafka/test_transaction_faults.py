@@ -272,8 +272,8 @@ async def test_a_busy_producer_pays_for_no_proof_and_no_write_of_its_own_for_com
         for _ in range(5):
             await producer.write(b"1", 1)
             assert not await producer.end()
-        # Each transaction adds partitions, adds the group, and decides.
-        assert (len(coordinator.site.disk.sent) - blocks, proofs) == (15, [])
+        # Each transaction adds its partitions together with the group, and decides.
+        assert (len(coordinator.site.disk.sent) - blocks, proofs) == (10, [])
 
 
 async def restored(cluster, tmp_path, monkeypatch, after, step):

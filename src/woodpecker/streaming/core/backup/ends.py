@@ -1,9 +1,10 @@
 """Where a backup without a cut ends the logs, so that no Kafka transaction is restored in part.
 
 - [C220] A committed transaction passes through four stages, and each begins only when the one before
-  it is durable in all logs. If the copies contain a record of one stage, they contain all records of
-  the earlier stages. A restored coordinator then finds what it could have found after a crash: it
-  sends the missing markers [C70], or the transaction is aborted everywhere [C67] [C74].
+  it is durable in all logs, or lies before it in the same log [C343]. If the copies contain a record
+  of one stage, they contain all records of the earlier stages. A restored coordinator then finds
+  what it could have found after a crash: it sends the missing markers [C70], or the transaction is
+  aborted everywhere [C67] [C74].
 - [C221] The backup reads all tails in rounds, one round after another. Whatever a record below one
   round's tails depends on lies below the next round's tails. So the ends begin at the second round,
   and only the records from the first round on are examined. The ends are final when a further round

@@ -10,7 +10,8 @@ awaiting anything in between, and responds once the row is durable [C6]. A refus
   record. Otherwise the old producer could go on and commit the second half alone. After a timeout,
   that producer may continue once it has given the transaction up, by aborting or initializing,
   unless another producer has taken the id.
-- [C70] One record decides the outcome, and it is durable before any marker is sent.
+- [C70] One record decides the outcome, and it is durable before any marker is sent to another
+  log.
 - [C72] A producer cannot go back to an older connection. An EndTxn that was delayed on an abandoned
   connection would otherwise end the next transaction halfway.
 - [C73] After a restore, an id gets a new producer id before it opens a transaction. Restored
@@ -120,7 +121,7 @@ def add_participants(
     if row.phase is not Phase.OPEN and (row.log_id != log_id or row.epoch > LAST_EPOCH):
         return _unknown(who)
     new = _not_added(row, participants)
-    if sum(_size_of(one) for one in (*row.participants, *new) if not one.vcid) > GROUPS_MAX_BYTES:
+    if sum(size_of(one) for one in (*row.participants, *new) if not one.vcid) > GROUPS_MAX_BYTES:
         text = f"the names of a transaction's groups may take at most {GROUPS_MAX_BYTES} bytes together"
         return Refusal(kind=ErrorCode.INVALID, message=text)
     return _additions(who, new)
@@ -259,19 +260,20 @@ def concurrent(who: Holder) -> Refusal:
 
 def _not_added(row: TransactionalId, participants: Sequence[Participant]) -> list[Participant]:
     """Return the participants that the id's transaction lacks, each of them once [C209]."""
-    new = {(one.name, one.vcid): one for one in participants}
+    new = {one.key: one for one in participants}
     for one in row.participants:
-        new.pop((one.name, one.vcid), None)
+        new.pop(one.key, None)
     return list(new.values())
 
 
 def _additions(who: Holder, new: Sequence[Participant]) -> Sequence[IdRecord]:
     """Return records that add the participants and each fit into a stream column."""
-    parts = in_parts(new, _size_of)
+    parts = in_parts(new, size_of)
     return [TxnAdd(transactional_id=who.transactional_id, participants=part) for part in parts]
 
 
-def _size_of(participant: Participant) -> int:
+def size_of(participant: Participant) -> int:
+    """Return the most bytes that a participant takes in a record."""
     return PARTICIPANT_BYTES + len(f"{participant.pchannel}{participant.name}".encode())
 
 

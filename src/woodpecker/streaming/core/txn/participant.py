@@ -8,9 +8,13 @@
   only repeat a true outcome, so it needs no fencing. A marker commits only its own transaction.
 - [C74] A participant aborts an open transaction that its coordinator, with a proof of ownership,
   has neither open nor awaiting markers. Such transactions are left by a restore.
+- [C343] If the coordinator's log holds all participants, their markers follow the decision at once.
+  A log loses only its end, so no marker outlives its decision.
 """
 
 from __future__ import annotations
+
+from collections.abc import Iterable
 
 from msgspec import Struct
 
@@ -18,7 +22,7 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.participants import OpenTxn
 from woodpecker.streaming.core.txn.coordinator import Holder
-from woodpecker.streaming.core.txn.records import GroupMarker, Marker, Target
+from woodpecker.streaming.core.txn.records import GroupMarker, Marker, Participant, Target
 from woodpecker.streaming.core.write.admission import ceded
 
 # This must be far below ``TableLimits.session_young_us``, for which a marker is remembered.
@@ -92,6 +96,14 @@ def unverified(who: Holder, why: str) -> Refusal:
     """Return the refusal that makes a client send a transactional write again."""
     text = f"the transaction of {who.transactional_id!r} cannot be verified now: {why}; try again"
     return Refusal(kind=ErrorCode.LATER, message=text, reason=UNVERIFIED)
+
+
+def holds_all(fold: Fold, pchannel: str, participants: Iterable[Participant]) -> bool:
+    """Return whether a log has all these participants, and has ceded none to a child [C343]."""
+    return all(
+        one.pchannel == pchannel and (not one.vcid or one.vcid in fold.offsets)
+        for one in participants
+    )
 
 
 def marker_for(

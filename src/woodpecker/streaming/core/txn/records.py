@@ -37,6 +37,11 @@ class Participant(Struct, frozen=True, array_like=True):
         """What identifies it within its log."""
         return self.vcid or self.name
 
+    @property
+    def key(self) -> tuple[str, int]:
+        """What identifies it within a transaction [C209]."""
+        return self.name, self.vcid
+
 
 class PendingOffset(Struct, frozen=True, array_like=True):
     """An offset that a producer has committed in its open transaction."""

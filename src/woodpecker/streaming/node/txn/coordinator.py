@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import islice
 
 from woodpecker.observability.names import Counter
@@ -15,6 +14,7 @@ from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core.refusals import Refusal, Refused
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 from woodpecker.streaming.core.txn import coordinator as rules
+from woodpecker.streaming.core.txn import spares
 from woodpecker.streaming.core.txn.coordinator import Decision, Holder
 from woodpecker.streaming.core.txn.records import (
     IdRecord,
@@ -24,7 +24,9 @@ from woodpecker.streaming.core.txn.records import (
     TxnEpoch,
     TxnForget,
 )
+from woodpecker.streaming.core.txn.spares import Spares
 from woodpecker.streaming.node.leader import PchannelLeader
+from woodpecker.streaming.node.txn.participant import mark_behind_decision
 from woodpecker.streaming.node.txn.peers import Peers
 from woodpecker.streaming.node.txn.writing import check_level, prove
 from woodpecker.streaming.requests import WriteTxnMarkers
@@ -37,7 +39,6 @@ COMPLETE_AFTER_US = 10_000_000
 FORGOTTEN_AT_ONCE = 1_000
 REFUSED_PAUSE_MS = 5_000.0
 
-Decide = Callable[[TransactionalId | None], Decision]
 Guard = Callable[[], None]
 """Is called in the step that writes, and may raise to prevent the write."""
 
@@ -58,6 +59,8 @@ class TxnCoordinator:
         self._rows = leader.sequencer.fold.transactional_ids
         # For each unfinished transaction: the task that sends its markers, once it is decided.
         self._unfinished: dict[str, asyncio.Task[bool] | None] = {}
+        # Only for the unfinished transactions that this coordinator has opened [C342].
+        self._spares: dict[str, Spares] = {}
         self._is_sweeping = False
         for name in self._rows:
             self._track(name)
@@ -66,15 +69,15 @@ class TxnCoordinator:
 
     async def init_producer(self, who: Holder, timeout_ms: int) -> tuple[int, int]:
         """Fence earlier producers, abort their transaction, and return a producer id and epoch."""
-        decide = partial(
-            rules.init_producer,
-            who=who,
+        await self._finish_last(who.transactional_id)
+        decision = rules.init_producer(
+            self._rows.get(who.transactional_id),
+            who,
             timeout_ms=timeout_ms,
             new_producer=int(self.leader.runtime.token()[:16], 16) >> 1,
             log_id=self.leader.log.log_id,
         )
-        await self._finish_last(who.transactional_id)
-        row = await self._decide(who.transactional_id, decide)
+        row = await self._decide(who.transactional_id, decision)
         # The new producer must find the offsets and the records of the old one settled.
         if not await self._wait_for_markers(who.transactional_id):
             raise Refused(rules.concurrent(who))
@@ -82,19 +85,22 @@ class TxnCoordinator:
 
     async def add(self, who: Holder, participants: Sequence[Participant], guard: Guard) -> None:
         """Add participants to the open transaction, or open one."""
-        log_id = self.leader.log.log_id
-        decide = partial(rules.add_participants, who=who, participants=participants, log_id=log_id)
-        await self._finish_last(who.transactional_id)
+        name, log_id = who.transactional_id, self.leader.log.log_id
+        before = await self._finish_last(name) or self._spares.get(name, ())
         guard()
-        await self._decide(who.transactional_id, decide)
+        decision, left = spares.add(self._rows.get(name), before, who, participants, log_id=log_id)
+        is_trusted = len(left) < len(before) and self.leader.proof_age_ms < spares.PROOF_FRESH_MS
+        await self._decide(name, decision, left, proves=not is_trusted)
 
     async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
         """Decide the outcome, and wait a limited time for the markers."""
         guard()
-        log_id = self.leader.log.log_id
-        decide = partial(rules.end_transaction, who=who, is_commit=is_commit, log_id=log_id)
-        await self._decide(who.transactional_id, decide)
-        await self._wait_for_markers(who.transactional_id)
+        name, log_id = who.transactional_id, self.leader.log.log_id
+        row = self._rows.get(name)
+        await self._decide(
+            name, rules.end_transaction(row, who, is_commit=is_commit, log_id=log_id)
+        )
+        await self._wait_for_markers(name)
 
     # --- requests of participants ---
 
@@ -102,8 +108,10 @@ class TxnCoordinator:
         self, who: Holder, participants: Sequence[Participant], *, proves: bool
     ) -> int:
         """Return the number of the open transaction, if the participants belong to it [C68]."""
-        decide = partial(rules.verify_write, who=who, participants=participants)
-        return (await self._decide(who.transactional_id, decide, proves=proves)).number
+        name = who.transactional_id
+        row, before = self._rows.get(name), self._spares.get(name, ())
+        decision, left = spares.verify(row, before, who, participants)
+        return (await self._decide(name, decision, left, proves=proves)).number
 
     async def is_unfinished(self, name: str, producer: int, number: int) -> bool:
         """Return whether a transaction is open or awaits its markers [C74]."""
@@ -120,7 +128,7 @@ class TxnCoordinator:
         with suppress(Refused):
             for name in list(self._unfinished):
                 self._complete(name)
-        rows = dict(self._rows)
+        rows = {**self._rows, **{name: self._claimed(name) for name in self._spares}}
         await prove(self.leader)
         return rows
 
@@ -141,13 +149,18 @@ class TxnCoordinator:
 
     # --- deciding ---
 
-    async def _decide(self, name: str, decide: Decide, *, proves: bool = True) -> TransactionalId:
+    async def _decide(
+        self, name: str, decision: Decision, left: Spares | None = None, *, proves: bool = True
+    ) -> TransactionalId:
         """Carry out a decision without awaiting first, and return the row once it is durable.
 
         A record that becomes durable proves ownership by itself. A decision without records needs a
         proof, because a replaced leader could take a new request for the retry of an old one.
+
+        Args:
+            decision: nothing may have been awaited since it was made.
+            left: the spares that are unclaimed afterwards, if the decision can change them.
         """
-        decision = decide(self._rows.get(name))
         if isinstance(decision, Refusal):
             if decision.reason != rules.CONCURRENT:
                 await prove(self.leader)
@@ -156,6 +169,8 @@ class TxnCoordinator:
             raise Refused(decision)
         self._write(name, decision)
         row = self._rows[name]
+        if left is not None and row.is_unfinished:
+            self._spares[name] = left
         await self._wait_until_durable(row)
         if proves and not decision:
             await self.leader.prove()
@@ -169,6 +184,10 @@ class TxnCoordinator:
                 self._count_outcome(before, record)
         finally:
             self._track(name)
+
+    def _claimed(self, name: str) -> TransactionalId:
+        """Return the id's row without its unclaimed spares."""
+        return spares.without(self._rows[name], self._spares.get(name, ()))
 
     def _count_outcome(self, before: TransactionalId | None, record: IdRecord) -> None:
         if isinstance(record, TxnDecision):
@@ -189,20 +208,30 @@ class TxnCoordinator:
         row = self._rows.get(name)
         if row is None or not row.is_unfinished:
             self._unfinished.pop(name, None)
+            self._spares.pop(name, None)
             return
         if self._unfinished.setdefault(name) is None and row.phase is Phase.ENDING:
-            self._unfinished[name] = self.tasks.spawn(self._send_markers(row), "send markers")
+            row = self._claimed(name)
+            is_in_flight = self.leader.sequencer.acked <= row.seq
+            is_marked = is_in_flight and mark_behind_decision(self.leader, row)
+            marking = self._confirm_markers() if is_marked else self._send_markers(row)
+            self._unfinished[name] = self.tasks.spawn(marking, "send markers")
         if not self._is_sweeping:
             self._is_sweeping = True
             self.tasks.spawn(self._sweep(), f"transactions of {self.leader.name}")
 
     # --- ending ---
 
-    async def _finish_last(self, name: str) -> None:
-        """Give the id's last transaction some time to finish, so that the next can open [C66]."""
+    async def _finish_last(self, name: str) -> Spares:
+        """Give the id's last transaction some time to finish, so that the next can open [C66].
+
+        Return the spares that it leaves [C340].
+        """
         await check_level(self.leader)
         await self._wait_for_markers(name)
+        left = spares.left_by(self._rows.get(name), self._spares.get(name, ()))
         self._complete(name)
+        return left
 
     async def _wait_for_markers(self, name: str) -> bool:
         """Wait a limited time for the id's markers, and return whether none is missing."""
@@ -216,6 +245,14 @@ class TxnCoordinator:
     def _complete(self, name: str) -> None:
         if _has_succeeded(self._unfinished.get(name)):
             self._write(name, [TxnComplete(transactional_id=name)])
+
+    async def _confirm_markers(self) -> bool:
+        """Return whether the markers that follow the decision have become durable [C343]."""
+        try:
+            await self.leader.settled()
+        except Refused:
+            return False
+        return True
 
     async def _send_markers(self, row: TransactionalId) -> bool:
         """Send one request to each log, once the decision is durable [C70].

@@ -17,6 +17,7 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.groups.records import Committed
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.tables.participants import OpenTxn
+from woodpecker.streaming.core.tables.transactional_ids import TransactionalId
 from woodpecker.streaming.core.txn import participant as rules
 from woodpecker.streaming.core.txn.coordinator import BAD_STATE, Holder, concurrent
 from woodpecker.streaming.core.txn.participant import Verified
@@ -158,6 +159,21 @@ async def _write_own_markers(leader: PchannelLeader, request: WriteTxnMarkers) -
         _mark(leader, target, request.producer, request.number, is_commit=request.is_commit)
     # A replaced leader does not know the channels that were created since [C7].
     await (prove(leader) if is_unknown else leader.settled())
+
+
+def mark_behind_decision(leader: PchannelLeader, row: TransactionalId) -> bool:
+    """Sequence a transaction's markers in its coordinator's log, and return whether all are [C343].
+
+    The decision need not be durable, so nothing here may reach another leader.
+    """
+    if not rules.holds_all(leader.sequencer.fold, leader.name, row.participants):
+        return False
+    try:
+        for one in row.participants:
+            _mark(leader, one.target, row.opened_by[0], row.number, is_commit=row.is_commit)
+    except Refused:
+        return False
+    return True
 
 
 def _mark(

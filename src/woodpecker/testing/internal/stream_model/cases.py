@@ -23,7 +23,7 @@ from woodpecker.testing.internal.stream_model.starts import STARTS
 from woodpecker.testing.internal.stream_model.subscriptions import SUBSCRIPTIONS
 from woodpecker.testing.internal.stream_model.tail import TAIL
 from woodpecker.testing.internal.stream_model.ticks.cases import TICKS
-from woodpecker.testing.internal.stream_model.transactions import TRANSACTIONS
+from woodpecker.testing.internal.stream_model.transaction_cases import TRANSACTIONS
 
 PARTS = (
     PRODUCE,

@@ -1,0 +1,111 @@
+"""Lets a busy producer register its participants with one write for each transaction.
+
+- [C340] After a commit, the record that opens the same producer's next transaction also lists the
+  participants that it used recently. These *spares* are stored like all others. An abort leaves
+  none, because a write that was given up could join the next transaction through a spare.
+- [C341] Adding a spare *claims* it, which passes the usual checks and writes nothing.
+- [C342] The coordinator that opened a transaction ignores the spares that are not claimed: they
+  may accept no write, and get no marker. Its successors do not know the claims, and mark them all.
+
+The coordinator keeps the unclaimed spares in memory. ``add`` and ``verify`` also return those that
+are left, and the caller takes them over in the step in which it writes the records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from woodpecker.streaming.core.refusals import Refusal
+from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
+from woodpecker.streaming.core.txn import coordinator
+from woodpecker.streaming.core.txn.coordinator import Decision, Holder
+from woodpecker.streaming.core.txn.records import Participant, TxnAdd, in_parts
+
+SPARES_MAX = 256
+# A successor must reach the log of every spare, so it should not depend on logs long out of use.
+KEPT_US = 60_000_000
+# A claim needs no proof of ownership if the last one is this young. A replaced coordinator can then
+# confirm a claim, but not the write that follows [C68].
+PROOF_FRESH_MS = 1_000
+
+
+class Spare(NamedTuple):
+    """An unclaimed participant, and the number of the last transaction that used it."""
+
+    participant: Participant
+    number: int
+
+
+Spares = tuple[Spare, ...]
+"""The unclaimed spares of an id's unfinished transaction, most recently used first."""
+
+
+def without(row: TransactionalId, spares: Spares) -> TransactionalId:
+    """Return the row with only the participants that its producer has added [C342]."""
+    if not spares:
+        return row
+    unclaimed = {one.participant.key for one in spares}
+    used = tuple(one for one in row.participants if one.key not in unclaimed)
+    return replace(row, participants=used)
+
+
+def left_by(row: TransactionalId | None, spares: Spares) -> Spares:
+    """Return the spares for the next transaction, given the row just before completion [C340].
+
+    A new epoch gets none, because it begins with an abort or after a completion.
+    """
+    if row is None or row.phase is not Phase.ENDING or not row.is_commit:
+        return ()
+    used = (Spare(one, row.number) for one in without(row, spares).participants[:SPARES_MAX])
+    return (*used, *(one for one in spares if row.number - one.number < KEPT_US))
+
+
+def add(
+    row: TransactionalId | None,
+    spares: Spares,
+    who: Holder,
+    participants: Sequence[Participant],
+    *,
+    log_id: str,
+) -> tuple[Decision, Spares]:
+    """Decide AddPartitionsToTxn or AddOffsetsToTxn [C340] [C341].
+
+    Args:
+        spares: those of the open transaction. If none is open, those that the last one has left.
+    """
+    decision = coordinator.add_participants(row, who, participants, log_id=log_id)
+    if row is None or isinstance(decision, Refusal):
+        return decision, spares
+    left = _unclaimed(spares, participants)
+    if row.phase is Phase.OPEN or not left:
+        return decision, left
+    # All must fit into the record that opens the transaction, so that spares cost no other one.
+    wanted = list({one.key: one for one in participants}.values())
+    listed = [*wanted, *(one.participant for one in left[:SPARES_MAX])]
+    first = next(in_parts(listed, coordinator.size_of))
+    if not wanted or len(first) <= len(wanted):
+        return decision, ()
+    record = TxnAdd(transactional_id=who.transactional_id, participants=first)
+    return (record,), left[: len(first) - len(wanted)]
+
+
+def verify(
+    row: TransactionalId | None, spares: Spares, who: Holder, participants: Sequence[Participant]
+) -> tuple[Decision, Spares]:
+    """Decide whether participants may accept writes [C68] [C342].
+
+    A channel that has replaced an added one of the same name is added here. If it is a spare, it
+    must be claimed, or it would get no marker.
+    """
+    decision = coordinator.verify_write(row and without(row, spares), who, participants)
+    if isinstance(decision, Refusal) or not decision:
+        return decision, spares
+    return coordinator.verify_write(row, who, participants), _unclaimed(spares, participants)
+
+
+def _unclaimed(spares: Spares, participants: Sequence[Participant]) -> Spares:
+    claimed = {one.key for one in participants}
+    return tuple(one for one in spares if one.participant.key not in claimed)
