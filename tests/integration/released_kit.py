@@ -4,7 +4,9 @@ import io
 import shutil
 import subprocess
 import tarfile
+from contextlib import suppress
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from tests.processes import clean_env
@@ -13,8 +15,7 @@ ROOT = Path(__file__).resolve().parents[2]
 RELEASED = "73890b9"
 
 
-def released_env(directory, release=RELEASED, folders=("src",)):
-    """Where processes find the source of the released version; they run with the libraries of this one."""
+def unpack(release, target, *folders):
     if shutil.which("git") is None or not (ROOT / ".git").exists():
         pytest.skip("needs a git clone of the project with its history")
     packed = subprocess.run(
@@ -22,5 +23,19 @@ def released_env(directory, release=RELEASED, folders=("src",)):
     )
     with tarfile.open(fileobj=io.BytesIO(packed.stdout)) as archive:
         archive.extraction_filter = lambda member, _: member
-        archive.extractall(directory / "released")
-    return clean_env(PYTHONPATH=str(directory / "released" / "src"))
+        archive.extractall(target)
+
+
+def released_env(release=RELEASED):
+    """Where processes find the source of the released version; they run with the libraries of this one.
+
+    All tests share one copy of a release, because compiling it takes seconds.
+    """
+    shared = ROOT / ".cache/released" / release
+    if not shared.exists():
+        unpacked = shared.with_name(f"{release}.{uuid4().hex}")
+        unpack(release, unpacked, "src")
+        # Another worker may have been quicker.
+        with suppress(OSError):
+            unpacked.rename(shared)
+    return clean_env(PYTHONPATH=str(shared / "src"))

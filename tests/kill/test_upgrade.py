@@ -19,8 +19,8 @@ pytestmark = pytest.mark.timeout(600)
 
 
 @pytest.fixture
-def released(tmp_path):
-    return released_env(tmp_path)
+def released():
+    return released_env()
 
 
 async def restart(process: Process, env: dict[str, str]) -> None:

@@ -38,7 +38,7 @@ class Cluster:
 
     def __init__(self, directory, release):
         self._directory = directory
-        self._released = released_env(directory, release)
+        self._released = released_env(release)
         store, metadata = f"file://{directory}/store", f"file://{directory}/metadata"
         self._where = ("--store", store, "--metadata", metadata)
         self.members, brokers = [], []

@@ -94,7 +94,7 @@ async def test_the_history_of_a_released_cluster_is_archived(tmp_path):
         place = await stack.enter_async_context(started("localbucket"))
         bucket = await stack.enter_async_context(delayed(place.storage, NO_DISTANCE))
         metadata, members, brokers = f"file://{tmp_path}/metadata", [], []
-        released = released_env(tmp_path, "81fc9c8") | KEYS
+        released = released_env("81fc9c8") | KEYS
         for number in (1, 2, 3):
             host = Host(address=f"127.0.0.{number}")
             brokers.append(f"{host.address}:{free_port()}")

@@ -19,7 +19,7 @@ def test_the_histories_find_the_faults_of_an_earlier_release(tmp_path):
     done = subprocess.run(
         [sys.executable, "-m", histories.__name__, "0", "20"],
         cwd=ROOT,
-        env=released_env(tmp_path, "e1653240"),
+        env=released_env("e1653240"),
         capture_output=True,
         text=True,
         check=True,

@@ -173,4 +173,4 @@ def test_a_planted_bug_is_shrunk_to_the_steps_that_show_it(monkeypatch):
 @pytest.mark.parametrize("release", ["27bd2caa", "6b252928"])
 def test_the_search_finds_the_known_faults_of_a_release(tmp_path, release):
     command = [sys.executable, "-m", "tests.stateful.known_faults", release]
-    subprocess.run(command, cwd=ROOT, env=released_env(tmp_path, release), check=True)
+    subprocess.run(command, cwd=ROOT, env=released_env(release), check=True)

@@ -15,7 +15,7 @@ def test_both_versions_decide_alike_about_every_token(tmp_path):
     argv = [sys.executable, Path(__file__).with_name("admissions.py"), tmp_path / "store"]
     before, now = (
         json.loads(subprocess.check_output(argv, env=env, cwd=tmp_path, timeout=120))
-        for env in (released_env(tmp_path, "e1653240"), clean_env(PYTHONPATH=str(ROOT / "src")))
+        for env in (released_env("e1653240"), clean_env(PYTHONPATH=str(ROOT / "src")))
     )
     assert now == before
     admitted = [one[0] for one in now.values() if one]

@@ -67,7 +67,7 @@ async def test_slices_of_all_storages_survive_maintenance_and_a_backup(tmp_path)
     old = [sys.executable, "-m", "woodpecker", "--store", str(tmp_path / "first")]
     done = subprocess.run(
         [*old, "backup", str(tmp_path / "by-old")],
-        env=released_env(tmp_path, "81fc9c8"),
+        env=released_env("81fc9c8"),
         capture_output=True,
         text=True,
         check=False,

@@ -106,7 +106,7 @@ async def test_a_take_over_ends_before_the_old_blocks_and_a_sweep_finds_spares(
     await writer.append(b"second")
     await writer.append(b"y" * 70_000)  # a sound old block with the next number follows
     assert len(with_old_bytes(tmp_path)) == 2
-    env = clean_env() if version == "this" else released_env(tmp_path)
+    env = clean_env() if version == "this" else released_env()
     argv = [sys.executable, "-c", TAKE_OVER, tmp_path / "store"]
     await asyncio.to_thread(subprocess.run, argv, env=env, check=True, timeout=100)
     with pytest.raises(wp.Fenced):

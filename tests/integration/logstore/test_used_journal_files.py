@@ -151,7 +151,7 @@ async def test_the_released_version_starts_from_them(used, tmp_path, has_crashed
     path = used.crashed() if has_crashed else used.path
     await used.node.close()
     assert {one.suffix for one in used.path.iterdir()} == {"", ".journal"}
-    argv, env = [sys.executable, "-c", START_AND_STOP, path], released_env(tmp_path)
+    argv, env = [sys.executable, "-c", START_AND_STOP, path], released_env()
     await asyncio.to_thread(subprocess.run, argv, env=env, check=True, timeout=100)
     assert await used.started(path) == (used.blocks, not has_crashed)
 

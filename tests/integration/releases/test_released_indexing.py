@@ -43,7 +43,7 @@ asyncio.run(main())
 async def test_a_released_version_shares_the_store(release, tmp_path, monkeypatch):
     monkeypatch.setattr(indexing, "LARGE_BLOCK_BYTES", 0)
     monkeypatch.setattr(indexing, "LARGE_SEGMENT_BYTES", 0)
-    url, env = f"file://{tmp_path}/store", released_env(tmp_path, release)
+    url, env = f"file://{tmp_path}/store", released_env(release)
     async with wp.connect(url, background=False) as client:
         indexed = await client.create_log("indexed", mode="object")
         shared = await client.create_log("shared", mode="object")
@@ -64,7 +64,7 @@ async def test_a_released_version_shares_the_store(release, tmp_path, monkeypatc
 async def test_a_released_store_has_no_indexed_segment_until_it_is_upgraded(tmp_path, monkeypatch):
     monkeypatch.setattr(indexing, "LARGE_BLOCK_BYTES", 0)
     monkeypatch.setattr(indexing, "LARGE_SEGMENT_BYTES", 0)
-    url, env = f"file://{tmp_path}/store", released_env(tmp_path, "27bd2caa")
+    url, env = f"file://{tmp_path}/store", released_env("27bd2caa")
 
     async def listed_by_the_release():
         command = [sys.executable, "-c", OLD_SERVICE, url]

@@ -37,7 +37,7 @@ asyncio.run(main())
 @pytest.mark.parametrize("release", ["81fc9c8", "6b252928"])
 async def test_its_writer_is_fenced_and_its_export_keeps_the_snapshots(release, tmp_path):
     url, path = (tmp_path / "store").as_uri(), str(tmp_path / "orders.wal")
-    argv, env = (sys.executable, "-c", RELEASED_PROGRAM, url, path), released_env(tmp_path, release)
+    argv, env = (sys.executable, "-c", RELEASED_PROGRAM, url, path), released_env(release)
     async with running_async(argv, env=env, stdin=asyncio.subprocess.PIPE) as released:
         assert await released.stdout.readline() == b"0\n"
         async with wp.connect(url) as client:

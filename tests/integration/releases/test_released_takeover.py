@@ -66,7 +66,7 @@ async def test_nothing_acknowledged_is_lost(release, tmp_path, monkeypatch):
         client = await stack.enter_async_context(target.connect(background=False))
         writer = await (await target.create_log(client, "flood")).open_writer()
         keys = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any"}
-        env = released_env(tmp_path, release) | keys
+        env = released_env(release) | keys
         argv = sys.executable, "-c", RELEASED_PROGRAM, target.url
         released = await stack.enter_async_context(
             running_async(argv, env=env, stdin=asyncio.subprocess.PIPE)

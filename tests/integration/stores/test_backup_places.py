@@ -62,7 +62,7 @@ async def test_the_last_release_refuses_a_backup_of_level_6_before_it_imports_a_
     async with wp.connect(original) as store, Standalone(store) as alone, alone.connect() as client:
         await client.create_channel("orders")
     await asyncio.to_thread(Cli(original).ok, "backup", backup)
-    older = released_env(tmp_path, "6b252928")
+    older = released_env("6b252928")
     assert b"newer version" in command("--store", restored, "restore", backup, env=older, code=3)
     async with wp.connect(restored) as store:
         assert await store.list_logs() == []

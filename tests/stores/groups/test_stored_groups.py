@@ -41,7 +41,7 @@ async def test_the_stored_keys_admit_a_token_of_their_time_to_its_groups(unpacke
 
 def test_the_last_release_refuses_to_rewrite_the_rules(unpacked):
     argv = [sys.executable, "-m", "woodpecker", "--store", unpacked / "store", "user", "add", "a"]
-    env = released_env(unpacked, "e1653240")
+    env = released_env("e1653240")
     done = subprocess.run(argv, env=env, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode
     assert "saccess format 4 was written by a newer version" in done.stderr

@@ -22,7 +22,7 @@ async def test_the_older_version_refuses_a_new_backup_and_does_not_damage_one_of
         # A queue makes the restore write a checkpoint, and the log has nothing yet that it refuses.
         await acknowledge(channel.subscribe("queue", shared=True), [0])
         ask(original, "backup", backup)
-    restore, older = ("--store", restored, "restore", backup), released_env(tmp_path, "27bd2caa")
+    restore, older = ("--store", restored, "restore", backup), released_env("27bd2caa")
     assert b"written by a newer version" in command(*restore, env=older, code=3)
     # The older version gives its own backups format 1, whatever the level of the store.
     index = tmp_path / "backup" / "backup.json"

@@ -27,7 +27,7 @@ async def test_each_reader_gets_what_it_had_left_exactly_once(tmp_path, source, 
     if source == "backup":
         store.rename(tmp_path / "original")
         ask(store, "restore", str(tmp_path / "backup"))
-    env = released_env(tmp_path, RELEASE) if client == RELEASE else clean_env()
+    env = released_env(RELEASE) if client == RELEASE else clean_env()
     finished = {name: [] for name in program.READERS}
 
     def finish(most):

@@ -8,7 +8,7 @@ import sys
 from collections import Counter
 
 import pytest
-from tests.integration.released_kit import released_env
+from tests.integration.released_kit import released_env, unpack
 from tests.seeds import seeds
 from tests.unit.mirror import moves
 
@@ -34,10 +34,12 @@ def test_many_moves_meet_the_findings_and_their_remedies():
 @pytest.mark.deep
 @pytest.mark.timeout(1_800)
 def test_the_moves_find_three_known_faults_of_release_6b252928(tmp_path):
-    env = released_env(tmp_path, "6b252928", folders=("src", "tests"))
-    old = tmp_path / "released"
+    unpack("6b252928", tmp_path, "tests")
+    env = released_env("6b252928")
     source = inspect.getsource(moves)
     for name, former in FORMER_NAMES.items():
         source = source.replace(name, former)
-    (old / "moves.py").write_text(source)
-    subprocess.run([sys.executable, "moves.py", "--known-faults"], cwd=old, env=env, check=True)
+    (tmp_path / "moves.py").write_text(source)
+    subprocess.run(
+        [sys.executable, "moves.py", "--known-faults"], cwd=tmp_path, env=env, check=True
+    )
