@@ -2,8 +2,7 @@
 
 The standard decorator compiles six methods for a frozen class, which takes about a millisecond.
 A server defines 600 such classes, and never calls most of those methods. The classes made here are
-ordinary dataclasses. The standard library still generates their methods, except for the simplest kind
-of ``__init__``.
+ordinary dataclasses, and the standard library still generates their methods.
 """
 
 from __future__ import annotations
@@ -11,13 +10,15 @@ from __future__ import annotations
 import copy
 import dataclasses
 import sys
-from dataclasses import MISSING
 from functools import partial
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 __all__ = ["dataclass"]
 
+# This module changes the undocumented ``__dataclass_params__``, so newer versions of Python get the
+# standard decorator. Raise this when tests/unit/test_lazy_dataclasses.py has passed on one.
+NEWEST_TESTED_PYTHON = (3, 15)
 NO_METHODS = {"init": False, "repr": False, "eq": False}
 # The attributes that are deferred, each with the options that make the standard decorator add it.
 OPTIONS_FOR = {
@@ -41,8 +42,7 @@ class _Deferred:
         self._cls, self._name = cls, name
 
     def __get__(self, instance: object, owner: type | None = None) -> object:
-        is_plain_init = self._name == "__init__" and _is_plain(self._cls)
-        value = _plain_init(self._cls) if is_plain_init else _generate(self._cls, self._name)
+        value = _generate(self._cls, self._name)
         setattr(self._cls, self._name, value)
         return value.__get__(instance, owner) if isinstance(value, FunctionType) else value
 
@@ -62,36 +62,6 @@ def _generate(cls: Any, name: str) -> object:  # noqa: ANN401  a dataclass
     if name == "__init__":
         options["frozen"] = cls.__dataclass_params__.frozen
     return vars(dataclasses.dataclass(**options)(type(cls.__name__, (), namespace)))[name]
-
-
-def _is_plain(cls: Any) -> bool:  # noqa: ANN401  a dataclass
-    """Whether the class is frozen, and its ``__init__`` only has to store each argument."""
-    fields = dataclasses.fields(cls)
-    return (
-        cls.__dataclass_params__.frozen
-        and len(fields) == len(cls.__dataclass_fields__)
-        and all(field.init and field.default_factory is MISSING for field in fields)
-        and not hasattr(cls, "__post_init__")
-    )
-
-
-def _plain_init(cls: type) -> FunctionType:
-    """Makes the same ``__init__`` as the standard decorator, in a fifth of the time."""
-    fields = dataclasses.fields(cls)
-    parameters = ["self"]
-    for field in sorted(fields, key=lambda field: bool(field.kw_only)):
-        if field.kw_only and "*" not in parameters:
-            parameters.append("*")
-        default = "" if field.default is MISSING else f"=defaults[{field.name!r}]"
-        parameters.append(field.name + default)
-    body = "; ".join(f"__store(self, {field.name!r}, {field.name})" for field in fields) or "pass"
-    source = f"def make(__store, defaults):\n def __init__({', '.join(parameters)}): {body}"
-    made: dict[str, Any] = {}
-    exec(f"{source}\n return __init__", vars(sys.modules[cls.__module__]), made)  # noqa: S102
-    init: FunctionType = made["make"](object.__setattr__, {one.name: one.default for one in fields})
-    init.__qualname__ = f"{cls.__qualname__}.__init__"
-    init.__annotations__ = {field.name: field.type for field in fields} | {"return": None}
-    return init
 
 
 def _freeze(cls: Any) -> None:  # noqa: ANN401  a dataclass
@@ -119,7 +89,7 @@ def _is_usual(cls: type, options: dict[str, bool]) -> bool:
 
 
 def _decorate(cls: type, **options: bool) -> type:
-    if not _is_usual(cls, options):
+    if sys.version_info[:2] > NEWEST_TESTED_PYTHON or not _is_usual(cls, options):
         return dataclasses.dataclass(**options)(cls)
     is_frozen = options.pop("frozen", False)
     deferred = ["__init__", "__repr__", "__eq__"]

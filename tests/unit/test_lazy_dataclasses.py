@@ -7,6 +7,7 @@ import dataclasses
 import inspect
 import pickle
 import pprint
+import sys
 import typing
 from dataclasses import KW_ONLY, FrozenInstanceError, InitVar, field
 from itertools import product
@@ -24,6 +25,11 @@ OPTIONS = [
     FROZEN, FROZEN | {"kw_only": True}, FROZEN | {"order": True}, FROZEN | {"eq": False},
     {"slots": True}, {"frozen": True}, {},
 ]  # fmt: skip
+
+
+@pytest.fixture(autouse=True)
+def _be_lazy_on_any_python(monkeypatch):
+    monkeypatch.setattr(lazy_dataclasses, "NEWEST_TESTED_PYTHON", sys.version_info[:2])
 
 
 def define(decorator):
@@ -150,6 +156,12 @@ def test_methods_that_a_class_defines_or_inherits_are_respected():
     assert dataclasses.astuple(Derived("a", 1)) == ("a", 1)
     assert Derived("a", 1) != Derived("a", 2)
     assert repr(Hidden("a")) == "hidden"
+
+
+def test_an_untested_python_gets_the_standard_decorator(monkeypatch):
+    monkeypatch.setattr(lazy_dataclasses, "NEWEST_TESTED_PYTHON", (3, 10))
+    cls = define(lazy_dataclasses.dataclass(**FROZEN))
+    assert all(inspect.isfunction(vars(cls)[name]) for name in ("__init__", "__repr__", "__eq__"))
 
 
 def test_only_the_methods_that_are_used_are_compiled():
