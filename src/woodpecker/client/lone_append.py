@@ -59,15 +59,10 @@ class LoneAppender:
         except InvalidRequest:
             return None  # the queue's path meets the same error and reports it
         queue.skip_seqs(1)
-        try:
-            written = committer.submit(block, now_ms)
-        except BaseException as error:
-            committer.fail_on_bug(self._track(self._draft_of(payload, now_ms), block), error)
-            raise
-        if not written.done() or written.cancelled() or written.exception() is not None:
-            return self._follow(self._draft_of(payload, now_ms), block, written)
-        committer.made_durable(block.header, size, self._now_ms() - now_ms)
-        committer.look_ahead(now_ms)
+        draft = Pending(seq, [payload], size, first_ms=now_ms, before_us=queue.last_timestamp_us)
+        is_durable, outcome = self._send(draft, block)
+        if not is_durable:
+            return outcome
         if self._streak.hold(task, now_ms):
             committer.loop.call_soon(self._streak.release)
         return seq
@@ -96,30 +91,28 @@ class LoneAppender:
             return None  # the queue's path meets the same error and reports it
         queue.skip_seqs(len(marks))
         queue.last_timestamp_us = block.last_timestamp_us
+        _, outcome = self._send(draft, block)
+        return outcome
+
+    def _send(self, draft: Pending, block: PackedBlock) -> tuple[bool, asyncio.Future[Any]]:
+        """Submit a block. Return whether it is already durable, and the future of its outcome."""
+        committer, now_ms = self._committer, draft.first_ms
         try:
             written = committer.submit(block, now_ms)
         except BaseException as error:
             committer.fail_on_bug(self._track(draft, block), error)
             raise
-        if not written.done() or written.cancelled() or written.exception() is not None:
-            return self._follow(draft, block, written)
-        committer.made_durable(block.header, size, self._now_ms() - now_ms)
+        is_durable = written.done() and not written.cancelled() and written.exception() is None
+        if is_durable:
+            committer.made_durable(block.header, draft.payload_bytes, self._now_ms() - now_ms)
+        else:
+            committer.follow(self._track(draft, block), written)
+            written = draft.futures[0]
         committer.look_ahead(now_ms)
-        return written
-
-    def _draft_of(self, payload: bytes, now_ms: float) -> Pending:
-        seq, before_us = self._committer.visible, self._committer.queue.last_timestamp_us
-        return Pending(seq, [payload], len(payload), first_ms=now_ms, before_us=before_us)
+        return is_durable, written
 
     def _track(self, draft: Pending, block: PackedBlock) -> InFlight:
         """Make the block an ordinary one in flight, with a future for the caller."""
         committer = self._committer
         committer.queue.adopt(draft, committer.loop.create_future())
         return committer.track(draft, block, draft.first_ms)
-
-    def _follow(
-        self, draft: Pending, block: PackedBlock, written: asyncio.Future[None]
-    ) -> asyncio.Future[Any]:
-        self._committer.follow(self._track(draft, block), written)
-        self._committer.look_ahead(draft.first_ms)
-        return draft.futures[0]

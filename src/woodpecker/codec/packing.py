@@ -88,9 +88,7 @@ def pack(
     optional, flags = _columns(draft, count, FACTS_BEFORE if facts_before else 0)
     column_bytes = len(optional)
     raw_bytes = 4 * count + column_bytes + draft.payload_bytes
-    # No limit can be exceeded by a smaller block.
-    if raw_bytes > MAX_ENTRIES:
-        _check_limits(draft, 4 * count + column_bytes)
+    _check_limits(draft, 4 * count + column_bytes)
     lengths = array("I", map(len, payloads))
     if sum(lengths) != draft.payload_bytes:
         raise _changed("payloads", sum(lengths), draft.payload_bytes)

@@ -169,12 +169,15 @@ async def test_a_cancelled_waiter_leaves_its_place_to_the_next():
 async def test_reserve_tells_the_seq_and_submit_is_admitted():
     async with a_world(queue_max_bytes=64 * KIB) as world, await world.writer() as writer:
         futures = []
-        with pytest.raises(Overloaded):  # noqa: PT012
-            while True:
+        for expected in range(1_000):
+            try:
                 seq = writer.reserve(500)
-                futures.append(writer.submit(b"x" * 500))  # never refused after reserve
-                assert seq == len(futures) - 1
-        await asyncio.gather(*futures)
+            except Overloaded:
+                break
+            assert seq == expected
+            futures.append(writer.submit(b"x" * 500))
+        assert 64 < len(futures) < 1_000, "the queue should fill up, and then `reserve` refuses"
+        assert await asyncio.gather(*futures) == list(range(len(futures)))
 
 
 @on_virtual_time

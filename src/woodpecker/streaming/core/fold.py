@@ -470,7 +470,7 @@ class Fold:
             return f"{meta.count} entries where seq {self.next_seq} must follow"
         if meta.tick <= self.last_tick:
             return f"tick {meta.tick} after tick {self.last_tick}"
-        if column.limit < meta.tick + meta.count:
+        if column.limit <= meta.last_tick:
             return f"tick limit {column.limit} at tick {meta.last_tick}"
         if column.limit < self.limit and not isinstance(body, kinds.Close):
             return f"the tick limit falls from {self.limit} to {column.limit}"
