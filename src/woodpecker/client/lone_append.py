@@ -107,9 +107,8 @@ class LoneAppender:
             committer.made_durable(block.header, draft.payload_bytes, self._now_ms() - now_ms)
         else:
             committer.follow(self._track(draft, block), written)
-            written = draft.futures[0]
         committer.look_ahead(now_ms)
-        return is_durable, written
+        return is_durable, written if is_durable else draft.futures[0]
 
     def _track(self, draft: Pending, block: PackedBlock) -> InFlight:
         """Make the block an ordinary one in flight, with a future for the caller."""

@@ -128,11 +128,14 @@ class BatchAppender:
                         held_back=held.get((sent.vcid, records.producer)) if held else None,
                         ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us,
                     )  # fmt: skip
-                    if judged is records and sent.batch.transactional_id is not None:
-                        judged = self._in_transaction(sent, sent.batch.transactional_id, now)
-                    if not isinstance(judged, Records):
+                    if judged is not records:
                         break
-                    sent.offset = write(judged, sent.vcid, sent.batch.data)
+                    if sent.batch.transactional_id is not None:
+                        judged = self._in_transaction(sent, sent.batch.transactional_id, now)
+                        if isinstance(judged, Refuse):
+                            break
+                        records = judged
+                    sent.offset = write(records, sent.vcid, sent.batch.data)
                     written.append(sent)
                     if held:
                         held.pop((sent.vcid, records.producer), None)
@@ -258,9 +261,7 @@ def _next_turn(gathered: list[Sent]) -> tuple[list[Sent], int]:
 
 
 def _finish(batches: list[Sent]) -> None:
-    connections = {}
     for sent in batches:
         sent.is_done = True
-        connections[sent.connection] = None
-    for connection in connections:
+    for connection in dict.fromkeys([sent.connection for sent in batches]):
         connection.notify()

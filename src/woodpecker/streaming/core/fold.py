@@ -191,10 +191,8 @@ class Fold:
             self._count(column, body.count, body.newest_ms)
             if body.producer >= 0:
                 self.kafka_sessions.add_batch(meta, body, self.limits, self.open_txns)
-            if type(body) is kinds.TxnRecords:
-                self.open_txns.add_write(column.vcid, meta, body)
-            elif type(body) is kinds.MirroredRecords:
-                self._apply_mirror(meta, body, column.vcid)
+            if type(body) is not kinds.Records:
+                self._apply_special_records(meta, body, column.vcid)
             self._advance(meta, body.size_bytes)
             return
         if column.offset >= 0:
@@ -216,6 +214,12 @@ class Fold:
                 f"sequence {records.sequence} under epoch {records.epoch} does not continue the "
                 f"session of Kafka producer {records.producer}",
             )
+
+    def _apply_special_records(self, meta: BatchMeta, body: kinds.Records, vcid: int) -> None:
+        if isinstance(body, kinds.TxnRecords):
+            self.open_txns.add_write(vcid, meta, body)
+        elif isinstance(body, kinds.MirroredRecords):
+            self._apply_mirror(meta, body, vcid)
 
     def _apply_data(self, meta: BatchMeta, body: Data) -> None:
         self.sessions.touch(meta, body, self.limits)

@@ -403,8 +403,8 @@ class Sequencer:
         if len(encoded := encode_column(column)) > COLUMN_MAX_BYTES:
             raise InvalidRequest(f"names in this batch take {len(encoded)} bytes: shorten them")
         try:
-            if isinstance(column.body, Records) and column.body.producer >= 0:
-                fold.check_kafka_session(meta, column.body)
+            if isinstance(body := column.body, Records) and body.producer >= 0:
+                fold.check_kafka_session(meta, body)
             fold.apply(meta)
             next_offset = fold.offsets[vcid].next if column.offset >= 0 else NO_OFFSET
         except Mismatch as error:
@@ -483,7 +483,7 @@ class Sequencer:
         # Kafka's batches were gathered already, so nothing would join them in the queue.
         elif turn.is_packed and (sent := self._writer.send_at_once(payloads, ticks, columns)):
             return sent
-        counts = [one.meta.count for one in turn.batches]
+        counts = [1] * len(payloads) if turn.is_packed else [len(payloads)]
         return self._writer.submit(payloads, headers, ticks, counts, columns)
 
     def _settle(self, _: object = None) -> None:

@@ -123,8 +123,8 @@ class Tail:
         seqs = range(self._buffer.first, end)
         return Buffered(seqs=seqs, size_bytes=self.size_bytes, free_bytes=free_bytes)
 
-    def extend(self, turn: Turn) -> None:
-        """Append the next acknowledged batches."""
+    def extend(self, turn: Turn, metas: Sequence[BatchMeta]) -> None:
+        """Append the next acknowledged batches, which have this metadata."""
         batches, columns = turn.batches, None
         contents: Sequence[Content | bytes]
         if turn.is_packed:
@@ -139,7 +139,7 @@ class Tail:
         if batches[0].next_offset >= 0:
             next_offsets = [one.next_offset for one in batches]
             self.next_offsets.update({one.meta.column.vcid: one.next_offset for one in batches})
-        self._buffer.extend([one.meta for one in batches], contents, sizes, next_offsets, columns)
+        self._buffer.extend(metas, contents, sizes, next_offsets, columns)
         self._budget.grew(sum(sizes))
 
     def append_ephemeral(self, ephemeral: Ephemeral) -> Slot[Content] | None:
