@@ -7,6 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import field
+from math import inf
 from typing import Protocol, cast
 
 from msgspec import Struct
@@ -39,6 +40,9 @@ ORPHANED_MAX_BYTES = 256 << 20
 FIRST_REQUEST_S = 30.0
 # A closing connection waits this long for its responses. By then, clients have given them up.
 CLOSING_S = 30.0
+# A connection stays open this long after its last response. kafka-python 2 discards responses that
+# it reads together with the end of the connection, and sends their batches again.
+LINGER_S = 0.5
 # A client that reads nothing for this long is disconnected, because its responses hold memory.
 UNREAD_MS = 30_000
 PROBE_S = 15  # the silence after which TCP keepalive checks that the client still exists
@@ -127,6 +131,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_lost = False
         self._deadline: asyncio.TimerHandle | None = None  # for the first request, or for closing
         self._transport: asyncio.Transport | None = None
+        self._now_s: Callable[[], float] = float
+        self._answered_s = -inf
 
     # --- asyncio callbacks ---
 
@@ -143,7 +149,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._shared.connections[self] = None
         self.session.producers.watchers.append(self._flush_soon)
         self.session.free_connection = self._free
-        self._deadline = asyncio.get_running_loop().call_later(FIRST_REQUEST_S, self.close)
+        loop = asyncio.get_running_loop()
+        self._now_s, self._deadline = loop.time, loop.call_later(FIRST_REQUEST_S, self.close)
 
     def connection_lost(self, exc: Exception | None) -> None:
         transport, self._transport = self._transport, None
@@ -196,8 +203,10 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_writable = False
 
     def resume_writing(self) -> None:
-        self._is_writable = True
+        self._is_writable, self._answered_s = True, self._now_s()
         self._end_turn()
+        if self._is_closing:
+            self._flush_soon()
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._reader.free_space()
@@ -263,21 +272,23 @@ class KafkaConnection(asyncio.BufferedProtocol):
                     self._current = self._handler = None
                 self._fill(call, answer)
         except Exception as error:  # noqa: BLE001  a bug closes only this connection
-            self._give_up(error, is_current=type(call) is not Call or self._current is call)
+            self._give_up(error, call if type(call) is Call else None)
         if type(call) is not Call:
             self._handler = None
         self._end_turn()
 
-    def _give_up(self, error: Exception, *, is_current: bool) -> None:
+    def _give_up(self, error: Exception, call: Call | None) -> None:
         """Close the connection, because a request will get no response."""
-        if is_current:
-            self._forget_current()
+        is_current = call is None or self._current is call
         # Once later requests have started, no response can be left out.
         if is_current and isinstance(error, HangUp):
+            self._forget_current()
             self._hang_up(error)
             self._flush_soon()
-        else:
-            self._fail(error)
+            return
+        if is_current:
+            self._current = self._handler = None
+        self._fail(error, call)
 
     def _free(self) -> None:
         """Let later requests start as soon as the calling handler has to wait."""
@@ -348,8 +359,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._hang_up(error)
                 frame = []
             except Exception as bug:  # noqa: BLE001  a bug closes only this connection
-                self._fail(bug)
-                return
+                self._fail(bug, call)
+                break
             if frame is None or not started:
                 break
             parts += frame
@@ -361,8 +372,9 @@ class KafkaConnection(asyncio.BufferedProtocol):
         elif not transport.is_closing():
             if parts:
                 transport.writelines(parts)
-            if self._is_closing and not started:
-                transport.close()
+                self._answered_s = self._now_s()
+            if self._is_closing and not started and self._is_writable:
+                self.stop_answering()
             elif not self._is_reading:
                 self._regulate_reading()
 
@@ -399,10 +411,24 @@ class KafkaConnection(asyncio.BufferedProtocol):
         current = self._current
         if current is not None and (type(current) is not Call or _is_open_ended(current)):
             self._cancel_handler()
-        if self._transport is None or not self._started:
+        if self._transport is None or (not self._started and self._is_writable):
+            self.stop_answering()
+        else:
+            self._deadline = asyncio.get_running_loop().call_later(CLOSING_S, self.stop_answering)
+            self._regulate_reading()
+
+    def stop_answering(self) -> None:
+        """Close the connection as soon as the client has had time to read the responses so far."""
+        self._is_closing = True
+        self._cancel_handler()
+        self._waiting.clear()
+        self._started.clear()
+        self._cancel_deadline()
+        left_s = self._answered_s + LINGER_S - self._now_s()
+        if self._transport is None or left_s <= 0:
             self._close_now()
         else:
-            self._deadline = asyncio.get_running_loop().call_later(CLOSING_S, self._close_now)
+            self._deadline = asyncio.get_running_loop().call_later(left_s, self._close_now)
             self._regulate_reading()
 
     def abort(self) -> None:
@@ -460,9 +486,16 @@ class KafkaConnection(asyncio.BufferedProtocol):
         )
         self.close()
 
-    def _fail(self, bug: BaseException) -> None:
+    def _fail(self, bug: BaseException, call: Call | ProduceCall | None = None) -> None:
+        """Close the connection after the responses before ``call``, which is by default the newest."""
         _log.error("an answer to a Kafka client failed", exc_info=bug)
-        self._close_now()
+        started = self._started
+        kept = started.index(call) if call is not None and call in started else len(started) - 1
+        self.close()
+        self._cancel_handler()
+        while len(started) > max(kept, 0):
+            self._held -= started.pop().size
+        self._flush_soon()
 
 
 def _is_unacknowledged(call: Call | ProduceCall) -> bool:

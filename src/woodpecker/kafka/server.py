@@ -11,7 +11,7 @@ from dataclasses import replace
 from woodpecker.errors import InvalidRequest, Unavailable
 from woodpecker.kafka.api.login import SeenTopics
 from woodpecker.kafka.api.produce import ProduceHandler
-from woodpecker.kafka.connection import Answer, KafkaConnection, Producing, Shared
+from woodpecker.kafka.connection import LINGER_S, Answer, KafkaConnection, Producing, Shared
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.session import KafkaConnectionState
@@ -190,9 +190,10 @@ class KafkaServer:
         handlers = [connection.handler for connection in self._connections]
         for connection in list(self._connections):
             connection.close()
-        until_ms = self._runtime.monotonic_ms() + CLOSE_WAIT_MS
-        while self._connections and self._runtime.monotonic_ms() < until_ms:
-            await self._runtime.sleep_ms(10)
+        await self._wait_for_connections(CLOSE_WAIT_MS)
+        for connection in list(self._connections):
+            connection.stop_answering()
+        await self._wait_for_connections(LINGER_S * 1000)
         for connection in list(self._connections):
             # This client is not reading, so a graceful close would not finish.
             connection.abort()
@@ -201,3 +202,8 @@ class KafkaServer:
             # Heartbeats leave this work running when it takes too long for them.
             await self._context.topic_matcher.close()
             await self._context.share_states.close()
+
+    async def _wait_for_connections(self, most_ms: float) -> None:
+        until_ms = self._runtime.monotonic_ms() + most_ms
+        while self._connections and self._runtime.monotonic_ms() < until_ms:
+            await self._runtime.sleep_ms(10)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
@@ -11,6 +12,7 @@ from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
 
 from woodpecker.core import passes
 from woodpecker.kafka.api.acls import ANY, creation_of
+from woodpecker.kafka.connection import LINGER_S
 from woodpecker.kafka.wire.acls_api import AclFilter, CreateAclsRequest, DeleteAclsRequest
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.passwords_api import (
@@ -138,6 +140,7 @@ async def test_each_mechanism_has_its_own_password():
             deletions=[PasswordDeletion(name="bob", mechanism=SHA_256)]
         )
         assert await errors(admin, deleting) == [Error.NONE]
+        await asyncio.sleep(LINGER_S + 0.1)
         assert (first.is_closed, second.is_closed) == (True, False)
         assert await errors(admin, deleting) == [Error.RESOURCE_NOT_FOUND]
 
@@ -166,6 +169,7 @@ async def test_a_user_who_changes_their_own_password_gets_the_answer_before_the_
         assert await logs_in(service.connect(), "ann", key)
         ann = await connect(service, "ann", "old")
         assert await errors(ann, setting(upsertion("ann", "new"))) == [Error.NONE]
+        await asyncio.sleep(LINGER_S + 0.1)
         assert ann.is_closed
         assert await logs_in(service.connect(), "ann", "new")
 

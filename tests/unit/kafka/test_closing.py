@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import weakref
+from itertools import product
 
 import pytest
 from tests.unit.kafka.acl_kit import logs_in
@@ -65,6 +66,49 @@ async def test_exactly_the_written_batches_are_answered(monkeypatch, close):
         assert partition.end == 4
 
 
+async def by_stopping(service, _):
+    service.stopping = asyncio.ensure_future(service.server.close())
+
+
+async def by_a_bug(_, client):
+    client.send(ListOffsetsRequest(topics=[]))
+
+
+async def assert_it_lingers(client):
+    await asyncio.sleep(connection.LINGER_S - 0.1)
+    assert not client.is_closed
+    await asyncio.sleep(0.2)
+    assert client.is_closed
+
+
+@pytest.mark.parametrize(
+    ("close", "stall_s"),
+    [(by_first_user, 0), *product([by_garbage, by_stopping, by_a_bug], [0, 1.9])],
+)
+@on_virtual_time
+async def test_a_client_has_time_to_read_its_last_response(monkeypatch, close, stall_s):
+    monkeypatch.setitem(dispatch._ANSWERS, ListOffsetsRequest, None)
+    async with a_service() as service:
+        client = await a_producer(service)
+        stall_the_bucket(monkeypatch, stall_s)
+        client.send(produce_request("t", batch(b"last")))
+        await asyncio.sleep(0.05)
+        await close(service, client)
+        assert (await next_result(client)).base_offset == 1
+        await assert_it_lingers(client)
+
+
+@on_virtual_time
+async def test_that_time_begins_when_a_slow_client_has_taken_its_responses():
+    async with a_service() as service:
+        client = await a_producer(service)
+        client._connection.pause_writing()
+        await by_the_server(service, client)
+        await asyncio.sleep(5)
+        client._connection.resume_writing()
+        await assert_it_lingers(client)
+
+
 @on_virtual_time
 async def test_a_waiting_fetch_does_not_delay_the_end():
     async with a_service() as service:
@@ -99,6 +143,7 @@ async def test_a_change_of_the_users_does_not_interrupt_a_login():
             lambda old: users.with_plain_password(old, "ann", "a long secret", bytes(16))
         )
         await add_user(service, "bob")
+        await asyncio.sleep(connection.LINGER_S + 0.1)
         assert anonymous.is_closed
         assert await logs_in(client, "ann", "a long secret")
 
