@@ -15,7 +15,9 @@ from woodpecker.errors import Corrupt, NotFound
 if TYPE_CHECKING:
     from woodpecker.client.client import Client
     from woodpecker.streaming.core.records import VchannelRecord
+    from woodpecker.streaming.core.splits.layout import LayoutRecord
     from woodpecker.streaming.metadata.store import StreamRecords
+    from woodpecker.streaming.node.archive.verify import Verified
 
 
 def add_to(group: typer.Typer) -> None:
@@ -41,33 +43,49 @@ def verify(ctx: typer.Context, name: ChannelName) -> None:
 
 
 async def _verify(client: Client, name: str) -> dict[str, Any]:
-    from woodpecker.streaming.codec.records import PCHANNELS
     from woodpecker.streaming.core.splits.layout import holders_of
     from woodpecker.streaming.metadata.layout import load_layout
     from woodpecker.streaming.metadata.store import StreamRecords
+
+    records = StreamRecords(client.environment.catalog.store, client.environment.runtime)
+    parts, layout = await _partitions(records, name), await load_layout(records)
+    while True:
+        total = await _verify_parts(client, records, layout, parts)
+        # A log that was split meanwhile no longer lists the slices of the partitions that it gave up.
+        before, layout = holders_of(layout), await load_layout(records)
+        after = holders_of(layout)
+        if all(before.of(p.pchannel, p.vcid) == after.of(p.pchannel, p.vcid) for p in parts):
+            return {"name": name, **asdict(total)}
+
+
+async def _verify_parts(
+    client: Client, records: StreamRecords, layout: LayoutRecord, parts: list[VchannelRecord]
+) -> Verified:
+    from woodpecker.streaming.codec.records import PCHANNELS
+    from woodpecker.streaming.core.splits.layout import holders_of, log_of
     from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
     from woodpecker.streaming.node.read.lineage import open_lineage
 
-    runtime = client.environment.runtime
-    records = StreamRecords(client.environment.catalog.store, runtime)
-    layout = await load_layout(records)
     holders = holders_of(layout)
     by_pchannel: dict[str, list[VchannelRecord]] = {}
-    for part in await _partitions(records, name):
+    for part in parts:
         by_pchannel.setdefault(holders.of(part.pchannel, part.vcid), []).append(part)
     total = Verified()
-    for pchannel, parts in by_pchannel.items():
+    for pchannel, held in by_pchannel.items():
         record = (await records.load(PCHANNELS.key(pchannel))).record
-        if record is None:
-            raise Corrupt(f"channel {name!r} is on {pchannel}, which has no record", where=pchannel)
-        lineage = await open_lineage(client, layout, pchannel, await client.open_log(record.log))
-        verifier = ArchiveVerifier(lineage, records, runtime)
-        for part in parts:
+        # The child of a split is complete before it gets its record [C203].
+        if record is None and not holders.ancestors(pchannel):
+            text = f"channel {held[0].name!r} is on {pchannel}, which has no record"
+            raise Corrupt(text, where=pchannel)
+        log = await client.open_log(log_of(pchannel) if record is None else record.log)
+        lineage = await open_lineage(client, layout, pchannel, log)
+        verifier = ArchiveVerifier(lineage, records, client.environment.runtime)
+        for part in held:
             try:
                 await verifier.verify(part.vcid, total)
             except Corrupt as error:
                 raise Corrupt(f"channel {part.name!r}: {error}", where=error.where) from error
-    return {"name": name, **asdict(total)}
+    return total
 
 
 async def _partitions(records: StreamRecords, name: str) -> list[VchannelRecord]:
