@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import field
 from math import inf
+from operator import attrgetter
 from typing import Protocol, cast
 
 from msgspec import Struct
@@ -15,6 +16,7 @@ from msgspec import Struct
 from woodpecker.host.sockets import has_hung_up, keep_alive, read_rest
 from woodpecker.kafka.frame_reader import BUFFER_BYTES, Call, FrameReader
 from woodpecker.kafka.limit_log import LimitLog
+from woodpecker.kafka.memory_budget import OWN_BYTES, Held, MemoryBudget
 from woodpecker.kafka.produce_calls import Envelope, ProduceCall
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
@@ -26,8 +28,8 @@ from woodpecker.kafka.wire.tables import Malformed, Part
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 
-# Each connection may hold this much in unanswered requests before reading pauses. It may hold more
-# while all connections together stay below this plus the memory that the logs have borrowed.
+# One connection may hold this much in unanswered requests, if the budget of all has room for it. It
+# may hold more while all together stay below this plus the memory that the logs have borrowed.
 HELD_MAX_BYTES = 48 << 20
 # Requests other than Produce can have large responses, so they count as so large that only this many
 # fit. Reading also pauses when this many requests of any kind have not started.
@@ -53,6 +55,7 @@ NOT_OFFERED = (
     "or set them to those in docs/from-kafka.md"
 )
 
+_SIZE = attrgetter("size")
 _log = logging.getLogger("woodpecker.kafka")
 
 
@@ -85,12 +88,11 @@ class Shared:
 
     Attributes:
         connections: Those that are open, in a fixed order, so that a simulation is repeatable.
-        borrowed_bytes: Returns ``Partitions.borrowed_bytes``.
     """
 
     runtime: Runtime
     handlers_for: Callable[[KafkaConnectionState], tuple[Answer, Producing]]
-    borrowed_bytes: Callable[[], int] = int
+    budget: MemoryBudget = field(default_factory=MemoryBudget)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connections: dict[KafkaConnection, None] = field(default_factory=dict)
     turns: Turns = field(default_factory=Turns)
@@ -129,6 +131,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._is_reading = self._is_writable = True
         self._is_closing = False  # by the server's decision
         self._is_lost = False
+        self._is_counted = False  # by the budget
         self._deadline: asyncio.TimerHandle | None = None  # for the first request, or for closing
         self._transport: asyncio.Transport | None = None
         self._now_s: Callable[[], float] = float
@@ -160,6 +163,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
             receiver = transport if isinstance(transport, TlsStream) else self
             read_rest(transport.get_extra_info("socket"), receiver)
         self._is_lost = self._is_writable = True
+        self._shared.budget.release(self)
         self._cancel_deadline()
         self._reader.discard()
         self.session.idle_partitions.close()
@@ -306,23 +310,27 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._is_in_line = True
                 self._shared.turns.join(self._take_turn)
             self._regulate_reading()
-        elif self._is_in_line or not self._is_reading or self._held > HELD_MAX_BYTES:
+        elif self._is_in_line or not self._is_reading or self._held > OWN_BYTES:
             self._regulate_reading()
 
     def _regulate_reading(self) -> None:
-        is_behind = self._is_in_line or len(self._waiting) > HELD_MAX_COUNT or self._is_full
+        is_behind = not self._has_room() or self._is_in_line or len(self._waiting) > HELD_MAX_COUNT
         should_read = self._is_closing or not is_behind
         transport = self._transport
         if should_read != self._is_reading and transport is not None and not transport.is_closing():
             self._is_reading = should_read
             (transport.resume_reading if should_read else transport.pause_reading)()
 
-    @property
-    def _is_full(self) -> bool:
-        if self._held <= HELD_MAX_BYTES:
-            return False
-        held = sum(one._held for one in self._shared.connections)  # noqa: SLF001  of the same class
-        return held > HELD_MAX_BYTES + self._shared.borrowed_bytes()
+    def _has_room(self) -> bool:
+        """Tell the budget what this connection holds, and return whether it has room for more."""
+        if self._held <= OWN_BYTES or self._transport is None:
+            if self._is_counted:
+                self._is_counted = False
+                self._shared.budget.release(self)
+            return True
+        self._is_counted = True
+        waiting = sum(map(_SIZE, self._waiting), self._current.size if self._current else 0)
+        return self._shared.budget.admits(self, Held(waiting, self._held - waiting), HELD_MAX_BYTES)
 
     # --- responding ---
 
@@ -375,7 +383,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self._answered_s = self._now_s()
             if self._is_closing and not started and self._is_writable:
                 self.stop_answering()
-            elif not self._is_reading:
+            elif self._is_counted or not self._is_reading:
                 self._regulate_reading()
 
     # --- closing ---
@@ -405,6 +413,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         if self._is_closing:
             return
         self._is_closing = True
+        self._held -= sum(map(_SIZE, self._waiting))
         self._waiting.clear()
         self._reader.discard()
         self._cancel_deadline()
@@ -423,6 +432,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._cancel_handler()
         self._waiting.clear()
         self._started.clear()
+        self._held = 0
         self._cancel_deadline()
         left_s = self._answered_s + LINGER_S - self._now_s()
         if self._transport is None or left_s <= 0:

@@ -14,6 +14,7 @@ from woodpecker.kafka.api.produce import ProduceHandler
 from woodpecker.kafka.connection import LINGER_S, Answer, KafkaConnection, Producing, Shared
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
+from woodpecker.kafka.memory_budget import MemoryBudget
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.lazy_dataclasses import dataclass
@@ -124,7 +125,7 @@ class KafkaServer:
         self._shared = Shared(
             runtime=self._runtime,
             handlers_for=self._handlers_for,
-            borrowed_bytes=lambda: context.partitions.borrowed_bytes,
+            budget=MemoryBudget(lambda: context.partitions.borrowed_bytes),
             limit_log=context.limit_log,
             connections=self._connections,
         )
