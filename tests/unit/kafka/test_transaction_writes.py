@@ -276,6 +276,26 @@ async def test_nobody_sees_early_markers_before_they_are_acknowledged():
 
 
 @on_virtual_time
+async def test_a_commit_waits_for_early_markers_in_a_later_block_than_its_decision():
+    async with a_cluster() as cluster:
+        producer, broker = await in_one_log(cluster), cluster.brokers["n1"]
+        disk = broker.site.disk
+        disk.cut_bytes = 1
+        await cluster.move("p3", "n1")
+        await write(producer, "cd", b"1", 1)
+        disk.is_held = True
+        ending = asyncio.create_task(producer.end())
+        await asyncio.sleep(0.05)
+        disk.held.pop(0)()
+        await asyncio.sleep(1)
+        sequencer = broker.leader("p3").sequencer
+        assert sequencer.acked == sequencer.fold.transactional_ids[NEAR_ID].seq + 1
+        assert not ending.done()
+        disk.let_go()
+        assert not await ending
+
+
+@on_virtual_time
 async def test_early_markers_that_the_log_refuses_are_sent_later(monkeypatch):
     async with a_cluster() as cluster:
         producer, leader = await in_one_log(cluster), cluster.brokers["n3"].leader("p3")
