@@ -35,31 +35,34 @@ def split_until(step, cli, monkeypatch):
         reached = asyncio.Event()
         if step:
             monkeypatch.setattr(*step, stop)
-        async with wp.connect(cli.store) as store, Standalone(store) as service:
-            async with service.connect() as client:
-                channel = await client.create_channel("orders", partitions=2)
-                async with channel.producer() as producer:
-                    for number in range(MESSAGES):
-                        producer.submit(b"order %d" % number, key=b"%d" % number)
-                (owner,) = service._member.node.owners.values()
-                leader = owner.leader
-                while leader.sequencer.fold.uncopied:
+        async with (
+            wp.connect(cli.store) as store,
+            Standalone(store) as service,
+            service.connect() as client,
+        ):
+            channel = await client.create_channel("orders", partitions=2)
+            async with channel.producer() as producer:
+                for number in range(MESSAGES):
+                    producer.submit(b"order %d" % number, key=b"%d" % number)
+            (owner,) = service._member.node.owners.values()
+            leader = owner.leader
+            while leader.sequencer.fold.uncopied:
+                await asyncio.sleep(0.01)
+            slots = [slot_of(max(leader.sequencer.fold.vchannels))]
+            portions = [Portion(node=standalone.NAME, slots=slots)]
+            request = SplitLog(pchannel="p0", term=leader.term, portions=portions)
+            endpoint = client.environment.dialer.endpoint(standalone.NAME)
+            call = asyncio.ensure_future(endpoint.call(request, timeout_ms=30_000))
+            if step:
+                await reached.wait()
+                call.cancel()
+            else:
+                await call
+                while "p5000" not in service._member.node.owners or owner.serving in (
+                    None,
+                    leader,
+                ):
                     await asyncio.sleep(0.01)
-                slots = [slot_of(max(leader.sequencer.fold.vchannels))]
-                portions = [Portion(node=standalone.NAME, slots=slots)]
-                request = SplitLog(pchannel="p0", term=leader.term, portions=portions)
-                endpoint = client.environment.dialer.endpoint(standalone.NAME)
-                call = asyncio.ensure_future(endpoint.call(request, timeout_ms=30_000))
-                if step:
-                    await reached.wait()
-                    call.cancel()
-                else:
-                    await call
-                    while "p5000" not in service._member.node.owners or owner.serving in (
-                        None,
-                        leader,
-                    ):
-                        await asyncio.sleep(0.01)
 
     asyncio.run(run())
 
