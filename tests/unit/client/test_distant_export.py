@@ -41,7 +41,9 @@ class Gets:
         self.running += 1
         self.most = max(self.most, self.running)
         try:
-            return await self._get(key, **part)
+            data, info = await self._get(key, **part)
+            self.by_key[key] += bool(part) and len(data) == info.size
+            return data, info
         finally:
             self.running -= 1
 

@@ -9,6 +9,7 @@ import pytest
 from tests.unit.kafka.service_kit import a_service, batch, service_on
 from tests.unit.kafka.test_fetch import fetch
 
+from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.model import run_model
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.streaming.codec.records import VCHANNELS
@@ -117,3 +118,27 @@ async def test_each_partition_finds_its_batches_in_the_tail_buffer_without_a_sca
         monkeypatch.setattr(TailBuffer, "read", lambda *args: looked_at.append(1) or real(*args))
         await catch_up(service.connect(), dict.fromkeys(range(PARTITIONS), 0), ends)
     assert not looked_at
+
+
+@pytest.mark.deep
+def test_the_small_blocks_that_several_leaders_have_left_are_read_in_few_round_trips():
+    lives, blocks, trip_ms = 3, 300, 25
+
+    async def whole(bucket):
+        for life in range(lives):
+            async with bucket.connect() as store, service_on(store) as service:
+                client = service.connect()
+                if not life:
+                    await client.create("t", partitions=4)
+                for number in range(blocks):
+                    assert not (await client.produce("t", DATA, number % 4)).error_code
+        async with bucket.connect() as store, service_on(store) as service:
+            before, began_ms = bucket.traffic(), bucket.runtime.monotonic_ms()
+            ends = [lives * blocks // 4] * 4
+            await catch_up(service.connect(), dict.fromkeys(range(4), 0), ends)
+            trips = (bucket.runtime.monotonic_ms() - began_ms) / trip_ms
+            return trips, (bucket.traffic() - before).requests["get"]
+
+    trips, gets = run_model(whole, Distance(put_ms=60, get_ms=trip_ms, sigma=0))
+    assert lives * blocks <= gets < 1.2 * lives * blocks
+    assert trips < lives * blocks / 16

@@ -18,11 +18,14 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import Next, SegmentRef
 from woodpecker.segments.object.tail import ObjectTail
-from woodpecker.segments.prefetch import PrefetchLoad, closing
+from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.segments.read_ahead import ReadsAhead
 from woodpecker.storage.base import ObjectStore
 
 USUAL_BLOCK_BYTES = 4 << 20  # the cut size; a listing would tell the true one
+# A slow log has thousands of small blocks until its segment is sealed. So many of them take no more
+# memory than the usual window of full blocks.
+SMALL_BLOCK_BYTES, SMALL_BLOCKS_AT_ONCE = 512 << 10, 64
 POLL_MS = 20.0
 MAX_PROBES_AT_ONCE = 32
 MAX_PROBES_BEFORE_LISTING = 62
@@ -61,6 +64,15 @@ class ObjectSource(ReadsAhead):
         """Yield the visible blocks from the one that holds ``seq``."""
         first = await self._locate(seq)
         count = await self._count(first)
+        if self._end is not None and self._ref.segment.bytes < count * SMALL_BLOCK_BYTES // 2:
+            async with closing(self._small_blocks(first, count)) as small:
+                async for block in small:
+                    # The usual way takes over at a block that is large, and reports one that is gone.
+                    if block is None:
+                        break
+                    self._next, self._next_seq = block.header.number + 1, block.header.end_seq
+                    first += 1
+                    yield block
         loads = (
             PrefetchLoad(size_bytes=USUAL_BLOCK_BYTES, start=partial(self._fetch, number))
             for number in range(first, count)
@@ -74,6 +86,14 @@ class ObjectSource(ReadsAhead):
                     return
                 self._next, self._next_seq = block.header.number + 1, block.header.end_seq
                 yield block
+
+    def _small_blocks(self, first: int, count: int) -> AsyncIterator[Block | None]:
+        """Fetch many blocks at once, each only if it is small."""
+        loads = (
+            PrefetchLoad(size_bytes=0, start=partial(self._fetch, number, SMALL_BLOCK_BYTES))
+            for number in range(first, count)
+        )
+        return in_order(self._runtime, loads, max_loads=SMALL_BLOCKS_AT_ONCE, max_bytes=0)
 
     async def check_rest(self) -> None:
         """Check that the end E is followed by a mark or, after a salvage, by any other object."""
@@ -236,18 +256,18 @@ class ObjectSource(ReadsAhead):
             return None
         return parse_header(data, where=f"{self._objects.url}/{self._key(number)}")
 
-    async def _fetch(self, number: int) -> Block | None:
-        """The verified block, or None for a mark or a hole."""
+    async def _fetch(self, number: int, most_bytes: int | None = None) -> Block | None:
+        """Return the verified block, or None for a mark, a hole or a block above ``most_bytes``."""
         tail = self._tail
         recent = None if tail is None else tail.recent(number)
         where = f"{self._objects.url}/{self._key(number)}"
         if recent is not None:
             return Block.parse(recent, where=where)
         try:
-            data, info = await self._objects.get(self._key(number))
+            data, info = await self._objects.get(self._key(number), length=most_bytes)
         except NotFound:
             return None
-        if endmark.is_mark_size(info.size):
+        if endmark.is_mark_size(info.size) or (most_bytes is not None and info.size > most_bytes):
             return None
         block = Block.parse(data, where=where)
         header, segment = block.header, self._ref.segment
