@@ -152,6 +152,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._shared.connections[self] = None
         self.session.producers.watchers.append(self._flush_soon)
         self.session.free_connection = self._free
+        self.session.heartbeats.unanswered = self._unanswered
         loop = asyncio.get_running_loop()
         self._now_s, self._deadline = loop.time, loop.call_later(FIRST_REQUEST_S, self.close)
 
@@ -362,7 +363,11 @@ class KafkaConnection(asyncio.BufferedProtocol):
         while started:
             call = started[0]
             try:
-                frame = call.frame if isinstance(call, Call) else self._producing.response(call)
+                frame = (
+                    self._release(call, parts)
+                    if isinstance(call, Call)
+                    else self._producing.response(call)
+                )
             except HangUp as error:
                 self._hang_up(error)
                 frame = []
@@ -385,6 +390,17 @@ class KafkaConnection(asyncio.BufferedProtocol):
                 self.stop_answering()
             elif self._is_counted or not self._is_reading:
                 self._regulate_reading()
+
+    def _release(self, call: Call, earlier: list[Part]) -> list[Part] | None:
+        """Return a response if it is ready. If it leaves with earlier ones, it has waited for them."""
+        if earlier and call.frame:
+            self.session.heartbeats.released(call.request, self._shared.runtime.monotonic_ms())
+        return call.frame
+
+    def _unanswered(self) -> list[Request]:
+        """Return the requests whose responses the server delays, and not the client itself."""
+        calls = (*self._started, *self._waiting) if self._is_writable else ()
+        return [call.request for call in calls if type(call) is Call]
 
     # --- closing ---
 
@@ -461,6 +477,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self._shared.connections.pop(self, None)
         self.session.producers.watchers = []
         self.session.free_connection = lambda: None
+        self.session.heartbeats.unanswered = tuple
         for task in self.session.tasks:
             task.cancel()
         self._cancel_handler()

@@ -6,8 +6,9 @@ import asyncio
 import functools
 import itertools
 import logging
+import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 
 from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.groups import consumer
@@ -28,10 +29,12 @@ from woodpecker.kafka.groups.values import (
     Sync,
     Synced,
     Tick,
+    excused,
     may_commit,
     next_ms,
     restored,
 )
+from woodpecker.kafka.held_heartbeats import HeldHeartbeats
 from woodpecker.kafka.ports import GroupLog, Groups, KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.runtime.retry import Backoff
@@ -63,6 +66,10 @@ LIMITS = {
 Outcome = Joined | Synced | Answer | Error
 
 _log = logging.getLogger("woodpecker.kafka")
+
+
+def _error_of(answer: Outcome) -> Error:
+    return answer if isinstance(answer, Error) else answer.error
 
 
 class RunningGroup:
@@ -98,6 +105,7 @@ class RunningGroup:
         self._more = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._ended: KafkaRefusal | None = None
+        self._connections: dict[str, HeldHeartbeats] = {}  # by member
         self._limits_logged: set[Error] = set()
         if not self.is_idle:
             self._wake()
@@ -139,9 +147,40 @@ class RunningGroup:
         self._events.append(event)
         self._wake()
         try:
-            return await future
+            answer = await future
         finally:
             self._calls.pop(call, None)
+        # A replaced leader does not know which members its successor has admitted [C7]. The caller
+        # waits for the proof, so that the other members do not.
+        if _error_of(answer) in UNPROVEN:
+            await self._retry(self.log.prove)
+        return answer
+
+    def watch(self, member: str, heartbeats: HeldHeartbeats) -> None:
+        """Remember the connection through which a member sends its heartbeats."""
+        members = self._members
+        if len(self._connections) > 2 * len(members):
+            self._connections = {k: v for k, v in self._connections.items() if k in members}
+        if member in members:
+            self._connections[member] = heartbeats
+
+    @property
+    def _members(self) -> Mapping[str, object]:
+        return self.consumers.members or self._classic.members
+
+    def _excuse_held_heartbeats(self) -> None:
+        """Keep a slow request from costing a member its place [C352]."""
+        now_ms, members = self._runtime.monotonic_ms(), self._members
+        held_ms = {
+            member: at_ms
+            for member, heartbeats in self._connections.items()
+            if member in members
+            and (at_ms := heartbeats.held_until_ms(self.name, member, now_ms)) > -math.inf
+        }
+        if self.consumers.members:
+            self.consumers = consumer.excused(self.consumers, held_ms)
+        else:
+            self._classic = excused(self._classic, held_ms)
 
     def may_commit(
         self, member: str, instance: str, generation: int, *, is_transactional: bool = False
@@ -210,6 +249,7 @@ class RunningGroup:
                 async with asyncio.timeout(None if wait_s is None else max(wait_s, 0.001)):
                     await self._more.wait()
             except TimeoutError:
+                self._excuse_held_heartbeats()
                 return Tick()
         return self._events.popleft()
 
@@ -223,23 +263,23 @@ class RunningGroup:
                 if event.epoch == consumer.JOIN
                 else Error.UNKNOWN_MEMBER_ID
             )
-            await self._reply(event.call, Answer(error=error))
+            self._reply(event.call, Answer(error=error))
         elif not isinstance(event, Heartbeat) and not (self.consumers.members or is_shared):
             await self._take_classic(event)
         elif isinstance(event, Join):
-            await self._reply(event.call, Joined(error=Error.INCONSISTENT_GROUP_PROTOCOL))
+            self._reply(event.call, Joined(error=Error.INCONSISTENT_GROUP_PROTOCOL))
         elif isinstance(event, Sync):
-            await self._reply(event.call, Synced(error=Error.UNKNOWN_MEMBER_ID))
+            self._reply(event.call, Synced(error=Error.UNKNOWN_MEMBER_ID))
         elif isinstance(event, Beat):
-            await self._reply(event.call, Error.UNKNOWN_MEMBER_ID)
+            self._reply(event.call, Error.UNKNOWN_MEMBER_ID)
         else:
             await self._take_consumers(event)
 
     async def _take_consumers(self, first: Heartbeat | Leave | Tick) -> None:
-        """Handle an event and the heartbeats queued behind it, with one write for all [C79]."""
+        """Handle an event and the heartbeats and leaves behind it, with one write for all [C79]."""
         events = [first]
         while self._events and len(events) < HEARTBEATS_PER_WRITE:
-            if not isinstance(queued := self._events[0], Heartbeat):
+            if not isinstance(queued := self._events[0], Heartbeat | Leave):
                 break
             events.append(queued)
             self._events.popleft()
@@ -260,7 +300,7 @@ class RunningGroup:
             await self._retry(functools.partial(self.log.record_members, records))
         for event, answer in zip(events, answers, strict=True):
             if not isinstance(event, Tick):
-                await self._reply(event.call, answer.error if isinstance(event, Leave) else answer)
+                self._reply(event.call, answer.error if isinstance(event, Leave) else answer)
 
     def _records(self, change: Change) -> Iterable[MemberRecord]:
         if isinstance(change, str):
@@ -281,17 +321,14 @@ class RunningGroup:
                 case Record(generation=generation):
                     await self._retry(functools.partial(self.log.record, self.name, generation))
                 case Reply(call=call, answer=answer):
-                    await self._reply(call, answer)
+                    self._reply(call, answer)
 
-    async def _reply(self, call: int, answer: Outcome) -> None:
-        error = answer if isinstance(answer, Error) else answer.error
+    def _reply(self, call: int, answer: Outcome) -> None:
+        error = _error_of(answer)
         if error in LIMITS and not isinstance(answer, Answer) and error not in self._limits_logged:
             self._limits_logged.add(error)
             reason = IS_SHARE_GROUP if self.is_share_group else LIMITS[error]
             _log.warning("group %r refused a member: %s", self.name, reason)
-        if error in UNPROVEN:
-            # A replaced leader does not know which members its successor has admitted [C7].
-            await self._retry(self.log.prove)
         future = self._calls.get(call)
         if future is not None and not future.done():
             future.set_result(answer)

@@ -28,6 +28,7 @@ from woodpecker.kafka.api import (
     unsupported,
 )
 from woodpecker.kafka.context import RequestContext
+from woodpecker.kafka.running_changes import CHANGED_BY
 from woodpecker.kafka.wire import (
     acls_api,
     cluster_api,
@@ -107,6 +108,21 @@ _ANSWERS: dict[type[Any], Answer] = {
     session_api.SaslHandshakeRequest: login.begin,
     session_api.SaslAuthenticateRequest: login.authenticate,
 }
+# These change nothing, but wait for the store. Those that follow each other can share that wait.
+_READS = frozenset(
+    {
+        records_api.LeaderEpochRequest,
+        topics_api.DescribeConfigsRequest,
+        groups_api.ListGroupsRequest,
+        groups_api.DescribeGroupsRequest,
+        consumer_groups_api.ConsumerDescribeRequest,
+        share_groups_api.ShareDescribeRequest,
+        share_groups_api.DescribeShareOffsetsRequest,
+        transaction_admin_api.ListTransactionsRequest,
+        transaction_admin_api.DescribeTransactionsRequest,
+        transaction_admin_api.DescribeProducersRequest,
+    }
+)
 _BEFORE = (session_api.SaslHandshakeRequest, session_api.SaslAuthenticateRequest)
 
 
@@ -119,8 +135,14 @@ async def answer(context: RequestContext, request: Request) -> object:
     kind = type(request.body)
     if request.body is None or kind is session_api.ApiVersionsRequest:
         return versions_offered(request, await context.feature_level())
+    changes = context.session.changes
+    may_free = (changes.tasks or kind in CHANGED_BY) and await changes.admit(request.body)
     if kind not in _BEFORE:
         login.admit_request(context, request.api.name)
     if request.api.key in REFUSED:
         return unsupported.refuse(context, request.api)
+    if may_free:
+        context.session.free_connection()
+    elif kind in _READS:
+        context.session.free_for_read()
     return await _ANSWERS[kind](context, request.body)

@@ -10,12 +10,17 @@ from typing import Any
 
 from woodpecker.kafka.catch_up import CatchUpPace
 from woodpecker.kafka.fetch_session import FetchSession
+from woodpecker.kafka.held_heartbeats import HeldHeartbeats
 from woodpecker.kafka.idle_partitions import IdlePartitions
 from woodpecker.kafka.ports import Connection
 from woodpecker.kafka.read_turns import ReadTurns
+from woodpecker.kafka.running_changes import RunningChanges
 from woodpecker.kafka.share_session import ShareSession
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.auth.authorizer import Principal, ScramLogin
+
+# Responses to reads can be large, so only this many are prepared for one connection at a time.
+READS_AT_ONCE = 64
 
 
 @dataclass(slots=True, kw_only=True)
@@ -45,6 +50,8 @@ class KafkaConnectionState:
             responses keep their order. A handler calls it in its own task, and awaits nothing
             between that and its last change. Afterwards, ``version`` may be another request's.
         tasks: The handlers that have done so. They end with the connection.
+        changes: Those of these handlers that change topics or groups.
+        heartbeats: Those that wait behind slow requests.
         on_close: Is called when the connection has ended, to release what it holds.
         pace: Where the client's lagging partitions are in their logs.
         fetch_session: The partitions of a client that sends incremental Fetch requests.
@@ -75,6 +82,8 @@ class KafkaConnectionState:
     has_added_offsets: bool = False
     free_connection: Callable[[], None] = lambda: None
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)
+    changes: RunningChanges = field(default_factory=RunningChanges)
+    heartbeats: HeldHeartbeats = field(default_factory=HeldHeartbeats)
     on_close: Callable[[], None] = lambda: None
     pace: CatchUpPace = field(default_factory=CatchUpPace)
     fetch_session: FetchSession = field(default_factory=FetchSession)
@@ -85,3 +94,8 @@ class KafkaConnectionState:
 
     def __post_init__(self) -> None:
         self.read_turns = ReadTurns(self.idle_partitions.changed.set)
+
+    def free_for_read(self) -> None:
+        """Free the connection for a request that changes nothing, unless too many are running."""
+        if len(self.tasks) < READS_AT_ONCE:
+            self.free_connection()

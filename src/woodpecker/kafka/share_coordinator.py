@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from weakref import WeakKeyDictionary
 
@@ -36,6 +36,7 @@ class ShareState:
     Attributes:
         lock: Is held while the group's queues are created, reset or deleted.
         has_had_members: Until then, members of the previous coordinator may be on their way.
+        held_until: By member, returns until when its connection has held up a heartbeat [C352].
         running: The unfinished tasks of all openings, also of those that were forgotten.
     """
 
@@ -44,18 +45,23 @@ class ShareState:
         self.members: dict[str, GroupMember] = {}
         self.has_had_members = False
         self.session_ends_ms: dict[str, float] = {}
+        self.session_ms = 0
+        self.held_until: dict[str, Callable[[float], float]] = {}
         self.openings: dict[str, _Opening] = {}
         self.running: dict[asyncio.Task[KafkaRefusal | None], None] = {}
 
     def expire(self, now_ms: float) -> None:
         """Remove the members that have stopped sending heartbeats."""
         for key in [key for key, due_ms in self.session_ends_ms.items() if due_ms <= now_ms]:
-            self.remove(key)
+            self.session_ends_ms[key] = self.held_until[key](now_ms) + self.session_ms
+            if self.session_ends_ms[key] <= now_ms:
+                self.remove(key)
 
     def remove(self, member: str) -> None:
         """Remove a member, if it is there."""
         self.members.pop(member, None)
         self.session_ends_ms.pop(member, None)
+        self.held_until.pop(member, None)
 
 
 class ShareStates:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+from tests.unit.kafka.consumer_kit import Consumer
 from tests.unit.kafka.distant_kit import (
     GroupMember,
     a_distant_service,
@@ -13,10 +15,21 @@ from tests.unit.kafka.distant_kit import (
     pipelined,
     timed,
 )
+from tests.unit.kafka.share_kit import Sharer, described
 from tests.unit.kafka.txn_kit import GROUP, a_cluster, a_producer
 
+from woodpecker.kafka.session import READS_AT_ONCE
 from woodpecker.kafka.wire import groups_api, transactions_api
+from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.share_groups_api import ShareHeartbeatRequest
+from woodpecker.kafka.wire.topics_api import (
+    CreateTopicsRequest,
+    DeleteTopicsRequest,
+    MetadataRequest,
+    MetadataTopic,
+    NewTopic,
+)
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -129,3 +142,118 @@ async def test_pipelined_offsets_of_a_transaction_wait_together_and_the_last_one
         assert set(errors_of(await asking)) == {Error.NONE}
         assert not await producer.end()
         assert await cluster.offset() == 7
+
+
+async def classic_member(service):
+    member = await GroupMember(service).join()
+    return member.wire, member.heartbeat_request()
+
+
+async def consumer_member(service):
+    member = await Consumer(service.connect(), "a").heartbeat()
+    request = ConsumerHeartbeatRequest(group_id="g", member_id="a", member_epoch=member.epoch)
+    return member.client, request
+
+
+async def share_member(service):
+    member = await Sharer(service.connect()).heartbeat()
+    await asyncio.sleep(5)
+    await member.heartbeat()
+    request = ShareHeartbeatRequest(group_id="g", member_id="a", member_epoch=member.epoch)
+    return member.client, request
+
+
+async def members_of_g(service):
+    wire = service.connect()
+    (group,) = (await wire.ask(groups_api.DescribeGroupsRequest(groups=["g"]))).groups
+    return len(group.members) or len((await described(wire)).members)
+
+
+@pytest.mark.parametrize(
+    "slow",
+    [offsets_request(), MetadataRequest(topics=[MetadataTopic(name="t")])],
+    ids=["freeing", "blocking"],
+)
+@pytest.mark.parametrize("join", [classic_member, consumer_member, share_member])
+@on_virtual_time
+async def test_a_member_stays_while_its_heartbeat_waits_behind_a_slow_request(
+    join, slow, monkeypatch
+):
+    async with a_distant_service() as service:
+        await service.connect().create("t")
+        wire, heartbeat = await join(service)
+        find, delays = service.context.topics.find, [53.5]
+
+        async def slow_once(names):
+            await asyncio.sleep(delays.pop() if delays else 0)
+            return await find(names)
+
+        monkeypatch.setattr(service.context.topics, "find", slow_once)
+        wire.send(slow)
+        await asyncio.sleep(0.5)
+        wire.send(heartbeat)
+        await asyncio.sleep(50)
+        assert await members_of_g(service) == 1
+        await wire.answer(type(slow))
+        assert (await wire.answer(type(heartbeat))).error_code == Error.NONE
+        await asyncio.sleep(5)
+        assert await members_of_g(service) == 1
+        await asyncio.sleep(45)
+        assert await members_of_g(service) == 0
+
+
+@pytest.mark.parametrize("is_gone", [False, True])
+@on_virtual_time
+async def test_a_slow_request_keeps_no_member_that_is_silent_or_gone(is_gone):
+    async with a_distant_service() as service:
+        await service.connect().create("t")
+        member = await GroupMember(service).join()
+        service.site.disk.is_held = True
+        member.wire.send(member.commit_request(1))
+        if is_gone:
+            member.wire.send(member.heartbeat_request())
+            await asyncio.sleep(1)
+            member.wire.close()
+        await asyncio.sleep(7)
+        assert not service.context.coordinator.find("g").group.members
+
+
+@on_virtual_time
+async def test_strangers_do_not_delay_the_heartbeats_of_members():
+    async with a_distant_service() as service:
+        member = await GroupMember(service).join()
+        stranger = groups_api.HeartbeatRequest(group_id="g", generation_id=1, member_id="nobody")
+        refused = [asyncio.ensure_future(service.connect().ask(stranger)) for _ in range(20)]
+        await asyncio.sleep(0.001)
+        response, trips = await timed(member.wire.ask(member.heartbeat_request()))
+        assert (response.error_code, trips) == (Error.NONE, 0)
+        assert not any(one.done() for one in refused)
+        assert {one.error_code for one in await asyncio.gather(*refused)} == {
+            Error.UNKNOWN_MEMBER_ID
+        }
+
+
+@on_virtual_time
+async def test_no_request_overtakes_a_change_that_it_could_notice():
+    def create(name):
+        return CreateTopicsRequest(
+            topics=[NewTopic(name=name, num_partitions=1, replication_factor=1)]
+        )
+
+    async with a_distant_service() as service:
+        delete = DeleteTopicsRequest(topic_names=["a"], timeout_ms=30_000)
+        requests = [create("a"), create("b"), create("a"), delete, MetadataRequest(topics=None)]
+        *created, deleted, listed = await pipelined(service.connect(), requests)
+        assert [one.topics[0].error_code for one in created] == [0, 0, Error.TOPIC_ALREADY_EXISTS]
+        assert not deleted.responses[0].error_code
+        assert [one.name for one in listed.topics] == ["b"]
+
+
+@on_virtual_time
+async def test_a_connection_prepares_only_so_many_responses_to_reads():
+    async with a_distant_service() as service:
+        wire, request = service.connect(), groups_api.DescribeGroupsRequest(groups=["g"])
+        asking = asyncio.ensure_future(pipelined(wire, [request] * 2 * READS_AT_ONCE))
+        await asyncio.sleep(0.01)
+        assert len(wire._connection.session.tasks) == READS_AT_ONCE
+        assert len(await asking) == 2 * READS_AT_ONCE

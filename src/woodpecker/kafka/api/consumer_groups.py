@@ -6,7 +6,13 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from woodpecker.kafka.api.group_access import GroupAccess, all_topics, check_newcomer, may_subscribe
+from woodpecker.kafka.api.group_access import (
+    GROUPS_AT_ONCE,
+    GroupAccess,
+    all_topics,
+    check_newcomer,
+    may_subscribe,
+)
 from woodpecker.kafka.api.group_admin import proven_group
 from woodpecker.kafka.api.login import check_group
 from woodpecker.kafka.api.operations import group_operations
@@ -34,6 +40,7 @@ from woodpecker.kafka.wire.consumer_groups_api import (
     TopicPartitions,
 )
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import CONSUMER_PROTOCOL
 from woodpecker.streaming.core.groups.members import AWAY, GroupMember, MatchedTopic, Partition
@@ -108,7 +115,9 @@ async def _heartbeat(
             owned=owned,
         )
 
-    answer = await context.coordinator.find(name).ask(make)
+    running = context.coordinator.find(name)
+    answer = await running.ask(make)
+    running.watch(member, context.session.heartbeats)
     assert isinstance(answer, Answer)
     if answer.error in _EXPLANATIONS:
         raise LoggedRefusal(answer.error, _EXPLANATIONS[answer.error])
@@ -234,18 +243,21 @@ async def describe(
     context: RequestContext, request: ConsumerDescribeRequest
 ) -> ConsumerDescribeResponse:
     """Describe groups. A classic one is not found, after which tools send DescribeGroups."""
-    groups, access = [], GroupAccess(context)
-    for name in request.group_ids:
+    access = GroupAccess(context)
+
+    async def describe_one(name: str) -> DescribedConsumerGroup:
         try:
-            groups.append(await _described(context, name, access))
+            group = await _described(context, name, access)
             if request.include_authorized_operations:
-                groups[-1].authorized_operations = group_operations(context, name)
+                group.authorized_operations = group_operations(context, name)
         except KafkaRefusal as refused:
             error, text = group_error_of(refused), refused.message
-            groups.append(
-                DescribedConsumerGroup(group_id=name, error_code=error, error_message=text)
-            )
-    return ConsumerDescribeResponse(groups=groups)
+            return DescribedConsumerGroup(group_id=name, error_code=error, error_message=text)
+        return group
+
+    return ConsumerDescribeResponse(
+        groups=await in_pool(describe_one, request.group_ids, GROUPS_AT_ONCE)
+    )
 
 
 async def _described(

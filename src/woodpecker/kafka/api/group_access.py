@@ -8,6 +8,7 @@ the groups themselves.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Sequence
 
 from woodpecker.kafka.api.login import SeenTopics, check, note, permissions_of, refusal
@@ -19,6 +20,9 @@ from woodpecker.kafka.ports import KafkaRefusal, Topics
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Group as StoredGroup
+
+# Groups that one request handles together share a proof of ownership, and a write.
+GROUPS_AT_ONCE = 64
 
 
 def all_topics(context: RequestContext) -> Topics:
@@ -70,12 +74,14 @@ class GroupAccess:
         self._context = context
         self.is_unlimited = _is_unlimited(context)
         self._names: dict[int, str] | None = None
+        self._loading = asyncio.Lock()
 
     async def load(self) -> None:
         """Map vcids to topic names, because offsets are stored by vcid. Raises: KafkaRefusal."""
-        if self._names is None and not self.is_unlimited:
-            found = await all_topics(self._context).list()
-            self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
+        async with self._loading:
+            if self._names is None and not self.is_unlimited:
+                found = await all_topics(self._context).list()
+                self._names = {one.vcid: topic.name for topic in found for one in topic.partitions}
 
     def is_hidden(self, group: LiveGroup, stored: StoredGroup | None) -> bool:
         """Return whether the group has topics and the client may read none of them."""

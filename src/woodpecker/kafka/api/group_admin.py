@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from woodpecker.kafka.api import share_admin
 from woodpecker.kafka.api.commits import all_vcids, topic_errors
-from woodpecker.kafka.api.group_access import GroupAccess, topic_error
+from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, topic_error
 from woodpecker.kafka.api.login import check, note, permissions_of, refusal
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import group_error_of
@@ -32,6 +32,7 @@ from woodpecker.kafka.wire.groups_api import (
     OffsetDeleteRequest,
     OffsetDeleteResponse,
 )
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Group
 
@@ -109,19 +110,22 @@ async def describe_groups(
     context: RequestContext, request: DescribeGroupsRequest
 ) -> DescribeGroupsResponse:
     """Describe groups. A missing group is Dead, as in Kafka, and so is a hidden one."""
-    groups, access = [], GroupAccess(context)
-    for name in request.groups:
+    access = GroupAccess(context)
+
+    async def describe(name: str) -> DescribedGroup:
         try:
             check(context, Action.SEE_GROUP, name)
             await access.load()
             running = context.coordinator.find(name)
             await running.log.prove()
-            groups.append(_described(name, running, access))
+            group = _described(name, running, access)
             if request.include_authorized_operations:
-                groups[-1].authorized_operations = group_operations(context, name)
+                group.authorized_operations = group_operations(context, name)
         except KafkaRefusal as refused:
-            groups.append(DescribedGroup(group_id=name, error_code=group_error_of(refused)))
-    return DescribeGroupsResponse(groups=groups)
+            return DescribedGroup(group_id=name, error_code=group_error_of(refused))
+        return group
+
+    return DescribeGroupsResponse(groups=await in_pool(describe, request.groups, GROUPS_AT_ONCE))
 
 
 def _described(name: str, running: RunningGroup, access: GroupAccess) -> DescribedGroup:
@@ -155,14 +159,18 @@ async def delete_groups(
     context: RequestContext, request: DeleteGroupsRequest
 ) -> DeleteGroupsResponse:
     """Delete the named groups, except those that have members."""
-    results, access = [], GroupAccess(context)
-    for name in request.groups_names:
+    names, access = request.groups_names, GroupAccess(context)
+
+    async def delete(name: str) -> DeletedGroup:
         try:
             error = await _delete(context, name, access)
         except KafkaRefusal as refused:
             error = group_error_of(refused)
-        results.append(DeletedGroup(group_id=name, error_code=error))
-    return DeleteGroupsResponse(results=results)
+        return DeletedGroup(group_id=name, error_code=error)
+
+    # A group that is named twice may be reported as missing only once its deletion is durable.
+    at_once = GROUPS_AT_ONCE if len(set(names)) == len(names) else 1
+    return DeleteGroupsResponse(results=await in_pool(delete, names, at_once))
 
 
 async def _delete(context: RequestContext, name: str, access: GroupAccess) -> Error:

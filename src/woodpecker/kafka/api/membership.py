@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 
 from woodpecker.kafka.api.group_access import all_topics, check_newcomer
@@ -30,6 +31,7 @@ from woodpecker.kafka.wire.groups_api import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.members import MatchedTopic
 
@@ -42,6 +44,7 @@ MOVE_MS, LOOK_MS = 5_000.0, 100.0
 ID_FIRST_VERSION = 4
 NULL_PROTOCOL_VERSION = 7  # of JoinGroup
 NAMED_PROTOCOL_VERSION = 5  # of SyncGroup
+MEMBERS_AT_ONCE = 64
 OF_ONE_MEMBER = (Error.NONE, Error.UNKNOWN_MEMBER_ID, Error.FENCED_INSTANCE_ID)
 
 Answer = TypeVar("Answer", Joined, Synced, Error)
@@ -143,10 +146,13 @@ async def _ask(
     make: Callable[[int], Join | Sync | Beat | Leave],
     failed: Callable[[Error], Answer],
     changing: str | None = None,
+    *,
+    staying: str = "",
 ) -> Answer:
     """Check permissions, pass an event to the group, and return the reply or ``failed(error)``.
 
-    ``changing`` is the member id in a request that changes the group's membership.
+    ``changing`` is the member id in a request that changes the group's membership, and ``staying``
+    the one in a request that shows on which connection that member sends its heartbeats.
     """
     if not group:
         return failed(Error.INVALID_GROUP_ID)
@@ -154,7 +160,9 @@ async def _ask(
         check_group(context, group)
         if changing is not None:
             await check_newcomer(context, group, changing)
-        return await context.coordinator.find(group).ask(make)  # type: ignore[return-value]
+        running = context.coordinator.find(group)
+        running.watch(staying, context.session.heartbeats)
+        return await running.ask(make)  # type: ignore[return-value]
     except KafkaRefusal as error:
         return failed(group_error_of(error))
 
@@ -174,7 +182,13 @@ async def sync_group(context: RequestContext, request: SyncGroupRequest) -> Sync
             assignments={one.member_id: one.assignment for one in request.assignments},
         )
 
-    synced = await _ask(context, request.group_id, make, lambda error: Synced(error=error))
+    synced = await _ask(
+        context,
+        request.group_id,
+        make,
+        lambda error: Synced(error=error),
+        staying=request.member_id,
+    )
     return SyncGroupResponse(
         error_code=synced.error,
         protocol_type=synced.protocol_type,
@@ -196,7 +210,9 @@ async def heartbeat(context: RequestContext, request: HeartbeatRequest) -> Heart
             topics=topics,
         )
 
-    error = await _ask(context, request.group_id, make, Error)
+    # It joins the group's events before anything is awaited, so it keeps its place among them.
+    context.session.free_connection()
+    error = await _ask(context, request.group_id, make, Error, staying=request.member_id)
     if not error and (topics := await _watched_topics(context, request)):
         error = await _ask(context, request.group_id, make, Error)
     return HeartbeatResponse(error_code=error)
@@ -222,7 +238,7 @@ async def _watched_topics(
 async def leave_group(context: RequestContext, request: LeaveGroupRequest) -> LeaveGroupResponse:
     """Remove one member from the group, or several that an administrator names."""
     leaving = request.members or [LeavingMember(member_id=request.member_id)]
-    members = [await _leave(context, request.group_id, one) for one in leaving]
+    members = await in_pool(partial(_leave, context, request.group_id), leaving, MEMBERS_AT_ONCE)
     errors = [one.error_code for one in members]
     if request.members:
         # Clients look for a new coordinator only if the whole request has that error.

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from woodpecker.kafka.api.commits import all_vcids
-from woodpecker.kafka.api.group_access import all_topics, sees_offsets, topic_error
+from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, all_topics, sees_offsets, topic_error
 from woodpecker.kafka.api.login import check, permissions_of
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
@@ -25,7 +25,6 @@ from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.groups.records import Committed
 
-GROUPS_AT_ONCE = 64
 MANY_GROUPS_VERSION = 8
 PATIENCE_MS = 50_000.0  # librdkafka waits 60 s for a response
 PASSING = (Error.NOT_LEADER_OR_FOLLOWER, Error.LEADER_NOT_AVAILABLE, Error.REQUEST_TIMED_OUT)

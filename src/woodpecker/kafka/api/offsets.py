@@ -62,9 +62,11 @@ async def list_offsets(context: RequestContext, request: ListOffsetsRequest) -> 
                 answer.old_style_offsets = (answer.offset,)
 
     # Many clients send one request for each partition, and these can share a proof of ownership. A
-    # search by time reads messages, so a connection runs only one at a time.
+    # search by time reads messages, so a connection runs only a limited number at a time.
     if all(asked.timestamp in (LATEST, EARLIEST) for _, _, asked, _ in opened):
         context.session.free_connection()
+    elif len(opened) == 1:
+        context.session.free_for_read()
     wants_ends = all(asked.timestamp == LATEST for _, _, asked, _ in opened)
     await in_pool(look_up, opened, ENDS_AT_ONCE if wants_ends else AT_ONCE)
     return ListOffsetsResponse(topics=topics)

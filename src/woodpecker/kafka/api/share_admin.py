@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from woodpecker.kafka.api import share_groups
-from woodpecker.kafka.api.group_access import GroupAccess, sees_offsets, topic_error
+from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, sees_offsets, topic_error
 from woodpecker.kafka.api.login import note
 from woodpecker.kafka.api.refusals import group_error_of
 from woodpecker.kafka.context import RequestContext
@@ -66,14 +66,17 @@ async def describe_offsets(
     context: RequestContext, request: api.DescribeShareOffsetsRequest
 ) -> api.DescribeShareOffsetsResponse:
     """Return the first unfinished offset and the lag in each partition."""
-    groups, access = [], GroupAccess(context)
-    for asked in request.groups:
+    access = GroupAccess(context)
+
+    async def describe(asked: api.AskedShareGroup) -> api.ShareGroupOffsets:
         answer = api.ShareGroupOffsets(group_id=asked.group_id)
         try:
             answer.topics = await _offsets(context, asked, access)
         except KafkaRefusal as refused:
             answer.error_code, answer.error_message = group_error_of(refused), refused.message
-        groups.append(answer)
+        return answer
+
+    groups = await in_pool(describe, request.groups, GROUPS_AT_ONCE)
     return api.DescribeShareOffsetsResponse(groups=groups)
 
 

@@ -17,9 +17,11 @@ from woodpecker.kafka.share_session import Key, dispositions_of
 from woodpecker.kafka.topic_ids import FOREIGN, vcid_in
 from woodpecker.kafka.wire import share_fetch_api as api
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 
 PARTITIONS_MAX = 100_000  # in one session
+ATTACHED_AT_ONCE = 1024
 # Clients repeat a fetch at once if a partition has an error, so such a response is delayed a little.
 ERROR_WAIT_MS = 100
 
@@ -66,6 +68,7 @@ async def acknowledge(
     acknowledged = _Acknowledgements(context, request)
     if request.share_session_epoch == api.CLOSE:
         context.session.share_session.close()
+    context.session.free_connection()
     refusals = await acknowledged.outcomes()
     topics: dict[bytes, list[api.AcknowledgedPartition]] = {}
     for key, _ in _named(request):
@@ -169,8 +172,8 @@ class _SharePoll:
     async def run(self) -> dict[Key, api.FetchedSharePartition]:
         """Return the responses for the partitions that have messages or an error."""
         request, session = self._request, self._session
-        for key in list(session.wanted):
-            await self._attach(key)
+        if missing := [key for key in session.wanted if key not in session.attached]:
+            await self._attach_all(missing)
         wait_ms = within_session(self._context, min(request.max_wait_ms, WAIT_MAX_MS))
         try:
             with suppress(TimeoutError):
@@ -252,9 +255,15 @@ class _SharePoll:
                 self._refuse(key, partition.topic, refused)
         return usable
 
+    async def _attach_all(self, keys: Sequence[Key]) -> None:
+        """Attach to partitions together, because each waits for the writes that its log has begun."""
+        for topic_id in dict.fromkeys(key[0] for key in keys):
+            # Its partitions then share this lookup. Each of them reports a refusal by itself.
+            with suppress(KafkaRefusal):
+                await self._topic(topic_id)
+        await in_pool(self._attach, keys, ATTACHED_AT_ONCE)
+
     async def _attach(self, key: Key) -> None:
-        if key in self._session.attached:
-            return
         name, index = "", key[1]
         try:
             topic = await self._topic(key[0])

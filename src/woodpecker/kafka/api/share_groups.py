@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from msgspec import structs
 
-from woodpecker.kafka.api.group_access import GroupAccess, all_topics, may_subscribe
+from woodpecker.kafka.api.group_access import GROUPS_AT_ONCE, GroupAccess, all_topics, may_subscribe
 from woodpecker.kafka.api.login import check, note
 from woodpecker.kafka.api.operations import group_operations
 from woodpecker.kafka.api.refusals import LoggedRefusal, group_error_of
@@ -34,6 +35,7 @@ from woodpecker.kafka.wire.share_groups_api import (
     ShareHeartbeatRequest,
     ShareHeartbeatResponse,
 )
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.features import QUEUES
 from woodpecker.streaming.core.groups.members import GroupMember, MatchedTopic
@@ -226,6 +228,10 @@ def _admit(context: RequestContext, group: RunningShareGroup, member: GroupMembe
     state.members[member.id], state.has_had_members = member, True
     session_ms = number_of(group.settings, SESSION_MS)
     state.session_ends_ms[member.id] = context.runtime.monotonic_ms() + session_ms
+    state.held_until[member.id] = partial(
+        context.session.heartbeats.held_until_ms, group.name, member.id
+    )
+    state.session_ms = session_ms
 
 
 async def _open_queues(group: RunningShareGroup, member: GroupMember) -> bool:
@@ -246,16 +252,21 @@ async def _open_queues(group: RunningShareGroup, member: GroupMember) -> bool:
 
 async def describe(context: RequestContext, request: ShareDescribeRequest) -> ShareDescribeResponse:
     """Describe share groups and their members."""
-    groups, access = [], GroupAccess(context)
-    for name in request.group_ids:
+    access = GroupAccess(context)
+
+    async def describe_one(name: str) -> DescribedShareGroup:
         try:
-            groups.append(await _described(context, name, access))
+            group = await _described(context, name, access)
             if request.include_authorized_operations:
-                groups[-1].authorized_operations = group_operations(context, name)
+                group.authorized_operations = group_operations(context, name)
         except KafkaRefusal as refused:
             error, text = group_error_of(refused), refused.message
-            groups.append(DescribedShareGroup(group_id=name, error_code=error, error_message=text))
-    return ShareDescribeResponse(groups=groups)
+            return DescribedShareGroup(group_id=name, error_code=error, error_message=text)
+        return group
+
+    return ShareDescribeResponse(
+        groups=await in_pool(describe_one, request.group_ids, GROUPS_AT_ONCE)
+    )
 
 
 def check_exists(group: RunningShareGroup, access: GroupAccess) -> None:

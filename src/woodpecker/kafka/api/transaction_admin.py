@@ -15,10 +15,12 @@ from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal, ProducerState, Transactions
 from woodpecker.kafka.wire import transaction_admin_api as wire
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.tables.transactional_ids import Phase, TransactionalId
 
+AT_ONCE = 64  # partitions that share a proof of ownership
 # The states by phase, and by whether the outcome is a commit.
 _STATES = {
     Phase.EMPTY: (wire.EMPTY, wire.EMPTY),
@@ -178,12 +180,11 @@ async def write_markers(
     for marker in request.markers:
         topics = []
         for topic in marker.topics:
+            indexes = topic.partition_indexes
+            errors = await in_pool(partial(_abort, context, marker, topic.name), indexes, AT_ONCE)
             partitions = [
-                wire.MarkedPartition(
-                    partition_index=index,
-                    error_code=await _abort(context, marker, topic.name, index),
-                )
-                for index in topic.partition_indexes
+                wire.MarkedPartition(partition_index=index, error_code=error)
+                for index, error in zip(indexes, errors, strict=True)
             ]
             topics.append(wire.MarkedTopic(name=topic.name, partitions=partitions))
         markers.append(wire.MarkerResult(producer_id=marker.producer_id, topics=topics))

@@ -145,6 +145,14 @@ def state_of(group: Consumers) -> str:
     return "Stable" if is_stable else "Reconciling"
 
 
+def excused(group: Consumers, held_ms: Mapping[str, float]) -> Consumers:
+    """Let the sessions of members run from the time until which their heartbeats were held."""
+    ends_ms = dict(group.session_ends_ms)
+    for key, at_ms in held_ms.items():
+        ends_ms[key] = max(ends_ms[key], at_ms + group.session_ms)
+    return replace(group, session_ends_ms=ends_ms)
+
+
 def step(group: Consumers, event: Heartbeat | Leave | Tick, now_ms: float) -> Step:
     """Apply one event. ``Leave`` is a LeaveGroup request, with which tools remove members."""
     rules = Rules(group, now_ms)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import field, replace
 from enum import StrEnum
 
 from woodpecker.kafka.wire.errors import Error
@@ -197,6 +197,15 @@ def next_ms(group: LiveGroup) -> float | None:
     if group.phase in (Phase.JOINING, Phase.SYNCING):
         times.append(group.deadline_ms)
     return min(times, default=None)
+
+
+def excused(group: LiveGroup, held_ms: Mapping[str, float]) -> LiveGroup:
+    """Let the sessions of members run from the time until which their heartbeats were held."""
+    members = dict(group.members)
+    for key, at_ms in held_ms.items():
+        one = members[key]
+        members[key] = replace(one, dead_ms=max(one.dead_ms, at_ms + one.session_timeout_ms))
+    return replace(group, members=members)
 
 
 def restored(generation: durable.Generation | None, now_ms: float) -> LiveGroup:

@@ -227,7 +227,7 @@ class BroadcastManager:
         return [*heads, *others]
 
     async def _active(self, names: Sequence[str]) -> Sequence[VchannelRecord]:
-        found = [await self._channel(name) for name in names]
+        found = await in_waves(self._channel, names, CHECKS_AT_ONCE)
         missing = [
             name
             for name, record in zip(names, found, strict=True)
