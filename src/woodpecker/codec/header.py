@@ -97,10 +97,8 @@ def seal_header(
 ) -> BlockHeader:
     """Complete a block by writing its header in front of the body that ``buffer`` already holds.
 
-    The caller must have checked the limits of the body's size.
-
     Raises:
-        InvalidRequest: a number is out of range, or an id is not what it should be.
+        InvalidRequest: a length or a number is out of range, or an id is not what it should be.
     """
     size_bytes, end_seq = len(buffer), base_seq + count
     body_bytes = size_bytes - HEADER_BYTES
@@ -110,8 +108,6 @@ def seal_header(
             raise ValueError(
                 f"its log's id and the digest before it must have {DIGEST_BYTES} bytes"
             )
-        if segment_id | epoch | number | end_seq | base_timestamp_us >= _LIMIT or lac < NO_ENTRY:
-            raise ValueError("a number is out of range")
         _HEADER.pack_into(
             buffer, 0, MAGIC, b"", prev_digest, VERSION, flags, column_bytes, raw_id, segment_id,
             epoch, number, base_seq, count, body_bytes, base_timestamp_us, lac, raw_body_bytes, 0,
@@ -120,11 +116,15 @@ def seal_header(
         raise InvalidRequest(f"block {number} of segment {segment_id}: {error}") from error
     _CRC.pack_into(buffer, _CRC_AT, crc32(buffer[_UNDER_CRC], _MAGIC_CRC))
     digest = buffer[_DIGEST] = xxh3_128_digest(buffer[_UNDER_DIGEST])
-    return BlockHeader(
+    header = BlockHeader(
         log_id, segment_id, epoch, number, base_seq, count, base_timestamp_us, lac, flags,
         column_bytes, body_bytes, raw_body_bytes, digest, prev_digest, size_bytes, end_seq,
         flags & _FACTS != 0,
     )  # fmt: skip
+    if not _is_sound(header):
+        text = f"block {number} of segment {segment_id}: a length or a number is out of range"
+        raise InvalidRequest(text)
+    return header
 
 
 def parse_header(buf: Buffer, *, where: str = "block header") -> BlockHeader:
