@@ -205,7 +205,9 @@ class Deliveries:
     @property
     def wants_more(self) -> bool:
         """Whether a worker would get an ordinary message now, if there were one."""
-        for worker in () if self.reclaim_until_ms else self.credit:
+        if self.reclaim_until_ms:
+            return False
+        for worker in self.credit:  # noqa: SIM110  a generator is slower, and this runs for each job
             if self.may_take(worker, is_alone=False):
                 return True
         return False
