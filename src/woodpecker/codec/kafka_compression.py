@@ -10,7 +10,7 @@ import struct
 import zlib
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import accumulate
+from itertools import accumulate, islice
 
 import zstandard
 
@@ -24,7 +24,12 @@ HOW_TO_GET = (
 # The framing of snappy-java is this magic, two versions, and then blocks with their lengths.
 _XERIAL = b"\x82SNAPPY\x00"
 _XERIAL_HEAD = 16
+_WRONG_END = "the compressed data of a record batch does not end where the batch does"
 _STEP_BYTES = 32 << 10  # this is also the size of a block of snappy-java
+_PIECE_BYTES = 256 << 10
+_STEP_BLOCKS = 100
+_ZSTD_HAS_CHECKSUM = 0x04
+_BLOCKS_MAX_COUNT = 4_096  # the size of data with more blocks is not judged by their headers
 
 
 try:
@@ -46,60 +51,95 @@ def crc32c(data: bytes | bytearray | memoryview) -> int:
     return checksums.crc32c(data)
 
 
-def decompress(codec: int, data: bytes, max_bytes: int) -> bytes:
-    """Decompress the records of a batch.
+class TooLarge(Corrupt):
+    """Reports data that may be intact but decompresses to more than the caller accepts."""
+
+
+class WrongEnd(Corrupt):
+    """Reports compressed data that lacks its end, or goes on after it. What came before is valid."""
+
+
+def decompressing(codec: int, data: bytes, max_bytes: int) -> Iterator[bytes]:
+    """Decompress the records of a batch, one piece at a time. A piece may be empty.
+
+    A piece has at most ``_PIECE_BYTES``, except that an LZ4 frame and a block of snappy come whole.
+    Those two codecs are several times as fast as gzip.
 
     Raises:
         Corrupt: The data is damaged, unpacks to more than ``max_bytes``, or needs a codec that is
             unknown or not installed.
     """
-    if codec == 0:
-        return data
     if codec >= len(CODECS):
         raise Corrupt(f"a record batch with codec {codec}, which is not known")
+    size_bytes = 0
     try:
-        plain = CODECS[codec](data, max_bytes)
+        for piece in CODECS[codec](data, max_bytes):
+            size_bytes += len(piece)
+            if size_bytes > max_bytes:
+                break
+            yield piece
     except Corrupt:
         raise
     except Exception as error:  # each library has errors of its own
         raise Corrupt(f"a record batch cannot be decompressed: {error}") from error
-    if len(plain) > max_bytes:
+    if size_bytes > max_bytes:
         raise _too_large(max_bytes)
-    return plain
-
-
-class _TooLarge(Corrupt):
-    """Reports data that may be intact but decompresses to more than the caller accepts."""
 
 
 def _too_large(max_bytes: int) -> Corrupt:
-    return _TooLarge(f"a record batch of more than {max_bytes} bytes when unpacked")
+    return TooLarge(f"a record batch of more than {max_bytes} bytes when unpacked")
 
 
-def _gzip(data: bytes, max_bytes: int) -> bytes:
-    return zlib.decompressobj(31).decompress(data, max_bytes + 1)
+def _gzip(data: bytes, _: int) -> Iterator[bytes]:
+    stream = zlib.decompressobj(31)
+    for at in range(0, len(data), _STEP_BYTES):
+        yield (piece := stream.decompress(data[at : at + _STEP_BYTES], _PIECE_BYTES))
+        while len(piece) == _PIECE_BYTES and not stream.eof:
+            yield (piece := stream.decompress(stream.unconsumed_tail, _PIECE_BYTES))
+        if stream.eof:
+            break
+    if not stream.eof or stream.unused_data or at + _STEP_BYTES < len(data):
+        raise WrongEnd(_WRONG_END)
 
 
-def _lz4(data: bytes, max_bytes: int) -> bytes:
+def _lz4(data: bytes, max_bytes: int) -> Iterator[bytes]:
     plain = lz4.LIBRARY.decompress_frame(data, max_bytes)
     if plain is None:
         raise _too_large(max_bytes)
-    return plain
+    yield plain
+    yield from _check_end(lz4.frame_blocks(data), len(data))
 
 
-def _zstd(data: bytes, max_bytes: int) -> bytes:
+def _zstd(data: bytes, _: int) -> Iterator[bytes]:
     with zstandard.ZstdDecompressor().stream_reader(data) as stream:
-        return stream.read(max_bytes + 1)
+        # A short read is the end of the frame.
+        while len(piece := stream.read(_PIECE_BYTES)) == _PIECE_BYTES:
+            yield piece
+        yield piece
+    yield from _check_end(_zstd_blocks(data), len(data))
 
 
-def _snappy(data: bytes, max_bytes: int) -> bytes:
+def _check_end(blocks: Iterator[tuple[int, int]], size_bytes: int) -> Iterator[bytes]:
+    """Walk to the end of a frame in steps, since the libraries do not say whether they reached it."""
+    end = -1
+    with suppress(IndexError, struct.error, zstandard.ZstdError):
+        for number, (block_bytes, at) in enumerate(blocks, 1):
+            if not block_bytes:
+                end = at
+            if number % _STEP_BLOCKS == 0:
+                yield b""
+    if end != size_bytes:
+        raise WrongEnd(_WRONG_END)
+
+
+def _snappy(data: bytes, max_bytes: int) -> Iterator[bytes]:
     if snappy is None:
         raise Corrupt(HOW_TO_GET)
-    blocks, left = [], max_bytes
+    left = max_bytes
     for block in _snappy_blocks(memoryview(data)):
-        blocks.append(_snappy_block(block, left))
-        left -= len(blocks[-1])
-    return b"".join(blocks)
+        if (left := left - snappy.decompress_raw_len(block)) < 0:
+            raise _too_large(max_bytes)
+        yield bytes(snappy.decompress_raw(block))
 
 
 def _snappy_blocks(data: memoryview) -> Iterator[memoryview]:
@@ -109,20 +149,14 @@ def _snappy_blocks(data: memoryview) -> Iterator[memoryview]:
     at = _XERIAL_HEAD
     while at < len(data):
         (size,) = struct.unpack_from(">i", data, at)
-        if size < 1:
+        if not 0 < size <= len(data) - at - 4:
             raise ValueError(f"a block of {size} bytes")
         yield data[at + 4 : at + 4 + size]
         at += 4 + size
 
 
-def _snappy_block(data: memoryview, max_bytes: int) -> bytes:
-    if snappy.decompress_raw_len(data) > max_bytes:
-        raise _too_large(max_bytes)
-    return bytes(snappy.decompress_raw(data))
-
-
-CODECS: tuple[Callable[[bytes, int], bytes], ...] = (
-    lambda data, _: data,
+CODECS: tuple[Callable[[bytes, int], Iterator[bytes]], ...] = (
+    lambda data, _: iter((data,)),
     _gzip,
     _snappy,
     _lz4,
@@ -179,22 +213,19 @@ _COMPRESSORS: tuple[Callable[[Iterator[bytes], int], Iterator[bytes]], ...] = (
 # ------------------------------------------------------------------- sizes without decompressing
 
 
-def exceeds(codec: int, data: memoryview, max_bytes: int) -> bool:
-    """Return whether the data decompresses to more than ``max_bytes``.
+def may_exceed(codec: int, data: memoryview, max_bytes: int) -> bool:
+    """Return False if the data is known to decompress to at most ``max_bytes``.
 
     This runs for every produced batch. The headers of the codec give an upper bound, so only data
-    that comes close to the limit, or looks damaged, is decompressed.
+    that comes close to the limit, or looks damaged, has to be decompressed.
     """
     if len(data) * _RATIOS[codec] <= max_bytes:
         return False
     with suppress(IndexError, ValueError, struct.error, zstandard.ZstdError):
-        if all(size <= max_bytes for size in accumulate(_BOUNDS[codec](data))):
-            return False
-    try:
-        decompress(codec, bytes(data), max_bytes)
-    except Corrupt as error:
-        return isinstance(error, _TooLarge)
-    return codec == 0
+        sizes = accumulate(_BOUNDS[codec](data))
+        is_within = all(size <= max_bytes for size in islice(sizes, _BLOCKS_MAX_COUNT))
+        return not is_within or next(sizes, None) is not None
+    return True
 
 
 def _plain_bounds(data: memoryview) -> Iterator[int]:
@@ -223,13 +254,18 @@ def _lz4_bounds(data: memoryview) -> Iterator[int]:
 
 
 def _zstd_bounds(data: memoryview) -> Iterator[int]:
-    """A block holds at most 128 KiB (RFC 8878)."""
+    return (block_bytes for block_bytes, _ in _zstd_blocks(data))
+
+
+def _zstd_blocks(data: bytes | memoryview) -> Iterator[tuple[int, int]]:
+    """Do the same as ``lz4.frame_blocks``. A block holds at most 128 KiB (RFC 8878)."""
     at, is_last = zstandard.frame_header_size(data), False
     while not is_last:
         header = data[at] | data[at + 1] << 8 | data[at + 2] << 16
         is_last, is_run = bool(header & 1), header >> 1 & 3 == 1
-        yield 128 << 10
         at += 3 + (1 if is_run else header >> 3)
+        yield 128 << 10, at
+    yield 0, at + (4 if data[4] & _ZSTD_HAS_CHECKSUM else 0)
 
 
 _BOUNDS = (_plain_bounds, _gzip_bounds, _snappy_bounds, _lz4_bounds, _zstd_bounds)

@@ -3,18 +3,31 @@
 A batch is stored and served as its producer made it. The CRC does not cover the base offset and
 the leader epoch, so both can be set without computing it again. The records themselves are only
 unpacked where they are needed, such as for native consumers and for look-ups by time.
+
+A batch within the limits may have nine million records, so it is only ever opened in steps. Each
+step reports its *work*, in units of one small record, which callers charge to a ``WorkBudget``.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from bisect import bisect_right
+from collections.abc import Generator, Iterator, Sequence
 from dataclasses import replace
 from enum import Enum, auto
+from itertools import pairwise, repeat
 
 from msgspec import Struct
 
-from woodpecker.codec.kafka_compression import CODECS, compressing, crc32c, decompress, exceeds
+from woodpecker.codec.kafka_compression import (
+    CODECS,
+    TooLarge,
+    WrongEnd,
+    compressing,
+    crc32c,
+    decompressing,
+    may_exceed,
+)
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
 
@@ -34,13 +47,20 @@ BATCH_MAX_BYTES = 16 << 20
 UNPACKED_MAX_BYTES = 64 << 20
 RECORD_MIN_BYTES = 7
 _SPAN_MAX = UNPACKED_MAX_BYTES // RECORD_MIN_BYTES  # no batch had more records before compaction
-STEP_RECORDS = 500  # about a millisecond of work
-HELD_RECORDS = 100_000  # the records of a larger batch are parsed again rather than held in memory
+STEP_RECORDS = 500  # the work of one step, which takes about a millisecond
+PART_WORK = 5  # what a step costs, however few its records are
+RECORD_WORK_BYTES = 512  # decompressing or copying this much is about as much work as one record
+HELD_RECORDS = 10_000  # the records of a larger batch are parsed again rather than held in memory
+# A record cannot be divided into steps, and it could otherwise have 32 million headers.
+HEADERS_MAX_COUNT = 20_000
+TIME_MAX_MS = (1 << 63) - 1
 
 APPEND_TIME, TRANSACTIONAL, CONTROL = 0x08, 0x10, 0x20
 # Kafka's cleaner has replaced the base time with the time at which the tombstones may be removed.
 DELETE_HORIZON = 0x40
 _WITHOUT_FIRST_TIME = APPEND_TIME | DELETE_HORIZON
+
+RecordHeaders = tuple[tuple[bytes, bytes | None], ...]
 
 
 class Defect(Enum):
@@ -94,16 +114,19 @@ class Record:
     time_ms: int
     key: bytes | None
     value: bytes | None
-    headers: tuple[tuple[bytes, bytes | None], ...] = ()
+    headers: RecordHeaders = ()
 
 
 # ----------------------------------------------------------------------------------------- check
 
 
 def check(
-    data: memoryview, *, max_bytes: int = BATCH_MAX_BYTES, allows_gaps: bool = False
+    data: bytes | memoryview, *, max_bytes: int = BATCH_MAX_BYTES, allows_gaps: bool = False
 ) -> BatchHead:
-    """Return the header if ``data`` is exactly one acceptable batch, or raise BadBatch."""
+    """Return the header if ``data`` is exactly one batch with an acceptable header and checksum.
+
+    Raises: BadBatch.
+    """
     if (size := len(data)) > max_bytes:
         raise BadBatch(Defect.TOO_LARGE, f"a batch of {size} bytes, the limit is {max_bytes}")
     head = read_head(data)
@@ -119,13 +142,30 @@ def check(
         raise BadBatch(Defect.INVALID, "a producer id without sequence or epoch")
     if attributes := head.attributes:
         _check_attributes(attributes, head.producer_id)
-    if crc32c(data[_CRC_FROM:]) != head.checksum:
+    if crc32c(memoryview(data)[_CRC_FROM:]) != head.checksum:
         raise BadBatch(Defect.WRONG_CHECKSUM, "the checksum of a record batch is wrong")
-    may_exceed = attributes or size > UNPACKED_MAX_BYTES
-    if may_exceed and exceeds(attributes & 7, data[_RECORDS_FROM:], UNPACKED_MAX_BYTES):
-        text = f"a batch may hold at most {UNPACKED_MAX_BYTES >> 20} MiB before compression"
-        raise BadBatch(Defect.TOO_LARGE, f"{text}: lower the producer's batch.size")
     return head
+
+
+def has_doubtful_count(head: BatchHead) -> bool:
+    """Return whether a batch claims more records than its size makes believable.
+
+    Offset deltas differ, so even compressed records hardly ever take less than a byte each.
+    """
+    return head.count * (1 if head.attributes & 7 else RECORD_MIN_BYTES) > head.size - _RECORDS_FROM
+
+
+def may_be_too_large(data: bytes, head: BatchHead) -> bool:
+    """Return whether only decompressing can tell if a checked batch is within the limit."""
+    return may_exceed(head.attributes & 7, memoryview(data)[_RECORDS_FROM:], UNPACKED_MAX_BYTES)
+
+
+def refusal_of(error: Corrupt) -> BadBatch:
+    """Return what a writer is told about a batch that cannot be opened."""
+    if isinstance(error, TooLarge):
+        text = f"a batch may hold at most {UNPACKED_MAX_BYTES >> 20} MiB before compression"
+        return BadBatch(Defect.TOO_LARGE, f"{text}: lower the producer's batch.size")
+    return BadBatch(Defect.INVALID, str(error))
 
 
 def _check_attributes(attributes: int, producer_id: int) -> None:
@@ -193,59 +233,216 @@ def _with_checksum(batch: bytearray) -> bytes:
 # ---------------------------------------------------------------------------------------- unpack
 
 
-def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> list[Record]:
-    """Return the records of one batch.
+class RecordColumns(Struct):
+    """Holds the records that one step has parsed, in one list for each field. It may hold none.
 
-    Raises:
-        Corrupt: The batch is damaged, unpacks to more than ``max_bytes``, or needs a codec that
-            is not installed.
+    Attributes:
+        work: What the step has cost.
+        deltas: The offset deltas as the records state them.
+        indexes: The offsets, counted from the batch's first. They have gaps after compaction. In a
+            batch without gaps they are counted, because nobody may have validated its deltas.
+        headers: Those of the rows that have any, by row.
+        bounds: Where each record begins in the decompressed batch, and where the last one ends.
     """
-    head, plain = _opened(batch, max_bytes)
-    records, at = [], 0
-    try:
-        for _ in range(head.count):
-            record, at = _read_record(plain, at, head.base_ms)
-            records.append(record)
-    except IndexError:
-        raise Corrupt("a record extends past the end of its batch") from None
-    if head.attributes & APPEND_TIME:
-        return [replace(record, time_ms=head.newest_ms) for record in records]
-    return records
+
+    work: int
+    deltas: list[int] = []
+    indexes: Sequence[int] = ()
+    times_ms: list[int] = []
+    keys: list[bytes | None] = []
+    values: list[bytes | None] = []
+    headers: dict[int, RecordHeaders] = {}
+    bounds: list[int] = []
+
+    def __len__(self) -> int:
+        return len(self.deltas)
+
+    def records(self) -> list[Record]:
+        """Return an object for each record."""
+        headers = map(self.headers.get, range(len(self)), repeat(()))
+        return list(map(Record, self.deltas, self.times_ms, self.keys, self.values, headers))
 
 
-def _opened(batch: bytes | memoryview, max_bytes: int) -> tuple[BatchHead, bytes]:
-    try:
-        head = read_head(batch)
-    except BadBatch as error:
-        raise Corrupt(str(error)) from error
-    packed = bytes(memoryview(batch)[HEAD.size : head.size])
-    plain = decompress(head.attributes & 7, packed, max_bytes)
-    if head.count * RECORD_MIN_BYTES > len(plain):
-        raise Corrupt(f"{head.count} records in a batch of {len(plain)} bytes")
-    return head, plain
+class OpenBatch:
+    """Reads the records of one batch in *parts*, each of which takes one step.
+
+    Only the decompressed bytes stay in memory, and the records if they are few. The methods raise
+    Corrupt if the batch is damaged, unpacks to more than ``max_bytes``, or needs a codec that is not
+    installed.
+
+    Attributes:
+        plain: The decompressed records.
+        plain_bytes: How much has been decompressed so far.
+        first_indexes: The index of the first record of each part that was scanned.
+        wrong_order, flaw: What ``scan`` has found that native readers tolerate but Kafka's do not,
+            in the offset deltas and elsewhere. They are empty for a sound batch.
+        damage: Why ``validate`` has failed, or "".
+    """
+
+    def __init__(self, batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> None:
+        try:
+            self.head = read_head(batch)
+        except BadBatch as error:
+            raise Corrupt(str(error)) from error
+        self.plain, self.plain_bytes = b"", 0
+        self.first_indexes: list[int] = []
+        self.wrong_order = self.flaw = self.damage = ""
+        self._packed: bytes | None = bytes(memoryview(batch)[HEAD.size : self.head.size])
+        self._max_bytes = max_bytes
+        self._places: list[tuple[int, int]] = []  # the first byte and the first row of each part
+        self._held: list[RecordColumns] = []
+        self._is_valid = False
+
+    def decompress(self) -> Generator[int, None, None]:
+        """Yield the work of each step, until ``plain`` is complete."""
+        if self._packed is None:
+            return
+        pieces, work, codec = [], 0, self.head.attributes & 7
+        try:
+            for piece in decompressing(codec, self._packed, self._max_bytes):
+                pieces.append(piece)
+                self.plain_bytes += len(piece)
+                # An empty piece has still used up a step's input.
+                work += len(piece) // RECORD_WORK_BYTES + (1 if piece else STEP_RECORDS // 10)
+                if work >= STEP_RECORDS:
+                    yield work
+                    work = 0
+        except WrongEnd as error:
+            self.flaw = str(error)
+        except Corrupt:
+            # The library may have decompressed up to the limit before it failed.
+            yield self._max_bytes // RECORD_WORK_BYTES
+            raise
+        self.plain, self._packed = b"".join(pieces), None
+        if work and codec:
+            yield work
+
+    def scan(self) -> Iterator[RecordColumns]:
+        """Yield all steps from the beginning. Corrupt may be raised after some records."""
+        yield from map(RecordColumns, self.decompress())
+        head, at, row, last = self.head, 0, 0, -1
+        if head.count * RECORD_MIN_BYTES > len(self.plain):
+            raise Corrupt(f"{head.count} records in a batch of {len(self.plain)} bytes")
+        self._places, self.first_indexes = [], []
+        while row < head.count:
+            try:
+                part = self._parse(at, row)
+            except Corrupt:
+                yield RecordColumns(HEADERS_MAX_COUNT)
+                raise
+            self._check_order(part, last)
+            self._places.append((at, row))
+            self.first_indexes.append(part.indexes[0])
+            at, row, last = part.bounds[-1], row + len(part), part.deltas[-1]
+            yield part
+        if at < len(self.plain):
+            self.flaw = f"a batch has {len(self.plain) - at} bytes after its last record"
+
+    def validate(self) -> Generator[int, None, None]:
+        """Scan the batch unless that was done, and yield the work of each step."""
+        if self._is_valid:
+            return
+        held, work = [], 0
+        try:
+            for part in self.scan():
+                work += part.work
+                if part and work <= HELD_RECORDS:
+                    held.append(part)
+                yield part.work
+        except Corrupt as error:
+            self.damage = str(error)
+            raise
+        self._held, self._is_valid = held, True
+
+    def part(self, number: int) -> RecordColumns:
+        """Return one part of a validated batch."""
+        if number < len(self._held):
+            return self._held[number]
+        return self._parse(*self._places[number])
+
+    def parts_from(self, index: int) -> range:
+        """Return the numbers of the parts of a validated batch, from the one with this index on."""
+        return range(max(0, bisect_right(self.first_indexes, index) - 1), len(self.first_indexes))
+
+    def _parse(self, at: int, row: int) -> RecordColumns:
+        head = self.head
+        try:
+            part, flaw = _read_part(self.plain, at, head.count - row, head.base_ms)
+        except IndexError:
+            raise Corrupt("a record extends past the end of its batch") from None
+        self.flaw = self.flaw or flaw
+        part.work += PART_WORK
+        if head.attributes & APPEND_TIME:
+            part.times_ms = [head.newest_ms] * len(part)
+        part.indexes = range(row, row + len(part)) if head.span == head.count else part.deltas
+        return part
+
+    def _check_order(self, part: RecordColumns, last: int) -> None:
+        has_gaps = self.head.span > self.head.count
+        if not has_gaps and (self.wrong_order or part.deltas == list(part.indexes)):
+            return
+        for before, delta in pairwise((last, *part.deltas)):
+            if not before < delta < (self.head.span if has_gaps else before + 2):
+                self.wrong_order = f"a record with offset delta {delta} after {before}"
+                break
+        if self.wrong_order and has_gaps:
+            raise Corrupt(self.wrong_order)
 
 
-def _read_record(data: bytes, at: int, base_ms: int) -> tuple[Record, int]:
-    size, at = _varint(data, at)
-    end = at + size
-    if size < 0 or end > len(data):
-        raise IndexError
-    delta_ms, at = _varint(data, at + 1)
-    delta, at = _varint(data, at)
-    key, at = _field(data, at)
-    value, at = _field(data, at)
-    count, at = _varint(data, at)
-    headers = _read_headers(data, at, count) if count > 0 else ()
-    return Record(delta, base_ms + delta_ms, key, value, headers), end
+def unpack(batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> list[Record]:
+    """Return all records of a batch in one step, for tests and tools. Raises: as ``OpenBatch``."""
+    return [one for part in OpenBatch(batch, max_bytes=max_bytes).scan() for one in part.records()]
 
 
-def _read_headers(data: bytes, at: int, count: int) -> tuple[tuple[bytes, bytes | None], ...]:
-    headers = []
+def _read_part(data: bytes, begin: int, count: int, base_ms: int) -> tuple[RecordColumns, str]:
+    """Parse up to ``count`` records, and name a flaw. Raise IndexError if one is damaged."""
+    part, flaw = RecordColumns(0, bounds=[begin]), ""
+    deltas, times_ms, keys, values = part.deltas, part.times_ms, part.keys, part.values
+    end, total, header_count = begin, len(data), 0
+    stop = begin + STEP_RECORDS * RECORD_WORK_BYTES
+    for row in range(min(count, STEP_RECORDS)):
+        size, at = _varint(data, end)
+        end = at + size
+        if data[at] > 0x7F:
+            flaw = "a record has attributes that some clients take for a longer field"
+        delta_ms, at = _varint(data, at + 1)
+        times_ms.append(base_ms + delta_ms)
+        delta, at = _varint(data, at)
+        deltas.append(delta)
+        size, at = _varint(data, at)
+        keys.append(None if size < 0 else data[at : (at := at + size)])
+        size, at = _varint(data, at)
+        values.append(None if size < 0 else data[at : (at := at + size)])
+        if data[at]:
+            size, at = _varint(data, at)
+            part.headers[row], at, is_sound = _read_headers(data, at, size)
+            flaw = flaw if is_sound else "a record has malformed headers"
+            header_count += max(size, 0)
+            stop -= max(size, 0) * RECORD_WORK_BYTES
+        else:
+            at += 1
+        if not at <= end <= total:
+            raise IndexError
+        if at < end:
+            flaw = "a record is longer than its fields"
+        part.bounds.append(end)
+        if end >= stop:
+            break
+    part.work = len(deltas) + header_count + (end - begin) // RECORD_WORK_BYTES
+    return part, flaw
+
+
+def _read_headers(data: bytes, at: int, count: int) -> tuple[RecordHeaders, int, bool]:
+    """Return the headers, the index after them, and whether Kafka's clients can read them."""
+    if count > HEADERS_MAX_COUNT:
+        raise Corrupt(f"a record has {count} headers, and the limit is {HEADERS_MAX_COUNT}")
+    headers, is_sound = [], count >= 0
     for _ in range(count):
         name, at = _field(data, at)
         value, at = _field(data, at)
+        is_sound = is_sound and name is not None
         headers.append((name or b"", value))
-    return tuple(headers)
+    return tuple(headers), at, is_sound
 
 
 def _field(data: bytes, at: int) -> tuple[bytes | None, int]:
@@ -289,45 +486,47 @@ class KeyedRecord(Struct, gc=False):
     end: int = 0
 
 
-class OpenBatch:
-    """Reads the keys of a batch, and builds a copy with fewer records. Values are not parsed.
+class KeyedBatch:
+    """Reads the keys of a batch, and builds a copy with fewer records. Raises: as ``OpenBatch``."""
 
-    Raises:
-        Corrupt: As ``unpack``.
-    """
-
-    def __init__(self, batch: bytes | memoryview, *, max_bytes: int = UNPACKED_MAX_BYTES) -> None:
-        self.head, self._plain = _opened(batch, max_bytes)
-        self._held: list[list[KeyedRecord]] | None = None
+    def __init__(self, batch: bytes | memoryview) -> None:
+        self._batch = OpenBatch(batch)
+        self.head = self._batch.head
         self._kept, self._packed = bytearray(), bytearray()
         self._parts: Iterator[bytes] | None = None
         self._kept_count = self._last_delta = 0
         self._newest_delta_ms = -(1 << 63)
 
     def steps(self) -> Iterator[list[KeyedRecord]]:
-        """Yield the records in short lists, between which the caller can let others run.
+        """Yield the records in short lists. An empty list stands for a whole step of other work.
 
-        No record is yielded before all have been validated, so the first lists may be empty.
+        No record is yielded before all have been validated.
 
         Raises:
             Corrupt: A record is damaged, or the offset deltas do not fit the header.
         """
-        if self._held is None:
-            held = []
-            for records in self.parse():
-                if self.head.count <= HELD_RECORDS:
-                    held.append(records)
-                if self.head.count > STEP_RECORDS:
-                    yield []
-            self._held = held
-        yield from self._held or self.parse()
+        batch = self._batch
+        for work in batch.validate():
+            if work >= STEP_RECORDS:
+                yield []
+        # Kafka's consumers number records by their deltas and native ones by counting, so a batch
+        # in which the two disagree has no offsets that compaction could keep.
+        if batch.wrong_order:
+            raise Corrupt(batch.wrong_order)
+        for part in map(batch.part, batch.parts_from(0)):
+            if part.work >= len(part) + STEP_RECORDS // 2:
+                yield []
+            are_null = [value is None for value in part.values]
+            ends = part.bounds[1:]
+            yield list(map(KeyedRecord, part.deltas, part.keys, are_null, part.bounds, ends))
 
     def keep(self, record: KeyedRecord) -> None:
         """Add a record to the copy. Call it in the order of the records."""
-        self._kept += self._plain[record.begin : record.end]
+        plain = self._batch.plain
+        self._kept += plain[record.begin : record.end]
         self._kept_count += 1
         self._last_delta = record.offset_delta
-        delta_ms, _ = _varint(self._plain, _varint(self._plain, record.begin)[1] + 1)
+        delta_ms, _ = _varint(plain, _varint(plain, record.begin)[1] + 1)
         self._newest_delta_ms = max(self._newest_delta_ms, delta_ms)
 
     def compressing(self) -> Iterator[None]:
@@ -350,7 +549,7 @@ class OpenBatch:
             pass
         newest_ms = head.newest_ms
         if not head.attributes & APPEND_TIME:
-            newest_ms = max(-1, min(head.base_ms + self._newest_delta_ms, (1 << 63) - 1))
+            newest_ms = valid_time(head.base_ms + self._newest_delta_ms)
         covered = (
             _COVERED.pack(
                 head.attributes,
@@ -368,53 +567,10 @@ class OpenBatch:
         start = _UNCOVERED.pack(head.base_offset, length, head.leader_epoch, MAGIC, crc32c(covered))
         return start + covered
 
-    def parse(self) -> Iterator[list[KeyedRecord]]:
-        """Do the same as ``steps``, except that Corrupt may be raised after some records."""
-        at, last, span = 0, -1, self.head.span
-        for first in range(0, self.head.count, STEP_RECORDS):
-            try:
-                records = _read_keyed(self._plain, at, min(STEP_RECORDS, self.head.count - first))
-            except IndexError:
-                raise Corrupt("a record extends past the end of its batch") from None
-            for record in records:
-                # Kafka's consumers number records by their deltas and native ones by counting, so
-                # a batch in which the two disagree has no offsets that compaction could keep.
-                if not last < record.offset_delta < span:
-                    raise Corrupt(f"a record with offset delta {record.offset_delta} after {last}")
-                last = record.offset_delta
-            at = records[-1].end
-            yield records
 
-
-def _read_keyed(data: bytes, end: int, count: int) -> list[KeyedRecord]:
-    """Parse records from the index ``end`` on. Raise IndexError if one is damaged."""
-    records = []
-    for _ in range(count):
-        begin = end
-        size, at = _varint(data, begin)
-        end = at + size
-        # The attributes take one byte, and the time delta usually one too.
-        at = at + 2 if data[at + 1] < 0x80 else _varint(data, at + 1)[1]
-        delta, at = _varint(data, at)
-        size, at = _varint(data, at)
-        key = None
-        if size >= 0:
-            key, at = data[at : at + size], at + size
-        size, at = _varint(data, at)
-        if size > 0:
-            at += size
-        at = _skip_headers(data, at) if data[at] else at + 1
-        if not at <= end <= len(data):
-            raise IndexError
-        records.append(KeyedRecord(delta, key, size < 0, begin, end))
-    return records
-
-
-def _skip_headers(data: bytes, at: int) -> int:
-    count, at = _varint(data, at)
-    for _ in range(2 * count):
-        at = _field(data, at)[1]
-    return at
+def valid_time(time_ms: int) -> int:
+    """Return the nearest time that fits Kafka's fields, since a record can state any."""
+    return max(-1, min(time_ms, TIME_MAX_MS))
 
 
 # ------------------------------------------------------------------------------------------ pack
@@ -432,8 +588,10 @@ def pack(records: Sequence[Record], *, base_offset: int, leader_epoch: int = -1)
     return _UNCOVERED.pack(base_offset, length, leader_epoch, MAGIC, crc32c(covered)) + covered
 
 
-def from_offset(batch: bytes, offset: int) -> bytes | None:
+def from_offset(batch: bytes, offset: int) -> Generator[int, None, bytes | None]:
     """Return a batch without its offsets below ``offset``, or None if no record is left.
+
+    It yields the work of each step.
 
     Raises:
         Corrupt: The batch begins below ``offset`` and is damaged.
@@ -446,18 +604,24 @@ def from_offset(batch: bytes, offset: int) -> bytes | None:
         head = check(memoryview(batch), allows_gaps=True)
     except BadBatch as error:
         raise Corrupt(str(error)) from error
-    records = (
-        [one for one in unpack(batch) if one.offset_delta >= shift] if shift < head.span else []
-    )
-    if not records:
+    plain, count, last_delta, first_ms, newest_ms = bytearray(), 0, 0, -1, -1
+    for part in OpenBatch(batch).scan() if shift < head.span else ():
+        for index, record in zip(part.indexes, part.records(), strict=True):
+            if index >= shift:
+                time_ms, last_delta = valid_time(record.time_ms), index - shift
+                first_ms, newest_ms = first_ms if count else time_ms, max(newest_ms, time_ms)
+                count += 1
+                moved = replace(record, offset_delta=last_delta, time_ms=time_ms)
+                _write_record(plain, moved, first_ms)
+        yield 2 * part.work
+    if not count:
         return None
-    first_ms, newest_ms = records[0].time_ms, max(one.time_ms for one in records)
-    plain = bytearray()
-    for record in records:
-        _write_record(plain, replace(record, offset_delta=record.offset_delta - shift), first_ms)
-    attributes, last_delta = head.attributes & (7 | APPEND_TIME), records[-1].offset_delta - shift
-    covered = _COVERED.pack(attributes, last_delta, first_ms, newest_ms, -1, -1, -1, len(records))
-    covered += b"".join(compressing(attributes & 7, plain))
+    attributes = head.attributes & (7 | APPEND_TIME)
+    pieces = [_COVERED.pack(attributes, last_delta, first_ms, newest_ms, -1, -1, -1, count)]
+    for piece in compressing(attributes & 7, plain):
+        pieces.append(piece)
+        yield STEP_RECORDS
+    covered = b"".join(pieces)
     length = _CRC_FROM - _LENGTH_FROM + len(covered)
     return _UNCOVERED.pack(offset, length, head.leader_epoch, MAGIC, crc32c(covered)) + covered
 

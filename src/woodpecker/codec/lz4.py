@@ -11,10 +11,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import islice
 
 Buffer = bytes | bytearray | memoryview
 
 MAX_RATIO = 255  # the most that the format can compress by
+_BLOCKS_MAX_COUNT = 10_000  # walking through more would take longer than decompressing them
 _HAS_BLOCK_CHECKSUMS, _HAS_SIZE, _HAS_CHECKSUM, _HAS_DICTIONARY = 0x10, 0x08, 0x04, 0x01
 
 
@@ -94,10 +96,11 @@ class WithCramjam:
     def decompress_frame(self, frame: bytes, max_bytes: int) -> bytes | None:
         room = min(max_bytes, len(frame) * MAX_RATIO)
         with suppress(IndexError, struct.error):
-            held = end = 0
-            for block_bytes, block_end in frame_blocks(frame):
-                held, end = held + block_bytes, block_end
-            frame, room = frame[:end], min(room, held)
+            held = 0
+            for block_bytes, end in islice(frame_blocks(frame), _BLOCKS_MAX_COUNT):
+                held += block_bytes
+                if not block_bytes:
+                    frame, room = frame[:end], min(room, held)
         plain = bytearray(room)
         try:
             size = self._lz4.decompress_into(frame, plain)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
 
-from woodpecker.codec.kafka_records import CONTROL, read_head, unpack
+from woodpecker.codec.kafka_records import CONTROL, OpenBatch, read_head
 from woodpecker.errors import Conflict, Corrupt, InvalidRequest, NotFound, OutOfRange, Unavailable
 from woodpecker.kafka.admin import Address, Admin, error_name
 from woodpecker.kafka.groups.share import SHARE
@@ -39,6 +39,7 @@ from woodpecker.kafka.wire.records_api import (
 from woodpecker.kafka.wire.session_api import ApiVersionsRequest
 from woodpecker.kafka.wire.topics_api import MetadataRequest, MetadataTopic
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.work_budget import WorkBudget
 
 EARLIEST, LATEST = -2, -1
 LOOK_BYTES = 1  # a broker returns one whole batch, however large it is
@@ -123,7 +124,7 @@ class _Backlog:
     def needs_look(self) -> bool:
         return self.first < self.end and self.looks_left > 0
 
-    def look_at(self, data: bytes, now_s: float) -> None:
+    async def look_at(self, data: bytes, now_s: float, budget: WorkBudget) -> None:
         """Learn from the first batch at or after ``first``."""
         head = read_head(data)
         if head.attributes & CONTROL:
@@ -131,10 +132,12 @@ class _Backlog:
             return
         self.looks_left = 0
         with suppress(Corrupt):
-            for record in unpack(data):
-                if (offset := head.base_offset + record.offset_delta) >= self.first:
-                    self.first, self.seconds = offset, max(now_s - record.time_ms / 1000, 0.0)
-                    return
+            for part in OpenBatch(data).scan():
+                await budget.spend(part.work)
+                for index, time_ms in zip(part.indexes, part.times_ms, strict=True):
+                    if (offset := head.base_offset + index) >= self.first:
+                        self.first, self.seconds = offset, max(now_s - time_ms / 1000, 0.0)
+                        return
 
 
 class GroupAdmin(Admin):
@@ -448,14 +451,14 @@ class GroupAdmin(Admin):
         self, leader: Address, backlogs: dict[TopicPartition, _Backlog]
     ) -> None:
         """Move each backlog past its gaps, and find the age of its first message."""
-        empty_fetches = 0
+        empty_fetches, budget = 0, WorkBudget()
         while empty_fetches < MOST_EMPTY_FETCHES and (
             offsets := {place: one.first for place, one in backlogs.items() if one.needs_look}
         ):
             batches = await self._batches_at(leader, offsets)
             empty_fetches = 0 if batches else empty_fetches + 1
             for place, data in batches.items():
-                backlogs[place].look_at(data, self._runtime.now_us() / 1e6)
+                await backlogs[place].look_at(data, self._runtime.now_us() / 1e6, budget)
 
     async def _batches_at(
         self, leader: Address, offsets: dict[TopicPartition, int]

@@ -14,6 +14,7 @@ LOGGED = frozenset(
     {
         Error.CORRUPT_MESSAGE,
         Error.INVALID_CONFIG,
+        Error.INVALID_RECORD,
         Error.INVALID_TIMESTAMP,
         Error.INVALID_TOPIC_EXCEPTION,
         Error.MESSAGE_TOO_LARGE,

@@ -470,11 +470,11 @@ class Partitions(Protocol):
         """
 
     @property
-    def writable(self) -> Mapping[tuple[str, int], Partition]:
-        """The open partitions, by topic and index, that are not stalled and need no keys.
+    def current(self) -> Mapping[tuple[str, int], Partition]:
+        """The open partitions, by topic and index.
 
-        It is always the same mapping. A partition leaves it as soon as it moves, is deleted or
-        stalls, or its settings or quotas change, and ``open`` puts it back.
+        It is always the same mapping. A partition leaves it as soon as it moves or is deleted,
+        or its settings or quotas change, and ``open`` puts it back.
         """
 
     async def open(self, topic: str, index: int) -> Partition:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_left
 from collections import deque
-from collections.abc import AsyncIterator, Container
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
-from woodpecker.codec.kafka_records import OpenBatch, read_head, unpack
+from woodpecker.codec.kafka_records import OpenBatch, read_head
 from woodpecker.errors import OutOfRange, Unavailable
 from woodpecker.kafka.api.offsets import EARLIEST
 from woodpecker.mirror.core.batches import LONGEST_WAIT_MS, aborts_in, longer_wait, pick_committed
@@ -14,6 +16,7 @@ from woodpecker.mirror.core.keys import Suspects
 from woodpecker.mirror.core.rules import stale_keys_problem
 from woodpecker.mirror.link import Compared, Link
 from woodpecker.mirror.source import FETCH_WAIT_MS, SourcePartition, require
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.channel import Channel as Handle
 from woodpecker.streaming.client.connection.lanes import Lanes
 from woodpecker.streaming.client.messages import Message, Tick
@@ -54,12 +57,14 @@ async def has_diverged(link: Link, found: Compared) -> bool:
         return False
     if (batch := await _SourceReader(link, found.there, offset).next_batch()) is None:
         return False
-    delta = offset - read_head(batch).base_offset
-    return any(
-        (one.key or b"", one.value or b"") != (last.key or b"", last.payload)
-        for one in unpack(batch)
-        if one.offset_delta == delta
-    )
+    index, budget = offset - read_head(batch).base_offset, WorkBudget()
+    for part in OpenBatch(batch).scan():
+        if index in part.indexes:
+            row = part.indexes.index(index)
+            theirs = part.keys[row] or b"", part.values[row] or b""
+            return theirs != (last.key or b"", last.payload)
+        await budget.spend(part.work)
+    return False
 
 
 async def _find_suspects(
@@ -85,11 +90,12 @@ async def _follow_up(
     link: Link, there: SourcePartition, here: Channel, suspects: Suspects, last: Message
 ) -> None:
     """Read what is newer on both sides. A new tombstone may already be left only in the copy."""
-    source = _SourceReader(link, there, _offset_of(last) + 1)
+    source, budget = _SourceReader(link, there, _offset_of(last) + 1), WorkBudget()
     while suspects.offsets and (batch := await source.next_batch()):
-        for records in OpenBatch(batch).parse():
-            for record in records:
-                suspects.supersede(record.key or b"")
+        for part in OpenBatch(batch).scan():
+            for key in part.keys:
+                suspects.supersede(key or b"")
+            await budget.spend(part.work)
     if suspects.offsets:
         async with _read(link, here, last.position.after()) as read:
             async for messages in read:
@@ -129,7 +135,8 @@ class _SourceReader:
         self._end: int | None = None
         self._wait_ms = FETCH_WAIT_MS
         self._batches = deque[bytes]()
-        self._offsets: Container[int] = ()
+        self._offsets: Sequence[int] = ()
+        self._work = WorkBudget()
         self._known_end = 0
 
     async def has(self, offset: int) -> bool:
@@ -138,12 +145,13 @@ class _SourceReader:
             if not self._batches and offset > self._next:
                 self._next = offset
             if (batch := await self.next_batch()) is not None:
-                self._open(batch)
+                await self._open(batch)
             elif self._end is not None and offset >= self._end:
                 raise Unavailable(f"{self._there} ends in the source before its copy does")
             else:
                 self._offsets, self._known_end = (), self._next
-        return offset in self._offsets
+        at = bisect_left(self._offsets, offset)
+        return at < len(self._offsets) and self._offsets[at] == offset
 
     async def next_batch(self) -> bytes | None:
         """Return the next batch, or None at the end."""
@@ -151,14 +159,16 @@ class _SourceReader:
             await self._fetch()
         return self._batches.popleft() if self._batches else None
 
-    def _open(self, batch: bytes) -> None:
+    async def _open(self, batch: bytes) -> None:
         head = read_head(batch)
         first, self._known_end = head.base_offset, head.base_offset + head.span
         if head.count == head.span:
             self._offsets = range(first, self._known_end)
         else:
-            steps = OpenBatch(batch).parse()
-            self._offsets = {first + one.offset_delta for records in steps for one in records}
+            self._offsets = offsets = array("q")
+            for part in OpenBatch(batch).scan():
+                offsets.extend([first + index for index in part.indexes])
+                await self._work.spend(part.work)
 
     async def _fetch(self) -> None:
         there, offset = self._there, self._next

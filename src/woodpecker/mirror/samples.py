@@ -6,10 +6,16 @@ the topic was written to, and a promotion below feature level 6 forgets the time
 
 from __future__ import annotations
 
-from woodpecker.codec.kafka_records import read_head, unpack
+from collections import deque
+from collections.abc import Sequence
+
+from woodpecker.codec.kafka_records import OpenBatch
 from woodpecker.errors import Unavailable
 from woodpecker.mirror.core.batches import LONGEST_WAIT_MS, aborts_in, pick_committed
 from woodpecker.mirror.source import Source, SourcePartition, require
+from woodpecker.runtime.work_budget import WorkBudget
+
+COMPARED_MAX_COUNT = 10_000  # a batch may have millions of messages
 
 RemotePartition = tuple[Source, SourcePartition]
 Messages = dict[int, tuple[bytes, bytes]]
@@ -25,7 +31,7 @@ async def find_difference(
     """
     if not (ours := await _last_batch(copy, shared)):
         return None
-    theirs, _ = await _batch_at(source, max(ours))
+    theirs, _ = await _batch_at(source, max(ours), range(min(ours), max(ours) + 1))
     return min((at for at in ours.keys() & theirs if ours[at] != theirs[at]), default=None)
 
 
@@ -35,24 +41,30 @@ async def _last_batch(place: RemotePartition, offsets: range) -> Messages:
     while not last and end > offsets.start:
         offset = begin = max(offsets.start, end - back)
         while offset < end:
-            messages, offset = await _batch_at(place, offset)
-            last = {at: one for at, one in messages.items() if at in offsets} or last
+            messages, offset = await _batch_at(place, offset, offsets)
+            last = messages or last
         end, back = begin, 2 * back
     return last
 
 
-async def _batch_at(place: RemotePartition, offset: int) -> tuple[Messages, int]:
-    """Return the committed messages of the batch at or after an offset, and where it ends."""
+async def _batch_at(place: RemotePartition, offset: int, wanted: range) -> tuple[Messages, int]:
+    """Return the last wanted messages of the committed batch at or after an offset, and its end."""
     cluster, partition = place
     # A request for one byte is answered at once, with one whole batch.
     for answer in (await cluster.fetch({partition: offset}, 1, wait_ms=LONGEST_WAIT_MS)).values():
         require(answer.error_code, f"return the messages of {partition} in {cluster.servers}")
         picked = pick_committed(b"".join(answer.records), offset, aborts_in(answer))
         if picked.end > offset:
-            messages = Messages()
-            for batch in picked.batches:
-                base = read_head(batch).base_offset
-                for one in unpack(batch):
-                    messages[base + one.offset_delta] = one.key or b"", one.value or b""
-            return messages, picked.end
+            return await _last_of(picked.batches, wanted), picked.end
     raise Unavailable(f"{cluster.servers} returns nothing at offset {offset} of {partition}")
+
+
+async def _last_of(batches: Sequence[bytes], wanted: range) -> Messages:
+    found, budget = deque[tuple[int, tuple[bytes, bytes]]](maxlen=COMPARED_MAX_COUNT), WorkBudget()
+    for batch in map(OpenBatch, batches):
+        for part in batch.scan():
+            for index, key, value in zip(part.indexes, part.keys, part.values, strict=True):
+                if (offset := batch.head.base_offset + index) in wanted:
+                    found.append((offset, (key or b"", value or b"")))
+            await budget.spend(part.work)
+    return dict(found)

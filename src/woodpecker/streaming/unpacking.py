@@ -1,17 +1,17 @@
 """Unpacks the record batches of Kafka producers for native readers, one message per record.
 
-The records in a batch are not validated when it is written. A batch that cannot be unpacked is
-delivered as one marked message, because readers must be able to get past it.
+Not every batch is validated when it is written. One that cannot be unpacked is delivered as one
+marked message, because readers must be able to get past it. All readers must agree on that, so no
+message is delivered before the whole batch has been validated.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from woodpecker.codec.kafka_columns import RecordHeaders
-from woodpecker.codec.kafka_records import Record, read_head, unpack
+from woodpecker.codec.kafka_records import OpenBatch, RecordColumns, RecordHeaders
 from woodpecker.errors import Corrupt
 from woodpecker.streaming.core.values import TOMBSTONE, Properties
 from woodpecker.streaming.frames import Data, Messages
@@ -23,59 +23,100 @@ UNREADABLE = b"kafka.unreadable"  # holds the reason; the payload is the whole b
 _log = logging.getLogger("woodpecker.streaming")
 
 
-def spread(data: Data) -> Data:
-    """Turn a frame that holds one packed batch into a frame with one message per record."""
-    messages, indexes = indexed(data.messages.payloads[0])
-    count = len(messages)
-    return replace(
-        data,
-        seqs=[*data.seqs] * count,
-        ticks=[*data.ticks] * count,
-        indexes=indexes,
-        messages=messages,
-        packed=False,
-    )
+class Unpacker:
+    """Unpacks one stored batch in numbered parts, each of which takes one step.
+
+    Attributes:
+        opening: Yields the work of each step that must come before any part. It can be resumed.
+    """
+
+    def __init__(self, batch: bytes | memoryview) -> None:
+        self._data = batch
+        self._batch = OpenBatch(batch)
+        # A method would form a cycle, which keeps an abandoned batch until the next collection.
+        self.opening = _opening(self._batch)
+
+    @property
+    def is_readable(self) -> bool:
+        """False if the batch has turned out to be damaged. It then has one part."""
+        return not self._batch.damage
+
+    @property
+    def size_bytes(self) -> int:
+        """The memory that the decompressed batch takes."""
+        return self._batch.plain_bytes
+
+    @property
+    def first_indexes(self) -> Sequence[int]:
+        """The index of the first message of each part."""
+        return self._batch.first_indexes if self.is_readable else (0,)
+
+    def parts_from(self, index: int) -> range:
+        """Return the numbers of the parts, from the one with this index on."""
+        return self._batch.parts_from(index) if self.is_readable else range(1)
+
+    def records(self, number: int) -> RecordColumns:
+        """Return a part as Kafka's records. The batch must be readable."""
+        return self._batch.part(number)
+
+    def messages(self, number: int) -> tuple[Messages, Sequence[int], int]:
+        """Return the messages of a part, their indexes, which compaction keeps [C64], and the work."""
+        if not self.is_readable:
+            mark = ((UNREADABLE, self._batch.damage.encode()),)
+            return Messages(payloads=[bytes(self._data)], properties=[mark]), range(1), 1
+        part = self.records(number)
+        properties: list[Properties] = [((TIME, b"%d" % time_ms),) for time_ms in part.times_ms]
+        types = [""] * len(part)
+        for row, headers in part.headers.items():
+            own = [(name, value or b"") for name, value in own_headers(headers)]
+            properties[row], types[row] = (*own, *properties[row]), type_of(headers)
+        for row, value in enumerate(part.values):
+            if value is None:
+                properties[row] = (*properties[row], (TOMBSTONE, b""))
+        messages = Messages(
+            payloads=[value or b"" for value in part.values],
+            keys=[key or b"" for key in part.keys],
+            properties=properties,
+            types=types if any(types) else (),
+        )
+        return messages, part.indexes, part.work
 
 
-def unpacked(batch: bytes | memoryview) -> Messages:
-    """Return the messages of a record batch, in order."""
-    return indexed(batch)[0]
-
-
-def indexed(batch: bytes | memoryview) -> tuple[Messages, Sequence[int]]:
-    """Return the messages of a record batch and the index of each, which compaction keeps [C64]."""
+def _opening(batch: OpenBatch) -> Iterator[int]:
     try:
-        records = unpack(batch)
+        yield from batch.validate()
     except Corrupt as error:
         _log.warning(
             "a Kafka batch is delivered unopened, as one message with the property "
             "kafka.unreadable; a Kafka client may be able to read it: %s",
             error,
         )
-        mark = ((UNREADABLE, str(error).encode()),)
-        return Messages(payloads=[bytes(batch)], properties=[mark]), range(1)
-    types = [type_of(record.headers) for record in records]
-    messages = Messages(
-        payloads=[record.value or b"" for record in records],
-        keys=[record.key or b"" for record in records],
-        properties=[_properties_of(record) for record in records],
-        types=types if any(types) else (),
+
+
+def spread(packed: Data, messages: Messages, indexes: Sequence[int]) -> Data:
+    """Return a frame for some of the messages that were packed in another one."""
+    return replace(
+        packed,
+        seqs=[*packed.seqs] * len(messages),
+        ticks=[*packed.ticks] * len(messages),
+        indexes=indexes,
+        messages=messages,
+        packed=False,
+        offset=packed.offset + indexes[0] if packed.offset >= 0 else -1,
     )
-    # The offset deltas in a producer's batch are not validated, but those in a compacted one are.
-    if read_head(batch).span == len(records):
-        return messages, range(len(records))
-    return messages, [record.offset_delta for record in records]
+
+
+def unpacked(batch: bytes | memoryview) -> list[Messages]:
+    """Return all parts of a batch in one step, for tests and tools."""
+    unpacker = Unpacker(batch)
+    for _ in unpacker.opening:
+        pass
+    return [unpacker.messages(number)[0] for number in unpacker.parts_from(0)]
 
 
 def own_headers(headers: RecordHeaders) -> RecordHeaders:
     """Return the headers of a record without the one that holds its type."""
     return tuple(header for header in headers if header[0] != TYPE_HEADER)
-
-
-def _properties_of(record: Record) -> Properties:
-    own = [(name, value or b"") for name, value in record.headers if name != TYPE_HEADER]
-    told = (TIME, b"%d" % record.time_ms)
-    return (*own, told) if record.value is not None else (*own, told, (TOMBSTONE, b""))
 
 
 def type_of(headers: RecordHeaders) -> str:

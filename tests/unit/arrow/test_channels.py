@@ -6,20 +6,14 @@ from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from tests.unit.kafka.isolation_kit import a_topic
 from tests.unit.kafka.service_kit import a_service, a_store, batch, service_on
-from tests.unit.kafka.test_compacted_batches import only
 
 import woodpecker as wp
-from woodpecker.codec import kafka_records
-from woodpecker.codec.kafka_columns import unpack_columns
 from woodpecker.codec.kafka_compression import CODECS, compressing, crc32c
-from woodpecker.codec.kafka_records import HEAD, Record, pack, with_append_time
-from woodpecker.errors import Corrupt
+from woodpecker.codec.kafka_records import HEAD, Record, pack
 from woodpecker.streaming.node.read import outgoing_batches
-from woodpecker.streaming.unpacking import indexed
+from woodpecker.streaming.unpacking import Unpacker
 from woodpecker.testing.virtual import on_virtual_time
 
 RECORDS = [
@@ -93,7 +87,7 @@ async def test_native_and_kafka_batches_in_all_partitions():
         for codec in range(len(CODECS)):
             body = b"".join(compressing(codec, bytearray(PLAIN[HEAD.size :])))
             assert not (await client.produce("t", with_body(body, codec), codec % 2)).error_code
-        await client.produce("t", with_body(b"\xff" * 40), 1)
+        assert not (await client.produce("t", with_body(b"\xff" * 40), 1)).error_code
         part = channel.partition(1)
         async with part.producer() as producer:
             await producer.send_many([b"", wp.Message(b"p", key="k", properties={"h": "1"})])
@@ -121,7 +115,7 @@ async def test_the_server_unpacks_only_the_batch_in_which_a_read_ends():
         for _ in range(3):
             await client.produce("t", PLAIN)
         messages = [message async for message in channel.consume(end="tail")]
-        with patch.object(outgoing_batches, "indexed", wraps=indexed) as unpacked:
+        with patch.object(outgoing_batches, "Unpacker", wraps=Unpacker) as unpacked:
             assert len(await payloads(channel.to_arrow())) == 12
             assert len(await payloads(channel.to_arrow(end=wp.Tick(messages[-1].tick)))) == 8
             assert unpacked.call_count == 0
@@ -220,26 +214,3 @@ async def test_a_duration_means_that_long_ago():
             assert (await anext(aiter(subscription))).payload == b"new"
         with pytest.raises(wp.InvalidRequest, match="such as '1h'"):
             log.to_arrow("1 fortnight")
-
-
-@settings(max_examples=150, deadline=None)
-@given(
-    st.sampled_from([PLAIN, with_append_time(PLAIN, 7), only(PLAIN, {1, 3})]),
-    st.lists(st.tuples(st.integers(HEAD.size, HEAD.size + 90), st.integers(0, 255)), max_size=2),
-)
-def test_columns_agree_with_records_even_in_a_damaged_batch(data, changes):
-    data = bytearray(data)
-    for at, byte in changes:
-        data[at] = byte
-    try:
-        records = kafka_records.unpack(data)
-    except Corrupt:
-        with pytest.raises(Corrupt):
-            unpack_columns(data)
-        return
-    found = unpack_columns(data)
-    assert list(found.indexes) == list(indexed(data)[1])
-    assert [(one.time_ms, one.key, one.value, one.headers) for one in records] == [
-        (*fields, found.headers.get(row, ()))
-        for row, fields in enumerate(zip(found.times_ms, found.keys, found.values, strict=True))
-    ]

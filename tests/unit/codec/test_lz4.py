@@ -28,6 +28,10 @@ def library(request, monkeypatch):
     return request.param
 
 
+def decompress(frame, max_bytes):
+    return b"".join(kafka_compression.decompressing(LZ4, frame, max_bytes))
+
+
 def frame_of(content):
     return b"".join(kafka_compression.compressing(LZ4, content))
 
@@ -48,7 +52,7 @@ def test_what_the_releases_stored_is_read():
     plain, packed = ((GOLDEN / f"block-{name}.v1").read_bytes() for name in ("none", "lz4"))
     assert Block.parse(packed).payloads == Block.parse(plain).payloads
     for frame in FRAMES:
-        assert kafka_compression.decompress(LZ4, bytes.fromhex(frame), 400) == b"pecks" * 80
+        assert decompress(bytes.fromhex(frame), 400) == b"pecks" * 80
 
 
 def test_a_block_that_is_damaged_or_too_large_is_refused(library):
@@ -61,10 +65,12 @@ def test_a_block_that_is_damaged_or_too_large_is_refused(library):
 @pytest.mark.usefixtures("library")
 def test_a_frame_is_too_large_by_one_byte_and_damage_is_not_taken_for_that():
     frame = frame_of(bytes(100_000))
-    assert kafka_compression.exceeds(LZ4, memoryview(frame), 99_999)
-    assert not kafka_compression.exceeds(LZ4, memoryview(frame), 100_000)
+    assert kafka_compression.may_exceed(LZ4, memoryview(frame), 99_999)
+    with pytest.raises(kafka_compression.TooLarge):
+        decompress(frame, 99_999)
+    assert len(decompress(frame, 100_000)) == 100_000
     with pytest.raises(Corrupt, match="cannot be decompressed"):
-        kafka_compression.decompress(LZ4, b"?" + frame[1:], 100_000)
+        decompress(b"?" + frame[1:], 100_000)
 
 
 @pytest.mark.usefixtures("library")
@@ -75,7 +81,7 @@ def test_a_huge_frame_is_refused_without_being_unpacked(cut_bytes):
     tracemalloc.start()
     try:
         with pytest.raises(Corrupt, match="more than 100000 bytes"):
-            kafka_compression.decompress(LZ4, frame, 100_000)
+            decompress(frame, 100_000)
         assert tracemalloc.get_traced_memory()[1] < 1 << 20
     finally:
         tracemalloc.stop()

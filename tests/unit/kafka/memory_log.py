@@ -138,7 +138,7 @@ class MemoryLog:
     def __init__(self):
         self.by_name = {}
         self.settings = {}
-        self.writable = {}
+        self.current = {}
         self.groups = GroupTable()
         self.consumer_groups = ConsumerGroupTable()
         self.share_groups = {}
@@ -180,7 +180,7 @@ class MemoryLog:
         return self._topic(name)
 
     async def delete(self, name):
-        self.writable.clear()
+        self.current.clear()
         if self.by_name.pop(name, None) is None:
             raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no topic {name}")
 
@@ -202,7 +202,7 @@ class MemoryLog:
     async def open(self, topic, index):
         if topic not in self.by_name or index >= len(self.by_name[topic]):
             raise KafkaRefusal(Error.UNKNOWN_TOPIC_OR_PARTITION, f"no partition {index} of {topic}")
-        self.writable[topic, index] = self.by_name[topic][index]
+        self.current[topic, index] = self.by_name[topic][index]
         return self.by_name[topic][index]
 
     # --- Groups, and their one log ---

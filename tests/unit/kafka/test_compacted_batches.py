@@ -10,6 +10,7 @@ from msgspec import structs
 from woodpecker.codec import kafka_records
 from woodpecker.codec.kafka_records import (
     BadBatch,
+    KeyedBatch,
     OpenBatch,
     Record,
     check,
@@ -23,7 +24,6 @@ from woodpecker.errors import Corrupt
 from woodpecker.kafka.backend.native import batch_of
 from woodpecker.streaming.core.values import TOMBSTONE
 from woodpecker.streaming.frames import Messages
-from woodpecker.streaming.unpacking import indexed
 
 pytest.importorskip("aiokafka")
 
@@ -32,7 +32,7 @@ from tests.unit.kafka.test_records import theirs
 
 
 def only(data, deltas):
-    batch = OpenBatch(data)
+    batch = KeyedBatch(data)
     for records in batch.steps():
         for record in records:
             if record.offset_delta in deltas:
@@ -56,7 +56,7 @@ def test_the_remaining_records_are_unchanged(codec):
     head = read_head(fewer)
     assert (head.base_offset, head.attributes, head.count, head.span) == (1000, codec, 162, 190)
     assert (head.newest_ms, head.producer_id, head.sequence) == (1189, 7, 5)
-    assert indexed(fewer)[1] == deltas
+    assert [index for part in OpenBatch(fewer).scan() for index in part.indexes] == deltas
     assert seen(only(fewer, [4])) == [seen(data)[4]]
 
 
@@ -79,7 +79,7 @@ def test_a_producer_cannot_send_a_batch_with_gaps():
 
 def test_a_null_value_is_a_tombstone_and_an_empty_one_is_not():
     data = pack([Record(0, 1, b"a", None), Record(1, 1, b"", b"")], base_offset=0)
-    (records,) = OpenBatch(data).steps()
+    (records,) = KeyedBatch(data).steps()
     assert [(one.key, one.is_tombstone) for one in records] == [(b"a", True), (b"", False)]
 
 
@@ -95,12 +95,12 @@ def test_no_record_of_a_misnumbered_batch_is_shown(deltas, monkeypatch):
     monkeypatch.setattr(kafka_records, "STEP_RECORDS", 2)
     data = pack([Record(delta, 1, b"k", b"v") for delta in deltas], base_offset=0)
     with pytest.raises(Corrupt, match="offset delta"):
-        assert not any(OpenBatch(data).steps())
+        assert not any(KeyedBatch(data).steps())
 
 
 def test_the_unpacked_size_is_bounded():
     with pytest.raises(Corrupt, match="more than 1000 bytes"):
-        OpenBatch(theirs(4), max_bytes=1000)
+        unpack(theirs(4), max_bytes=1000)
 
 
 @settings(max_examples=100, deadline=None)
@@ -110,16 +110,16 @@ def test_whatever_compaction_reads_of_a_damaged_batch_consumers_read_too(at, byt
     data[at] = byte
     keys = None
     with contextlib.suppress(Corrupt):
-        keys = [one.key for step in OpenBatch(bytes(data)).steps() for one in step]
+        keys = [one.key for step in KeyedBatch(bytes(data)).steps() for one in step]
     assert keys is None or keys == [one.key for one in unpack(bytes(data))]
 
 
 @pytest.mark.parametrize("codec", range(5), ids=["none", "gzip", "snappy", "lz4", "zstd"])
 def test_a_large_batch_is_compressed_again_in_many_steps(codec):
     data = pack([Record(at, 1, b"k", bytes(300_000)) for at in range(3)], base_offset=0)
-    batch = OpenBatch(data)
+    batch = KeyedBatch(data)
     batch.head = structs.replace(batch.head, attributes=codec)
-    for record in next(batch.steps())[1:]:
+    for record in [one for step in batch.steps() for one in step][1:]:
         batch.keep(record)
     assert len(list(batch.compressing())) > 10
     assert seen(batch.rebuilt()) == seen(data)[1:]

@@ -58,6 +58,15 @@ def compressed(plain, name):
     return bytes(data)
 
 
+def exceeds(codec, data, max_bytes):
+    try:
+        if kafka_compression.may_exceed(codec, data, max_bytes):
+            list(kafka_compression.decompressing(codec, bytes(data), max_bytes))
+    except Corrupt as error:
+        return isinstance(error, kafka_compression.TooLarge)
+    return False
+
+
 @pytest.fixture(scope="module")
 def bomb():
     return compressed(batch(*[bytes(1 << 20)] * 65), "zstd-stream")
@@ -67,20 +76,17 @@ def bomb():
 def test_the_uncompressed_size_is_judged_to_the_byte(name):
     codec, compress = COMPRESSORS[name]
     data = memoryview(compress(bytes(1_000_000)))
-    assert kafka_compression.exceeds(codec, data, 999_999)
-    assert not kafka_compression.exceeds(codec, data, 1_000_000)
+    assert exceeds(codec, data, 999_999)
+    assert not exceeds(codec, data, 1_000_000)
     for size in range(min(len(data), 40)):
-        assert not kafka_compression.exceeds(codec, data[:size], 1 << 32), (
-            "damage is not a matter of size"
-        )
+        assert not exceeds(codec, data[:size], 1 << 32), "damage is not a matter of size"
 
 
 @pytest.mark.parametrize("name", COMPRESSORS)
-def test_an_ordinary_batch_is_not_decompressed_to_judge_it(name, monkeypatch):
+def test_an_ordinary_batch_is_not_decompressed_to_judge_it(name):
     codec, compress = COMPRESSORS[name]
     data = compress(b"".join(b"order %d;" % (n * 7919) for n in range(60_000)))
-    monkeypatch.setattr(kafka_compression, "decompress", None)
-    assert not kafka_compression.exceeds(codec, memoryview(data), records.UNPACKED_MAX_BYTES)
+    assert not kafka_compression.may_exceed(codec, memoryview(data), records.UNPACKED_MAX_BYTES)
 
 
 @on_virtual_time
@@ -108,7 +114,7 @@ async def test_such_a_batch_that_is_already_stored_does_not_break_lookups_by_tim
 
 
 def test_native_consumers_are_warned_of_a_batch_that_they_get_unopened(bomb, caplog):
-    assert dict(unpacked(bomb).properties[0])[UNREADABLE]
+    assert dict(unpacked(bomb)[0].properties[0])[UNREADABLE]
     assert "kafka.unreadable" in caplog.text
 
 

@@ -282,15 +282,16 @@ async def test_words_are_appended_to_and_subtracted_from_the_cleanup_policy():
 @on_virtual_time
 async def test_the_keys_of_a_large_batch_are_checked_while_other_requests_are_served(monkeypatch):
     monkeypatch.setattr(kafka_records, "STEP_RECORDS", 1)
+    monkeypatch.setattr(kafka_records, "PART_WORK", 250)
     records = [Record(at, 1_000, b"k" if at < 999 else None, b"") for at in range(1_000)]
-    read, turns = kafka_records._read_keyed, []
+    read, turns = kafka_records._read_part, []
 
     def counting(*args):
         if not turns or turns[-1].done():
             turns.append(asyncio.ensure_future(asyncio.sleep(0)))
         return read(*args)
 
-    monkeypatch.setattr(kafka_records, "_read_keyed", counting)
+    monkeypatch.setattr(kafka_records, "_read_part", counting)
     async with a_service() as service:
         client = service.connect()
         await client.create("t", {"cleanup.policy": "compact"})

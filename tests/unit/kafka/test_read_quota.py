@@ -197,4 +197,4 @@ async def test_a_mirror_copies_a_throttled_source_without_warnings():
         source = pair.link.source
         (partition,) = (await source.topics())["t"].partitions
         for offset in range(2):
-            assert (await _batch_at((source, partition), offset))[1] == offset + 1
+            assert (await _batch_at((source, partition), offset, range(0)))[1] == offset + 1

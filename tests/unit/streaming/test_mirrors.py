@@ -13,6 +13,7 @@ from tests.unit.streaming.test_quotas import limited, seconds_of
 
 from woodpecker.codec import kafka_records
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, InvalidRequest, Unavailable
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.coordinator.inheriting import Inheriting
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.mirror.source import SERVERS, TOPIC_ID, source_of
@@ -55,19 +56,23 @@ async def test_readers_cross_a_gap_of_billions_of_offsets(wait_s):
         assert (await channel.lag("jobs")).messages == 0
 
 
+def from_offset(data, offset):
+    return asyncio.run(WorkBudget().run(kafka_records.from_offset(data, offset)))
+
+
 @pytest.mark.parametrize("codec", range(5))
 def test_a_batch_is_cut_at_an_offset_and_keeps_its_codec(codec):
-    cut = kafka_records.from_offset(batch(10, "xx.xx.", codec), 12)
+    cut = from_offset(batch(10, "xx.xx.", codec), 12)
     head = kafka_records.check(memoryview(cut), allows_gaps=True)
     assert (head.base_offset, head.attributes, head.leader_epoch) == (12, codec, LEADER_EPOCH)
     found = [(one.offset_delta, one.time_ms, one.value) for one in kafka_records.unpack(cut)]
     assert found == [(1, 1_003, b"13"), (2, 1_004, b"14")]
-    assert kafka_records.from_offset(batch(10, "xx.xx.", codec), 15) is None
+    assert from_offset(batch(10, "xx.xx.", codec), 15) is None
 
 
 def test_cutting_a_batch_does_not_hide_its_damage():
     with pytest.raises(Corrupt, match="checksum"):
-        kafka_records.from_offset(batch(0, "xx")[:-2] + b"?\0", 1)
+        from_offset(batch(0, "xx")[:-2] + b"?\0", 1)
 
 
 def test_a_delete_horizon_is_not_the_time_of_a_record():

@@ -20,21 +20,18 @@ from woodpecker.codec.kafka_records import (
     BadBatch,
     BatchHead,
     Defect,
-    OpenBatch,
     check,
     read_head,
-    unpack,
     with_append_time,
 )
-from woodpecker.errors import Corrupt
 from woodpecker.kafka.api import login
+from woodpecker.kafka.api.inspection import RECORD_ERRORS_MAX_COUNT, FaultyRecords, Inspector
 from woodpecker.kafka.api.refusals import batch_error_of
 from woodpecker.kafka.api.transactions import transactions_for
 from woodpecker.kafka.connection import HangUp
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.outcomes import BatchOutcome
 from woodpecker.kafka.ports import (
-    BatchRules,
     KafkaRefusal,
     NewBatch,
     Outcome,
@@ -42,7 +39,7 @@ from woodpecker.kafka.ports import (
     is_name,
 )
 from woodpecker.kafka.produce_calls import DURABLE, ProduceCall
-from woodpecker.kafka.topic_settings import BEFORE_MS, MAX_BYTES
+from woodpecker.kafka.topic_settings import MAX_BYTES
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.frames import write_response
 from woodpecker.kafka.wire.records_api import (
@@ -58,19 +55,14 @@ from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.txn.participant import Verified
 
-KEY_STEPS_A_TURN = 4
 # A batch that arrives later than this was sent after its client had seen the refusal.
 EARLY_MS = 5_000
 EARLY_MAX_COUNT = 20_000  # for each connection
-NO_TIME = -1
 INT32_MAX = 0x7FFFFFFF
 # Members tell each other once a second who is waiting for a quota.
 THROTTLE_STEP_MS = 1_000
 STALLED_STEP_MS = 50
-# A response names at most this many records of a batch, which may have millions.
-RECORD_ERRORS_MAX_COUNT = 10_000
 PERMITTED_MAX_COUNT = 10_000  # topics, for each connection
-NEEDS_KEY = "this topic is compacted, so every record needs a key"
 
 _IS_DONE, _ERROR = attrgetter("is_done"), attrgetter("error")
 
@@ -80,14 +72,6 @@ class _Transaction(Struct, frozen=True):
 
     name: str
     answers: Mapping[tuple[int, int, int], Verified | Refusal]
-
-
-class _KeylessRecords(KafkaRefusal):
-    """Refuses a batch for a compacted topic, and names its records without a key."""
-
-    def __init__(self, indexes: Sequence[int]) -> None:
-        super().__init__(batch_error_of(BadBatch(Defect.INVALID, NEEDS_KEY)), NEEDS_KEY)
-        self.indexes = indexes
 
 
 class ProduceHandler:
@@ -102,7 +86,8 @@ class ProduceHandler:
         self._context = context
         self._connection = context.session.producers
         self._early = context.session.early
-        self._writable = context.partitions.writable.get
+        self._current = context.partitions.current.get
+        self._inspector = Inspector(context.runtime)
         # The client may write to these topics, for as long as the rules and its login stay the same.
         self._permitted: set[str] = set()
         self._rules: object = None
@@ -125,11 +110,18 @@ class ProduceHandler:
         envelope = call.envelope
         if not (envelope.is_plain and envelope.topics <= self._permitted):
             return False
-        partitions: list[Any] = [*map(self._writable, envelope.names)]
+        partitions: list[Any] = [*map(self._current, envelope.names)]
         if None in partitions or (self._has_quotas and _throttle_ms(partitions)):
             return False
+        batches = call.batches
+        try:
+            heads = [*map(check, batches)]
+        except BadBatch:
+            return False
+        if any(map(self._needs_wait, partitions, batches, heads)):
+            return False
         call.partitions = partitions
-        call.outcomes = [*map(self._put, envelope.names, partitions, call.batches)]
+        call.outcomes = [*map(self._put, envelope.names, partitions, batches, heads)]
         if self._has_quotas:
             call.throttle_ms = _throttle_ms(partitions)
         return True
@@ -159,22 +151,31 @@ class ProduceHandler:
         self, call: ProduceCall, name: tuple[str, int], data: bytes
     ) -> tuple[Partition, BatchHead] | BatchOutcome:
         """Return a batch's partition and header once it may be written, or else its refusal."""
-        context, envelope = self._context, call.envelope
+        envelope = call.envelope
         if envelope.acks not in (0, *DURABLE):
             return self._refused(KafkaRefusal(Error.INVALID_REQUIRED_ACKS, ""))
         if envelope.header.too_large:
             return self._refused(KafkaRefusal(Error.MESSAGE_TOO_LARGE, envelope.header.too_large))
         try:
-            head = check(memoryview(data))
+            head = check(data)
             partition = await self._open(name, head)
-            while partition.is_stalled:
-                await context.runtime.sleep_ms(STALLED_STEP_MS)
-            rules = partition.rules
-            if rules.needs_keys and len(data) <= rules.max_bytes:
-                await _check_keys(context, data)
+            if self._needs_wait(partition, data, head):
+                await self._wait(partition, data, head)
         except (BadBatch, KafkaRefusal) as error:
             return self._refused(error)
         return partition, head
+
+    def _needs_wait(self, partition: Partition, data: bytes, head: BatchHead) -> bool:
+        """Return whether ``_wait`` has work to do. Both ways of starting a request ask this."""
+        return partition.is_stalled or self._inspector.must_open(partition.rules, data, head)
+
+    async def _wait(self, partition: Partition, data: bytes, head: BatchHead) -> None:
+        """Wait for the log, and check the records. Raises: BadBatch, KafkaRefusal."""
+        while partition.is_stalled:
+            await self._context.runtime.sleep_ms(STALLED_STEP_MS)
+        rules = partition.rules
+        if len(data) <= rules.max_bytes and self._inspector.must_open(rules, data, head):
+            await self._inspector.inspect(rules, data)
 
     async def _open(self, name: tuple[str, int], head: BatchHead) -> Partition:
         """Check the permission and open the partition.
@@ -211,15 +212,15 @@ class ProduceHandler:
 
     def _put(
         self, name: tuple[str, int], partition: Partition, data: bytes,
-        head: BatchHead | None = None, txn: _Transaction | KafkaRefusal | None = None,
+        head: BatchHead, txn: _Transaction | KafkaRefusal | None = None,
     ) -> Outcome:  # fmt: skip
         """Check a batch against its topic's settings, and give it to its partition."""
         try:
-            head, rules = head or check(memoryview(data)), partition.rules
+            rules = partition.rules
             if self._early:
                 self._check_order((*name, head.producer_id), head)
-            if len(data) > rules.max_bytes or rules.before_max_ms is not None:
-                _validate_topic_rules(self._context, rules, data)
+            if len(data) > rules.max_bytes:
+                raise _too_large(len(data), rules.max_bytes)
             batch = NewBatch(
                 data,
                 head.count,
@@ -282,7 +283,7 @@ class ProduceHandler:
         if not all(map(_IS_DONE, outcomes)):
             return None
         if call.envelope.acks or any(map(_ERROR, outcomes)):
-            return _full_response(self._context, call, outcomes)
+            return _full_response(self._context, self._inspector, call, outcomes)
         return []
 
 
@@ -353,53 +354,9 @@ async def _wait_for_quotas(context: RequestContext, partitions: list[Partition])
         left_ms = min(left_ms - THROTTLE_STEP_MS, _throttle_ms(partitions))
 
 
-def _validate_topic_rules(context: RequestContext, rules: BatchRules, data: bytes) -> None:
-    """Raise BadBatch or KafkaRefusal if a setting of the topic forbids this batch."""
-    if len(data) > rules.max_bytes:
-        text = f"a batch of {len(data)} bytes, and the topic's {MAX_BYTES} is {rules.max_bytes}"
-        raise BadBatch(Defect.TOO_LARGE, text)
-    if rules.before_max_ms is None or rules.has_append_time:
-        return
-    try:
-        records = unpack(data)  # the header does not state the oldest time
-    except Corrupt as error:
-        raise BadBatch(Defect.INVALID, str(error)) from error
-    oldest_ms = context.runtime.now_us() // 1000 - rules.before_max_ms
-    if any(NO_TIME != record.time_ms < oldest_ms for record in records):
-        text = f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows"
-        raise KafkaRefusal(Error.INVALID_TIMESTAMP, text)
-
-
-async def _check_keys(context: RequestContext, data: bytes) -> None:
-    """Raise KafkaRefusal if a record has no key, or BadBatch if compaction could not read one."""
-    found: list[int] = []
-    try:
-        for number, records in enumerate(OpenBatch(data).parse(), 1):
-            found += [record.offset_delta for record in records if record.key is None]
-            if len(found) >= RECORD_ERRORS_MAX_COUNT:
-                break
-            # A batch can have millions of records.
-            if number % KEY_STEPS_A_TURN == 0:
-                await context.runtime.sleep_ms(0)
-    except Corrupt as error:
-        raise BadBatch(Defect.INVALID, str(error)) from error
-    if found:
-        raise _KeylessRecords(found)
-
-
-def _records_with_bad_times(context: RequestContext, rules: BatchRules, data: bytes) -> list[int]:
-    """Return the indexes of the records for whose timestamps a batch was refused."""
-    now_ms = context.runtime.now_us() // 1000
-    oldest_ms = -inf if rules.before_max_ms is None else now_ms - rules.before_max_ms
-    try:
-        records = unpack(data) if read_head(data).count <= RECORD_ERRORS_MAX_COUNT else ()
-    except Corrupt:
-        return []
-    return [
-        index
-        for index, record in enumerate(records)
-        if NO_TIME != record.time_ms < oldest_ms or record.time_ms > now_ms + rules.after_max_ms
-    ]
+def _too_large(size_bytes: int, max_bytes: int) -> BadBatch:
+    text = f"a batch of {size_bytes} bytes, and the topic's {MAX_BYTES} is {max_bytes}"
+    return BadBatch(Defect.TOO_LARGE, text)
 
 
 def _record_errors(indexes: Sequence[int], message: str | None) -> list[RecordError]:
@@ -411,7 +368,7 @@ def _record_errors(indexes: Sequence[int], message: str | None) -> list[RecordEr
 
 
 def _full_response(
-    context: RequestContext, call: ProduceCall, outcomes: list[Outcome]
+    context: RequestContext, inspector: Inspector, call: ProduceCall, outcomes: list[Outcome]
 ) -> list[Part]:
     envelope = call.envelope
     topics: dict[str, list[ProducePartitionResponse]] = {}
@@ -421,7 +378,7 @@ def _full_response(
                 index=index, base_offset=outcome.offset, log_append_time_ms=outcome.append_time_ms
             )
         else:
-            response = _refusal_response(context, call, at, outcome.error)
+            response = _refusal_response(context, inspector, call, at, outcome.error)
             # With acks=0, closing the connection is the only way to report an error.
             if not envelope.acks:
                 raise HangUp(f"a batch for {topic!r} was refused: {response.error_message}")
@@ -435,7 +392,7 @@ def _full_response(
 
 
 def _refusal_response(
-    context: RequestContext, call: ProduceCall, at: int, error: Exception
+    context: RequestContext, inspector: Inspector, call: ProduceCall, at: int, error: Exception
 ) -> ProducePartitionResponse:
     if not isinstance(error, KafkaRefusal):
         raise error
@@ -443,10 +400,10 @@ def _refusal_response(
     context.session.client = call.envelope.header.client
     context.warn(topic, error.reason, error.message)
     indexes: Sequence[int] = ()
-    if isinstance(error, _KeylessRecords):
+    if isinstance(error, FaultyRecords):
         indexes = error.indexes
     elif error.reason is Error.INVALID_TIMESTAMP and partition is not None:
-        indexes = _records_with_bad_times(context, partition.rules, call.batches[at])
+        indexes = inspector.records_with_bad_times(partition.rules, call.batches[at])
     return ProducePartitionResponse(
         index=index,
         error_code=error.reason,

@@ -63,9 +63,8 @@ class LedPartitions:
         self._known: dict[tuple[str, int], _Known] = {}
         self._most_known = SPARE_KNOWN
         self._led: dict[str, _Led] = {}
-        # Both are emptied whenever a partition may have ceased to be current.
-        self._open: dict[tuple[str, int], LedPartition] = {}
-        self.writable: dict[tuple[str, int], LedPartition] = {}
+        # It is emptied whenever a partition may have ceased to be current.
+        self.current: dict[tuple[str, int], LedPartition] = {}
         node.authorizer.watch(self._forget_open)
 
     @property
@@ -75,7 +74,7 @@ class LedPartitions:
 
     async def open(self, topic: str, index: int) -> LedPartition:
         """Return the partition if this node leads it. Raises: KafkaRefusal."""
-        if (partition := self._open.get((topic, index))) is not None:
+        if (partition := self.current.get((topic, index))) is not None:
             return partition
         try:
             partition = await self._reopen(topic, index)
@@ -85,14 +84,11 @@ class LedPartitions:
             raise refused_by(error) from error
         partition.find_quotas()
         if partition.is_current:
-            self._open[topic, index] = partition
-            if not (partition.is_stalled or partition.rules.needs_keys):
-                self.writable[topic, index] = partition
+            self.current[topic, index] = partition
         return partition
 
     def _forget_open(self) -> None:
-        self._open.clear()
-        self.writable.clear()
+        self.current.clear()
 
     def _forget_ended(self, led: _Led) -> None:
         if self._led.get(led.leader.name) is led:

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
-from itertools import repeat
 from typing import TypeVar
 
-from woodpecker.codec.kafka_records import read_head, unpack
+from woodpecker.codec.kafka_records import OpenBatch, read_head, valid_time
 from woodpecker.errors import Corrupt, OutOfRange, WoodpeckerError
 from woodpecker.kafka.backend.appender import BatchAppender, Sent
 from woodpecker.kafka.backend.fetcher import BatchFetcher, Found
@@ -27,6 +26,7 @@ from woodpecker.kafka.ports import (
 )
 from woodpecker.kafka.topic_settings import batch_rules
 from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.read_rates import Rates
 from woodpecker.streaming.codec.slices import Entry
 from woodpecker.streaming.core import refusals
@@ -342,17 +342,15 @@ class LedPartition:
     ) -> TimedOffset | None:
         leader = self._leader
         reader = OffsetReader(leader, self.vcid, start, end, committed=committed)
+        budget = WorkBudget()
         while reader.next < end:
             for numbered in await reader.read(time_ms=time_ms):
                 if _newest_ms(numbered) < time_ms:
                     continue
                 batch = await self._fetcher.stored(numbered)
                 start = (await exact_start(leader, self.vcid, batch.base_offset)).offset
-                for delta, created_ms in _times_in(batch):
-                    if created_ms >= time_ms and (offset := batch.base_offset + delta) >= start:
-                        return TimedOffset(
-                            offset=offset, time_ms=created_ms, leader_epoch=batch.leader_epoch
-                        )
+                if found := await budget.run(_first_in(batch, start, time_ms)):
+                    return found
             await leader.runtime.sleep_ms(0)
         return None
 
@@ -386,11 +384,22 @@ def _newest_ms(batch: NumberedBatch) -> int:
     return source.newest_ms if isinstance(source, Entry) else newest_of(source.meta)
 
 
-def _times_in(batch: StoredBatch) -> Iterable[tuple[int, int]]:
-    """Return the offset delta and the time of each record."""
+def _first_in(
+    batch: StoredBatch, start: int, time_ms: int
+) -> Generator[int, None, TimedOffset | None]:
+    """Find the first record from an offset on with a time or a later one. Yield each step's work."""
+    base, epoch = batch.base_offset, batch.leader_epoch
     try:
-        return [(record.offset_delta, record.time_ms) for record in unpack(batch.data)]
+        for part in OpenBatch(batch.data).scan():
+            for index, created_ms in zip(part.indexes, part.times_ms, strict=True):
+                if created_ms >= time_ms and base + index >= start:
+                    created_ms = valid_time(created_ms)  # noqa: PLW2901
+                    return TimedOffset(offset=base + index, time_ms=created_ms, leader_epoch=epoch)
+            yield part.work
     except Corrupt:
         # The producer sent a batch that cannot be unpacked. If all its records get the newest time,
         # a consumer that seeks by time may repeat some of them, but skips none.
-        return zip(range(batch.count), repeat(read_head(batch.data).newest_ms))
+        newest_ms = read_head(batch.data).newest_ms
+        if newest_ms >= time_ms and start < base + batch.count:
+            return TimedOffset(offset=max(base, start), time_ms=newest_ms, leader_epoch=epoch)
+    return None

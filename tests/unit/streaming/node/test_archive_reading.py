@@ -19,7 +19,7 @@ from tests.unit.streaming.node.kit import (
 from tests.unit.streaming.node.test_archive_rounds import OTHER, copied, entries_of, write_object
 from tests.unit.streaming.node.test_kafka import new_batch, opened
 
-from woodpecker.codec.kafka_records import CONTROL, OpenBatch, Record, pack, read_head, unpack
+from woodpecker.codec.kafka_records import CONTROL, KeyedBatch, Record, pack, read_head, unpack
 from woodpecker.kafka.ports import Connection, KafkaRefusal, NewBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.streaming import frames
@@ -319,7 +319,7 @@ async def rewrite(member, change):
 def without_x(entry):
     """Removes the messages "x", as a compaction would."""
     if entry.kind == KAFKA:
-        batch = OpenBatch(entry.payloads[0])
+        batch = KeyedBatch(entry.payloads[0])
         kept = [one.offset_delta for one in unpack(entry.payloads[0]) if one.value != b"x"]
         for record in (one for step in batch.steps() for one in step if one.offset_delta in kept):
             batch.keep(record)

@@ -30,7 +30,7 @@ from woodpecker.streaming.core.values import Start, StartForm, Where
 from woodpecker.streaming.metadata.features import raise_level
 from woodpecker.streaming.node.upkeep import offset_index as index
 from woodpecker.streaming.requests import AppendControl
-from woodpecker.streaming.unpacking import spread
+from woodpecker.streaming.unpacking import spread, unpacked
 from woodpecker.testing.virtual import on_virtual_time
 
 NAME = f"c{VCID}"
@@ -152,7 +152,8 @@ async def test_clients_that_can_unpack_batches_themselves():
         await packed.until(1)
         (told,), (whole,) = packed.data, plain.data
         assert (told.packed, [*told.messages.payloads]) == (True, [batch.data])
-        found = spread(told)
+        (messages,) = unpacked(batch.data)
+        found = spread(told, messages, range(len(messages)))
         assert found.messages == whole.messages
         places = [[*zip(one.seqs, one.indexes, one.ticks, strict=True)] for one in (found, whole)]
         assert places[0] == places[1]

@@ -10,6 +10,7 @@ from typing import TypeVar
 from woodpecker.errors import AlreadyExists, NotFound
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import together
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.connection.calls import ask_coordinator, ask_owner
 from woodpecker.streaming.client.connection.failures import as_error
 from woodpecker.streaming.client.environment import Environment
@@ -181,7 +182,7 @@ class Mirrors:
             Corrupt: a batch that has to be cut is damaged.
         """
         return await self._ask_leaders(
-            [(partition, _without_overlap(one)) for partition, one in ranges],
+            [(partition, await _without_overlap(one)) for partition, one in ranges],
             lambda pchannel, own: AppendMirrored(pchannel=pchannel, ranges=own),
             "append to mirrored partitions",
             changes=True,
@@ -308,10 +309,11 @@ class Mirrors:
                 )
 
 
-def _without_overlap(copied: CopiedRange) -> CopiedRange:
+async def _without_overlap(copied: CopiedRange) -> CopiedRange:
     # Every administrative command imports this module, but only a mirror needs Kafka's codecs.
     from woodpecker.codec.kafka_records import from_offset  # noqa: PLC0415
 
     first = max(copied.expected_end, copied.start)
-    batches = [rest for batch in copied.batches if (rest := from_offset(batch, first))]
-    return replace(copied, batches=batches)
+    budget = WorkBudget()
+    rests = [await budget.run(from_offset(batch, first)) for batch in copied.batches]
+    return replace(copied, batches=[rest for rest in rests if rest])

@@ -14,8 +14,7 @@ import pyarrow as pa
 
 from woodpecker.arrow import rows as columns
 from woodpecker.arrow.rows import BATCH_BYTES, HEADERS, TIME, Rows
-from woodpecker.codec.kafka_columns import RecordColumns, RecordHeaders, unpack_columns
-from woodpecker.errors import Corrupt
+from woodpecker.codec.kafka_records import RecordColumns, RecordHeaders
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import unpacking
@@ -100,7 +99,7 @@ class ChannelSource:
         try:
             while (delivery := await deliveries.next()) is not None:
                 if delivery.frame is not None:
-                    gathered.add(delivery.frame)
+                    gathered.add(delivery.frame, delivery.records)
                 if len(gathered) >= batch_rows or gathered.size_bytes >= BATCH_BYTES:
                     rows, gathered = gathered.rows(*ticks), Gathered(part.number)
                     # This sends the credit, so the server reads on while the rows are converted.
@@ -148,18 +147,12 @@ class Gathered:
     def __len__(self) -> int:
         return len(self._payloads)
 
-    def add(self, frame: Data) -> None:
-        """Append the messages of a frame."""
-        if frame.packed:
-            try:
-                records = unpack_columns(frame.messages.payloads[0])
-            except Corrupt:
-                # It becomes one marked message, as it does for every consumer.
-                frame = unpacking.spread(frame)
-            else:
-                self._add_records(frame, records)
-                return
-        self._add_messages(frame)
+    def add(self, frame: Data, records: RecordColumns | None = None) -> None:
+        """Append the messages of a frame, or these records of a packed one."""
+        if records is None:
+            self._add_messages(frame)
+        else:
+            self._add_records(frame, records)
 
     def _add_records(self, frame: Data, records: RecordColumns) -> None:
         first, count = len(self), len(records.values)
@@ -199,7 +192,7 @@ class Gathered:
         if frame.offset < 0:
             self._offsets += repeat(None, len(seqs))
         else:
-            shift = frame.offset - seqs[0] - indexes[0]
+            shift = frame.offset - seqs[0] - (0 if frame.packed else indexes[0])
             self._offsets += map(add, map(add, seqs, indexes), repeat(shift))
 
     def _lift_marks(self, row: int, payload: bytes, properties: Properties) -> None:

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from woodpecker.codec.kafka_compression import is_installed
-from woodpecker.codec.kafka_records import read_head
+from woodpecker.codec.kafka_records import RecordColumns, read_head
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.client.messages import Message, TickSignal, from_data
 from woodpecker.streaming.client.read.places import start_at, stop_at
 from woodpecker.streaming.client.wakeup import Wakeup
 from woodpecker.streaming.core.values import EndForm, Position, Start, StartForm, Stop, Where
 from woodpecker.streaming.frames import Data, Progress, Started, Subscribe
-from woodpecker.streaming.unpacking import spread
+from woodpecker.streaming.unpacking import Unpacker, spread
 
 LEAST_CREDIT_BYTES = 4 << 10
 FRAME_BYTES = 256  # what a frame costs that does not say
@@ -33,6 +34,7 @@ class Delivery(NamedTuple):
     cost_bytes: int = 0
     visit: int = 0  # the subscribing that brought it
     frame: Data | None = None  # instead of messages, if frames were asked for
+    records: RecordColumns | None = None  # the part of a packed frame that is handed over
 
 
 @dataclass(slots=True, kw_only=True)
@@ -85,6 +87,9 @@ class Consumer:
         is_time = asked.start.form in (StartForm.TICK, StartForm.TIME)
         self._from_tick = asked.start.value if is_time else 0  # 0: all have come so far
         self._queue: deque[Delivery] = deque()
+        # A Kafka batch stays packed at the head of the queue until its last part is taken.
+        self._unpacking: Iterator[tuple[int, Delivery | None]] | None = None
+        self._work = WorkBudget()
         self._visit = 0
         self._held_bytes = 0  # came and is not done with
         self._due_bytes = 0  # done with, and not given back as credit
@@ -128,18 +133,16 @@ class Consumer:
 
     def on_data(self, frame: Data) -> None:
         """Messages came."""
-        if self._asked.frames:
+        if self._asked.frames or frame.packed:
             self._on_frame(frame)
             return
-        messages = list(from_data(spread(frame) if frame.packed else frame))
+        messages = list(from_data(frame))
         place = messages[-1].position if messages and not frame.ephemeral else None
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(m.size_bytes for m in messages)
         if self._from_tick:
             messages = self._not_older(messages)
         if place is not None:
-            self.next = place.after()
-            if self.tail is None or self.tail < self.next:
-                self.tail = self.next
+            self._receive_to(place.after())
         self._held_bytes += cost_bytes
         reached = self.next or Position(0)
         self._queue.append(Delivery(messages, reached, None, cost_bytes, self._visit))
@@ -151,12 +154,20 @@ class Consumer:
         if is_stored:
             index = frame.indexes[-1] if frame.indexes else 0
             after = read_head(payloads[0]).span if frame.packed else index + 1
-            self.next = Position(frame.seqs[-1], after, frame.ticks[-1], frame.low, frame.term)
+            self._receive_to(_place_in(frame, after))
+            if not self._asked.frames:
+                is_stored = frame.ticks[0] >= self._from_tick
+                self._from_tick = 0 if is_stored else self._from_tick
         cost_bytes = frame.cost_bytes or FRAME_BYTES + sum(map(len, payloads))
         self._held_bytes += cost_bytes
         reached, kept = self.next or Position(0), frame if is_stored else None
         self._queue.append(Delivery([], reached, None, cost_bytes, self._visit, kept))
         self.on_change()
+
+    def _receive_to(self, place: Position) -> None:
+        self.next = place
+        if self.tail is None or self.tail < place:
+            self.tail = place
 
     def _not_older(self, messages: list[Message]) -> list[Message]:
         """Without those before the time that was asked for, which may still have to come."""
@@ -196,8 +207,33 @@ class Consumer:
     # --- whoever iterates ---
 
     def take(self) -> Delivery | None:
-        """The next delivery, if there is one."""
-        return self._queue.popleft() if self._queue else None
+        """The next delivery, if one is ready. Otherwise ``on_change`` says when to ask again."""
+        if not self._queue:
+            return None
+        first = self._queue[0]
+        if first.frame is None or not first.frame.packed:
+            return self._queue.popleft()
+        self._unpacking = self._unpacking or _parts_of(first, as_frames=self._asked.frames)
+        while not self._work.is_spent:
+            work, part = next(self._unpacking)
+            self._work.charge(work)
+            if part is not None:
+                if part.cost_bytes:
+                    self._queue.popleft()
+                    self._unpacking = None
+                return part
+        self._work.when_refilled(self.on_change)
+        return None
+
+    @property
+    def is_unpacking(self) -> bool:
+        """Whether it is in the middle of a Kafka batch."""
+        return self._unpacking is not None
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether nothing more will come, and all that came was taken."""
+        return self.is_over and not self._queue
 
     def take_place(self) -> Position | None:
         """A place that is reached with no messages before it, if that is what comes next."""
@@ -228,3 +264,35 @@ class Consumer:
             self._due_bytes = 0
             return due
         return 0
+
+
+def _place_in(frame: Data, index: int) -> Position:
+    return Position(frame.seqs[-1], index, frame.ticks[-1], frame.low, frame.term)
+
+
+def _parts_of(packed: Delivery, *, as_frames: bool) -> Iterator[tuple[int, Delivery | None]]:
+    """Yield the work of each step, and the part that it has unpacked. Only the last has a cost."""
+    frame = packed.frame
+    assert frame is not None
+    unpacker = Unpacker(frame.messages.payloads[0])
+    for work in unpacker.opening:
+        yield work, None
+    numbers = unpacker.parts_from(0)
+    for number in numbers:
+        if as_frames and unpacker.is_readable:
+            records = unpacker.records(number)
+            work, place = records.work, _place_in(frame, records.indexes[-1] + 1)
+            part = Delivery([], place, frame=frame, records=records)
+        else:
+            messages, indexes, work = unpacker.messages(number)
+            plain, place = spread(frame, messages, indexes), _place_in(frame, indexes[-1] + 1)
+            part = (
+                Delivery([], place, frame=plain)
+                if as_frames
+                else Delivery([*from_data(plain)], place)
+            )
+        if number == numbers[-1]:
+            part = part._replace(
+                place=packed.place, cost_bytes=packed.cost_bytes, visit=packed.visit
+            )
+        yield work, part

@@ -52,7 +52,7 @@ class Deliveries:
         Raises: as ``poll``.
         Cancellation: nothing is lost; call again.
         """
-        while (delivery := self.poll()) is None and not self.consumer.is_over:
+        while (delivery := self.poll()) is None and not self.consumer.is_exhausted:
             await self.consumer.wakeup.wait()
         return delivery
 
@@ -68,7 +68,7 @@ class Deliveries:
             consumer.give_back(self._given)
             self._lane.wake(consumer)
         delivery = self._given = consumer.take()
-        if delivery is None and consumer.is_over:
+        if delivery is None and consumer.is_exhausted:
             self._lane.leave(consumer)
             if consumer.error is not None:
                 raise consumer.error
@@ -152,7 +152,7 @@ class ChannelDeliveries:
                 tell_partition(delivery.messages, number, self._layout.first_number)
                 return delivery
             del ready[number]
-            if part.consumer.is_over:
+            if part.consumer.is_exhausted:
                 self._unfinished.discard(number)
         raise Closed("this consumer is closed: open a new one")
 

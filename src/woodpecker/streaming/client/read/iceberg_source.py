@@ -198,7 +198,7 @@ class ChannelTopic:
                 if delivery is None:
                     break
                 if delivery.frame is not None:
-                    gathered.add(delivery.frame)
+                    gathered.add(delivery.frame, delivery.records)
                     reached = delivery.place
                 if len(gathered) >= BATCH_ROWS or gathered.size_bytes >= BATCH_BYTES:
                     # This also sends the credit, so the server reads on during the conversion.
@@ -233,14 +233,15 @@ class ChannelTopic:
 
     async def _next(self, deliveries: Deliveries) -> Delivery | None:
         """Wait for a limited time, because a consumer would wait for a leader forever."""
-        try:
-            async with asyncio.timeout(self._layout.timeout_s):
-                return await deliveries.next()
-        except TimeoutError:
-            raise Unavailable(
-                f"channel {self.name!r} has delivered nothing for {self._layout.timeout_s:g} s: "
-                "check the service with `woodpecker status`"
-            ) from None
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._layout.timeout_s):
+                    return await deliveries.next()
+            if not deliveries.consumer.is_unpacking:
+                raise Unavailable(
+                    f"channel {self.name!r} has delivered nothing for {self._layout.timeout_s:g} s: "
+                    "check the service with `woodpecker status`"
+                )
 
     async def after_gap(self, partition: int, gap: Gap) -> PartitionPosition:
         info = self._layout.partitions[partition]

@@ -9,7 +9,7 @@ from typing import TypeVar
 from msgspec import structs
 
 from woodpecker.codec.kafka_compression import HOW_TO_GET, is_installed
-from woodpecker.codec.kafka_records import STEP_RECORDS, KeyedRecord, OpenBatch, read_head
+from woodpecker.codec.kafka_records import STEP_RECORDS, KeyedBatch, KeyedRecord, read_head
 from woodpecker.errors import InvalidRequest
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.values import is_tombstone
@@ -34,7 +34,7 @@ class KafkaEntry:
         if not is_installed():
             raise InvalidRequest(HOW_TO_GET)
         self._entry = entry
-        self._batch = OpenBatch(entry.payloads[0])
+        self._batch = KeyedBatch(entry.payloads[0])
 
     def steps(self) -> Iterator[list[KeyedRecord]]:
         """Yield the messages in short lists. Raises: Corrupt, before any message is yielded."""

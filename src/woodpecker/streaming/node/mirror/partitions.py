@@ -7,9 +7,18 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.codec.kafka_records import BadBatch, OpenBatch, check, with_span
+from woodpecker.codec.kafka_compression import TooLarge
+from woodpecker.codec.kafka_records import (
+    BadBatch,
+    OpenBatch,
+    check,
+    may_be_too_large,
+    refusal_of,
+    with_span,
+)
 from woodpecker.errors import Corrupt, WoodpeckerError
 from woodpecker.runtime.waves import together
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.requests import members_only
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.archive.expiry import first_tick, occupied_bytes
@@ -52,6 +61,7 @@ class PartitionRequests:
         self._spared_bytes = int(leader.settings.queue_bytes * SPARED_SHARE)
         self._until_ms = leader.runtime.monotonic_ms() + PATIENCE_MS
         self._has_written = False
+        self._work = WorkBudget()
 
     async def answer(self, request: PartitionRequest) -> MirroredPartitions | Done:
         """Authorize and carry out a request. Raises: Refused, WoodpeckerError."""
@@ -177,11 +187,18 @@ class PartitionRequests:
         """Validate a batch. The topic's limits do not apply, because the source has accepted it."""
         head = check(memoryview(data), allows_gaps=True)
         span = head.span
-        if head.count < span:
-            # Kafka's cleaner keeps a batch's last offset, but readers here expect a record at it.
-            for records in OpenBatch(data).parse():
-                span = records[-1].offset_delta + 1
-                await self._leader.runtime.sleep_ms(0)
+        try:
+            if head.count < span:
+                # Kafka's cleaner keeps a batch's last offset, but readers here expect a record at it.
+                for part in OpenBatch(data).scan():
+                    span = part.deltas[-1] + 1 if part else span
+                    await self._work.spend(part.work)
+            elif may_be_too_large(data, head):
+                await self._work.run(OpenBatch(data).decompress())
+        except Corrupt as error:
+            # Readers can pass a damaged batch without gaps, so the mirror need not stop at it.
+            if head.count < head.span or isinstance(error, TooLarge):
+                raise refusal_of(error) from error
         body = MirroredRecords(
             count=span,
             size_bytes=len(data),

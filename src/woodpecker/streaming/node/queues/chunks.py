@@ -3,112 +3,74 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from hashlib import blake2b
 from operator import attrgetter
 
 from msgspec import Struct
 
+from woodpecker.codec.kafka_records import HELD_RECORDS, STEP_RECORDS, has_doubtful_count, read_head
 from woodpecker.streaming.codec.slices import KAFKA, Entry
 from woodpecker.streaming.core.batch_meta import Records
 from woodpecker.streaming.core.queues.spans import Ranges, merged
 from woodpecker.streaming.core.read.assembly import Delivery
-from woodpecker.streaming.core.values import Where
+from woodpecker.streaming.core.values import ANYTHING, Where
 from woodpecker.streaming.frames import Messages
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES, LogBatch
 from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,
     cost_of,
     passes,
+    unpack_part,
     whole_of,
     whole_of_entry,
 )
+from woodpecker.streaming.unpacking import Unpacker
+
+# The messages that wait in an ordered queue lie scattered, so one part would not be enough.
+KEPT_PARTS = HELD_RECORDS // STEP_RECORDS
 
 _CONTENT, _SIZE = attrgetter("content"), attrgetter("size_bytes")
 
 
-class Chunk:
-    """The messages of one batch, transaction or archive entry. They are unpacked on first use.
+class Part:
+    """The unpacked messages in a range of a chunk's offsets.
 
     Attributes:
-        offset, end: the range of its offsets.
-        seq: the seq from which the log must be read to find it again.
-        record_batch: Kafka's batch as it is stored, or None for native messages.
-        present: the offsets that hold a message for the queue. Unpacking may reveal fewer.
-        is_whole: whether those are all of its offsets, as far as is known.
+        present: the offsets that hold a message for the queue.
+        is_whole: whether those are all of its offsets.
+        each_bytes: the average size of a message.
     """
 
     __slots__ = (
-        "_offsets", "_source", "_whole", "end", "is_whole", "offset", "present", "record_batch",
-        "seq", "size_bytes", "term",
+        "_offsets", "_whole", "each_bytes", "end", "is_whole", "offset", "present", "size_bytes",
     )  # fmt: skip
 
-    def __init__(self, source: Delivery[LogBatch] | Entry, seq: int) -> None:
-        self.offset, self.term, self.seq = source.offset, source.term, seq
-        self.record_batch: bytes | memoryview | None = None
-        if isinstance(source, Entry):
-            self.end, has_gaps = source.end_offset, source.messages < source.span
-            self.size_bytes = source.size_bytes + ENTRY_OVERHEAD_BYTES * len(source.payloads)
-            if source.kind == KAFKA:
-                self.record_batch = source.payloads[0]
-        else:
-            self.end, has_gaps = source.offset + source.count, False
-            self.size_bytes = sum(map(_SIZE, filter(None, map(_CONTENT, source.pieces))))
-            first = source.pieces[0]
-            if isinstance(first.meta.column.body, Records) and first.content is not None:
-                self.record_batch = first.content.messages.payloads[0]
-                has_gaps = first.content.has_gaps
-        self.present: Ranges = ((self.offset, self.end),)
+    def __init__(self, whole: OutgoingBatch, offset: int, end: int, size_bytes: int) -> None:
+        self.offset, self.end, self.size_bytes = offset, end, size_bytes
+        self._whole, count = whole, len(whole.seqs)
+        self.each_bytes = -(-size_bytes // count)
+        self.present: Ranges = ((offset, end),)
         self.is_whole = True
-        self._source = source
-        self._whole: OutgoingBatch | None = None
-        self._offsets: Sequence[int] = ()
-        if has_gaps:
-            self.unpack()
+        self._offsets: Sequence[int] = range(offset, end)
+        if count < end - offset:
+            # Compaction has left gaps, or an unreadable batch is delivered as one message.
+            self._offsets = [whole.offset_at(number) for number in range(count)]
+            self.narrow(offset, ANYTHING)
 
-    def unpack(self) -> OutgoingBatch:
-        """Return all its messages in columns."""
-        if self._whole is None:
-            source = self._source
-            whole = whole_of_entry(source) if isinstance(source, Entry) else whole_of(source)
-            self._whole, count = whole, len(whole.seqs)
-            self.size_bytes = max(self.size_bytes, whole.cost_bytes)
-            if count >= self.end - self.offset:
-                self._offsets = range(self.offset, self.end)
-            else:
-                # Compaction has left gaps, or an unreadable batch is delivered as one message.
-                self._offsets = [whole.offset_at(number) for number in range(count)]
-                self._keep(self._offsets)
-        return self._whole
-
-    def bytes_of(self, count: int) -> int:
-        """Return the share of so many messages in its stored size, which is what quotas count."""
-        source = self._source
-        if isinstance(source, Entry):
-            size_bytes = source.size_bytes
-        else:
-            size_bytes = sum([piece.meta.size_bytes for piece in source.pieces])
-        return -(-size_bytes * count // (self.end - self.offset))
-
-    def hide_below(self, offset: int) -> None:
-        """Leave out the messages below ``offset``, which were trimmed."""
-        if offset > self.offset:
-            self.present = tuple((max(a, offset), b) for a, b in self.present if b > offset)
-            self.is_whole = False
-
-    def select(self, where: Where) -> None:
-        """Leave out the messages that do not pass a filter."""
-        messages = self.unpack().messages
-        self._keep([at for n, at in enumerate(self._offsets) if passes(where, messages, n)])
-
-    def _keep(self, offsets: Sequence[int]) -> None:
-        lowest = self.present[0][0] if self.present else self.end
-        self.present = merged([(at, at + 1) for at in offsets if at >= lowest])
+    def narrow(self, lowest: int, where: Where) -> None:
+        """Leave out the messages below an offset, and those that do not pass a filter."""
+        messages, is_filtered = self._whole.messages, where != ANYTHING
+        self.present = merged(
+            (at, at + 1)
+            for number, at in enumerate(self._offsets)
+            if at >= lowest and (not is_filtered or passes(where, messages, number))
+        )
         self.is_whole = self.present == ((self.offset, self.end),)
 
     def keys(self, first: int, end: int) -> list[int | None]:
         """Return a digest of the key at each offset of a range, or None where there is no key."""
-        keys = self.unpack().messages.keys
+        keys = self._whole.messages.keys
         digests: list[int | None] = [None] * (end - first)
         low, high = bisect_left(self._offsets, first), bisect_left(self._offsets, end)
         for offset, key in zip(self._offsets[low:high], keys[low:high], strict=False):
@@ -116,9 +78,9 @@ class Chunk:
                 digests[offset - first] = int.from_bytes(blake2b(key, digest_size=8).digest())
         return digests
 
-    def part(self, first: int, end: int) -> OutgoingBatch:
+    def cut(self, first: int, end: int) -> OutgoingBatch:
         """Return the messages of a range that lies within ``present``."""
-        whole = self._whole or self.unpack()
+        whole = self._whole
         if end - first == len(whole.seqs):
             return whole
         low, high = bisect_left(self._offsets, first), bisect_left(self._offsets, end)
@@ -141,16 +103,124 @@ class Chunk:
         )
 
 
+class Chunk:
+    """The messages of one batch, transaction or archive entry.
+
+    Native messages form one part. A Kafka batch is unpacked part by part, and only where it must be.
+
+    Attributes:
+        offset, end: the range of its offsets.
+        seq: the seq from which the log must be read to find it again.
+        record_batch: Kafka's batch as it is stored, or None for native messages.
+        native: the only part of native messages, or None.
+        present: the offsets that may hold a message for the queue. The parts tell exactly.
+        is_whole: whether all of its offsets can be taken to hold one, without a look at the parts.
+    """
+
+    __slots__ = (
+        "_has_gaps", "_lowest", "_parts", "_source", "_unpacker", "_where", "end", "is_whole",
+        "native", "offset", "present", "record_batch", "seq", "size_bytes", "term",
+    )  # fmt: skip
+
+    def __init__(self, source: Delivery[LogBatch] | Entry, seq: int) -> None:
+        self.offset, self.term, self.seq = source.offset, source.term, seq
+        self._source, self._lowest, self._where = source, source.offset, ANYTHING
+        self.record_batch: bytes | memoryview | None = None
+        self.native: Part | None = None
+        if isinstance(source, Entry):
+            self.end = source.end_offset
+            self.size_bytes = source.size_bytes + ENTRY_OVERHEAD_BYTES * len(source.payloads)
+            if source.kind == KAFKA:
+                self.record_batch = source.payloads[0]
+        else:
+            self.end = source.offset + source.count
+            self.size_bytes = sum(map(_SIZE, filter(None, map(_CONTENT, source.pieces))))
+            first = source.pieces[0]
+            if isinstance(first.meta.column.body, Records) and first.content is not None:
+                self.record_batch = first.content.messages.payloads[0]
+        if self.record_batch is None:
+            whole = whole_of_entry(source) if isinstance(source, Entry) else whole_of(source)
+            self.size_bytes = max(self.size_bytes, whole.cost_bytes)
+            self.native = Part(whole, self.offset, self.end, self.size_bytes)
+            self.present, self.is_whole = self.native.present, self.native.is_whole
+        else:
+            head = read_head(self.record_batch)
+            self._has_gaps = head.count < self.end - self.offset
+            self.present = ((self.offset, self.end),)
+            self.is_whole = not (self._has_gaps or has_doubtful_count(head))
+            self._unpacker: Unpacker | None = None
+            self._parts: dict[int, Part] = {}  # by number, and the first is dropped first
+
+    def narrow(self, lowest: int, where: Where) -> None:
+        """Leave out the messages below ``lowest``, which were trimmed, and those a filter excludes."""
+        if lowest <= self.offset and where == ANYTHING:
+            return
+        self._lowest, self._where = max(lowest, self.offset), where
+        if self.native is None:
+            self.present, self.is_whole = merged([(self._lowest, self.end)]), False
+        else:
+            self.native.narrow(lowest, where)
+            self.present, self.is_whole = self.native.present, self.native.is_whole
+
+    def unpack(self, offset: int) -> Generator[int, None, Part]:
+        """Return the part with an offset, and yield the work of each step. No step is ever lost."""
+        if self.record_batch is None:
+            assert self.native is not None
+            return self.native
+        unpacker = self._unpacker = self._unpacker or Unpacker(self.record_batch)
+        # Unlike ``yield from``, this leaves the opening intact if the caller gives up for now.
+        for work in unpacker.opening:
+            yield work
+        is_narrowed = self._lowest > self.offset or self._where != ANYTHING
+        self.is_whole = unpacker.is_readable and not (self._has_gaps or is_narrowed)
+        number = unpacker.parts_from(offset - self.offset)[0]
+        if (part := self._parts.pop(number, None)) is not None:
+            self._parts[number] = part
+            return part
+        work, whole = unpack_part(self._source, unpacker, number)
+        firsts = unpacker.first_indexes
+        first = self.offset + firsts[number] if number else self.offset
+        end = self.offset + firsts[number + 1] if number + 1 < len(firsts) else self.end
+        part = self._parts[number] = Part(whole, first, end, whole.cost_bytes)
+        if is_narrowed:
+            part.narrow(self._lowest, self._where)
+        if len(self._parts) > KEPT_PARTS:
+            del self._parts[next(iter(self._parts))]
+        yield work
+        return part
+
+    @property
+    def unpacked_bytes(self) -> int:
+        """The memory that unpacking a Kafka batch has added."""
+        plain_bytes = 0 if self._unpacker is None else self._unpacker.size_bytes
+        return plain_bytes + sum([part.size_bytes for part in self._parts.values()])
+
+    def forget_unpacked(self) -> None:
+        """Keep only the Kafka batch as it is stored."""
+        self._unpacker, self._parts = None, {}
+
+    def bytes_of(self, count: int) -> int:
+        """Return the share of so many messages in its stored size, which is what quotas count."""
+        source = self._source
+        if isinstance(source, Entry):
+            size_bytes = source.size_bytes
+        else:
+            size_bytes = sum([piece.meta.size_bytes for piece in source.pieces])
+        return -(-size_bytes * count // (self.end - self.offset))
+
+
 class Handout(Struct, frozen=True):
     """Messages at consecutive offsets of one chunk, which all have the same delivery count.
 
     Attributes:
+        part: holds the messages. It may be None for a worker that is sent the whole record batch.
         deliveries: 1 for their first delivery.
         cost_bytes: what they take of the worker's credit. It goes by the chunk's average size.
         is_suspect: whether it is one message that may have caused its workers' failures [C87].
     """
 
     chunk: Chunk
+    part: Part | None
     first: int
     end: int
     deliveries: int
@@ -160,4 +230,5 @@ class Handout(Struct, frozen=True):
 
     def outgoing(self) -> OutgoingBatch:
         """Return exactly these messages in columns."""
-        return self.chunk.part(self.first, self.end)
+        assert self.part is not None
+        return self.part.cut(self.first, self.end)

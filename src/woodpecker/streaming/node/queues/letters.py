@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import msgspec
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.core.access.grants import possible_topic
 from woodpecker.streaming.core.queues.dead_letters import ENCODING, Source, origin, original
 from woodpecker.streaming.core.queues.records import Rejection
@@ -24,6 +25,7 @@ from woodpecker.streaming.settings import StreamSettings
 
 ROUND_BYTES = 1 << 20
 ROUND_READS = 200
+LETTER_WORK = 10  # a letter takes as long as parsing this many records
 LETTER_OVERHEAD_BYTES = 256  # the added properties, which can outweigh a small message
 
 # A payload, key, type and properties. An empty key or type means none.
@@ -52,15 +54,17 @@ async def read_letters(leader: PchannelLeader, queue: Queue) -> Letters:
     """
     source = await source_of(leader, queue.vcid, queue.name)
     found = Letters(generation=queue.generation, letters=[], offsets=[], expired=[])
-    size_bytes = 0
+    size_bytes, last_read, budget = 0, None, WorkBudget()
     for first, end, why in queue.rejected()[:ROUND_READS]:
-        handouts, reached = await queue.read(first, end)
+        handouts, reached = await queue.read(first, end, last_read)
         count = len(found.letters)
         there = merged((one.first, one.end) for one in handouts)
         found.expired.extend(missing(there, first, reached))
         for handout in handouts:
             found.letters.extend(_letters_of(handout, source, why, leader.settings))
             found.offsets.extend(range(handout.first, handout.end))
+            last_read = handout.chunk
+            await budget.spend(LETTER_WORK * (handout.end - handout.first))
         size_bytes += sum(len(one[0]) + LETTER_OVERHEAD_BYTES for one in found.letters[count:])
         if size_bytes >= ROUND_BYTES:
             break

@@ -12,12 +12,14 @@ from collections.abc import Callable
 
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.queues.deliveries import Deliveries
 from woodpecker.streaming.core.queues.rules import NO_PLACE
-from woodpecker.streaming.core.queues.spans import Range, Spans, missing
+from woodpecker.streaming.core.queues.spans import Range, Spans, count_of, missing
 from woodpecker.streaming.core.refusals import Refusal, Refused
-from woodpecker.streaming.node.queues.chunks import Chunk
+from woodpecker.streaming.core.values import ANYTHING
+from woodpecker.streaming.node.queues.chunks import Chunk, Part
 from woodpecker.streaming.node.queues.leading import Leading
 from woodpecker.streaming.node.queues.source import (
     CHUNK_OVERHEAD_BYTES,
@@ -31,6 +33,7 @@ from woodpecker.streaming.node.refusals import refusal_from
 
 AHEAD_BYTES = 1 << 20  # the next stretch is read while less than this is in memory
 MOST_BYTES = 8 << 20
+UNPACKED_BYTES = 64 << 20  # for the Kafka batches that it has unpacked, beyond the last two
 NEAR_OFFSETS = 1_000  # messages that come back this close together are read again together
 RETRY_MS = (100, 5_000)  # the first and the longest pause after a read has failed
 _AHEAD, _AGAIN = "ahead", "again"
@@ -45,7 +48,8 @@ class Payloads:
     nor in memory therefore has to be read.
 
     Args:
-        on_read: called when a read has ended, with the refusal if it can never succeed.
+        on_read: called when a read has ended or unpacking can go on, with the refusal if a read
+            can never succeed.
         quota: is charged for the messages that are read but never delivered, because of a filter.
     """
 
@@ -65,6 +69,9 @@ class Payloads:
         self._charged_bytes = 0
         self._chunks: Spans[Chunk] = Spans()
         self._sizes: dict[Chunk, int] = {}  # the first is evicted first
+        self._unpacked: dict[Chunk, int] = {}  # their added bytes, and the last was used last
+        self._unpacked_bytes = 0
+        self._work = WorkBudget()
         self._reads: dict[str, asyncio.Task[None]] = {}
         self._ahead = (0, NO_PLACE)  # the offset up to which it has read ahead, and the seq there
         self._retry_ms = 0
@@ -74,15 +81,39 @@ class Payloads:
         row = self._chunks.first_from(offset)
         return None if row is None else row[2]
 
-    def skip_absent(self, chunk: Chunk, first: int, end: int) -> bool:
-        """Finish the offsets of a range that hold no message, and return whether there are any.
+    def unpack(self, chunk: Chunk, offset: int) -> Part | None:
+        """Return the part of a Kafka batch with an offset, or None if others must run first."""
+        part = self._work.attempt(chunk.unpack(offset))
+        if part is None:
+            self._work.when_refilled(self._resume)
+        self._unpacked_bytes -= self._unpacked.pop(chunk, 0)
+        self._unpacked[chunk] = chunk.unpacked_bytes
+        self._unpacked_bytes += self._unpacked[chunk]
+        while self._unpacked_bytes > UNPACKED_BYTES and len(self._unpacked) > 2:
+            self._forget_unpacked(next(iter(self._unpacked)))
+        return part
+
+    def _resume(self) -> None:
+        self._on_read(None)
+
+    def _forget_unpacked(self, chunk: Chunk) -> None:
+        self._unpacked_bytes -= self._unpacked.pop(chunk)
+        chunk.forget_unpacked()
+
+    def skip_absent(self, chunk: Chunk, part: Part, first: int, end: int) -> bool:
+        """Return whether a range has offsets without a message, and finish all such of its part.
 
         Reading has not finished those that were locked then, or that only unpacking reveals.
         """
-        gaps = missing(chunk.present, first, end)
-        for gap in gaps:
+        if not missing(part.present, first, end):
+            return False
+        unread_count = 0
+        for gap in missing(part.present, first, part.end):
+            unread_count += count_of(self._state.unread.within(*gap))
             self._state.skip(*gap)
-        return bool(gaps)
+        if chunk.native is None and self._state.settings.where != ANYTHING:
+            self._quota.charge(self._leader.read_rates(self._vcid), chunk.bytes_of(unread_count))
+        return True
 
     # --- reading ---
 
@@ -91,14 +122,13 @@ class Payloads:
         first = batch.meta.column.offset
         is_next = first == max(self._ahead[0], self._state.next_unread)
         if is_next and self.size_bytes < AHEAD_BYTES and (chunk := simple_chunk(batch)):
-            stretch = Stretch(first, first, chunk.seq)
-            stretch.add(chunk, self._state.settings)
-            self._ahead = stretch.end, stretch.place
-            self._add(stretch)
-
-    def pass_over(self, chunk: Chunk) -> None:
-        """Note a chunk that was delivered without being kept, so that no read begins before it."""
-        self._ahead = chunk.end, chunk.seq
+            self._ahead = chunk.end, chunk.seq
+            if self._state.settings.where == ANYTHING:
+                self._keep([chunk])
+            else:
+                stretch = Stretch(first, first, chunk.seq)
+                stretch.add(chunk, self._state.settings)
+                self._add(stretch)
 
     def read_ahead(self, end: int) -> None:
         """Read on towards ``end``, if the next unread message is missing or little is in memory."""
@@ -155,9 +185,12 @@ class Payloads:
             self._quota.charge(self._leader.read_rates(self._vcid), stretch.filtered_bytes)
         for gap in stretch.gaps():
             self._state.skip(*gap)
+        self._keep(stretch.chunks)
+
+    def _keep(self, chunks: list[Chunk]) -> None:
         # The first chunk is the one that is waited for, so it must be evicted last.
         kept = []
-        for chunk in stretch.chunks:
+        for chunk in chunks:
             if self._is_needed(chunk):
                 for _, _, old in self._chunks.within(chunk.offset, chunk.end):
                     self._drop(old)
@@ -183,6 +216,8 @@ class Payloads:
     def _drop(self, chunk: Chunk) -> None:
         self._chunks.take(chunk.offset, chunk.end)
         self.size_bytes -= self._sizes.pop(chunk)
+        if chunk in self._unpacked:
+            self._forget_unpacked(chunk)
 
     def charge(self) -> None:
         """Tell the node's budget of the change in size. Call this after delivering, not before."""
@@ -209,8 +244,12 @@ class Payloads:
 
     def _shrink(self, size_bytes: int) -> None:
         # One chunk stays, however large. A worker that only polls could otherwise never get it.
-        while self.size_bytes > size_bytes and len(self._sizes) > 1:
-            self._drop(next(iter(self._sizes)))
+        # So does the one that is being unpacked, which would have to be validated again.
+        in_use = next(reversed(self._unpacked), None)
+        for chunk in [one for one in self._sizes if one is not in_use][:-1]:
+            if self.size_bytes <= size_bytes:
+                break
+            self._drop(chunk)
 
     def close(self) -> None:
         """Cancel the reads and free the memory."""

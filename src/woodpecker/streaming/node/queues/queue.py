@@ -8,8 +8,9 @@ from functools import partial
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import TaskSet
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming.auth.read_rates import Rates, Reader
-from woodpecker.streaming.core.batch_meta import Cut, Data, Delete, Trim
+from woodpecker.streaming.core.batch_meta import Cut, Delete, Trim
 from woodpecker.streaming.core.offsets import Offsets, delivered
 from woodpecker.streaming.core.queues import rules
 from woodpecker.streaming.core.queues.deliveries import NEVER, Deliveries
@@ -27,13 +28,13 @@ from woodpecker.streaming.core.queues.records import (
 from woodpecker.streaming.core.queues.spans import Range, Ranges, count_of, merged
 from woodpecker.streaming.core.read.tail_buffer import Slot
 from woodpecker.streaming.core.refusals import Refusal, Refused
-from woodpecker.streaming.core.values import ANYTHING, Start
+from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.core.write.admission import gone
-from woodpecker.streaming.node.queues.chunks import Chunk, Handout
+from woodpecker.streaming.node.queues.chunks import Chunk, Handout, Part
 from woodpecker.streaming.node.queues.leading import Leading, QueueLoad
 from woodpecker.streaming.node.queues.payloads import Payloads
 from woodpecker.streaming.node.queues.progress import ProgressWriter
-from woodpecker.streaming.node.queues.source import read_stretch, resolve_start, simple_chunk
+from woodpecker.streaming.node.queues.source import STRETCH_BYTES, read_stretch, resolve_start
 from woodpecker.streaming.node.queues.starting import (
     as_refusals,
     check_settings,
@@ -103,7 +104,6 @@ class Queue:
         self._is_scheduled = self._is_running = False
         self._durable_generation = -1
         self._offsets = leader.sequencer.fold.offsets
-        self._is_plain = state.keys is None and state.settings.where == ANYTHING
         self._first = 0  # all below it was finished when ``_skip_removed`` last looked
         self._quota = Reader(self.wake, program=("queue", name))
         self._listening = leader.listeners.join(self)
@@ -277,17 +277,33 @@ class Queue:
         """Return the ranges that are durably rejected but not finished."""
         return list(self.state.rejected)
 
-    async def read(self, first: int, end: int) -> tuple[list[Handout], int]:
-        """Return the messages at the start of a range, and the offset up to which that is all."""
+    async def read(
+        self, first: int, end: int, last_read: Chunk | None = None
+    ) -> tuple[list[Handout], int]:
+        """Return the messages at the start of a range, and the offset up to which that is all.
+
+        Args:
+            last_read: the chunk of an earlier result, which spares reading and unpacking it again.
+        """
         self._check()
-        with as_refusals():
-            stretch = await read_stretch(self._leader, self.vcid, self.settings, (first, end))
-        handouts = []
-        for chunk in stretch.chunks:
-            chunk.unpack()
-            parts = merged((max(a, first), min(b, end)) for a, b in chunk.present)
-            handouts += [Handout(chunk, a, b, 0, self.generation, 0) for a, b in parts]
-        return handouts, min(stretch.end, end)
+        if last_read is not None and last_read.offset <= first < last_read.end:
+            chunks, reached = [last_read], last_read.end
+        else:
+            with as_refusals():
+                stretch = await read_stretch(self._leader, self.vcid, self.settings, (first, end))
+            chunks, reached = stretch.chunks, stretch.end
+        handouts: list[Handout] = []
+        budget, size_bytes = WorkBudget(), 0
+        for chunk in chunks:
+            at = max(first, chunk.offset)
+            while at < min(end, chunk.end):
+                if size_bytes >= STRETCH_BYTES:
+                    return handouts, at
+                part = await budget.run(chunk.unpack(at))
+                ranges = merged((max(a, first), min(b, end)) for a, b in part.present)
+                handouts += [Handout(chunk, part, a, b, 0, self.generation, 0) for a, b in ranges]
+                at, size_bytes = part.end, size_bytes + part.size_bytes
+        return handouts, min(reached, end)
 
     def finish_rejected(self, generation: int, ranges: Iterable[Range]) -> None:
         """Finish rejected messages whose dead letters are durable."""
@@ -306,11 +322,9 @@ class Queue:
         if column.offset >= 0:
             self._end = column.offset + delivered(column.body, batch.meta.count)
             if self._payloads is not None:
-                if column.offset >= self._stable_end():
-                    self.wake()
-                elif not (self._is_lone(batch) and self._pass_on(batch, self._payloads)):
+                if column.offset < self._stable_end():
                     self._payloads.show(batch)
-                    self.wake()
+                self.wake()
             elif self.state.credit:
                 self.wake()
         elif isinstance(column.body, Delete):
@@ -318,42 +332,6 @@ class Queue:
         elif isinstance(column.body, Trim | Cut):
             self._drop_payloads()
             self.wake()
-
-    def _is_lone(self, batch: LogBatch) -> bool:
-        """Whether a round would do nothing but give this native message to a waiting worker."""
-        state, offset = self.state, batch.meta.column.offset
-        sequenced_end = self._offsets.get(self.vcid, _NO_OFFSETS).next
-        return (
-            state.next_unread == offset == sequenced_end - 1
-            and self._is_plain
-            and type(batch.meta.column.body) is Data
-            and not (self._is_scheduled or state.ready.rows or state.alone.rows)
-            and self._durable_generation == state.generation
-            and state.wants_more
-            and self.room > 0
-        )
-
-    def _pass_on(self, batch: LogBatch, payloads: Payloads) -> bool:
-        """Deliver a lone message without keeping it, or do nothing and return False."""
-        state, rates, chunk = self.state, self._leader.read_rates(self.vcid), simple_chunk(batch)
-        if chunk is None or (rates and not self._quota.room(rates)):
-            return False
-        payloads.pass_over(chunk)
-        state.admit(chunk.offset, chunk.end, chunk.seq)
-        offer = state.offer()
-        assert offer is not None
-        worker, size_bytes = self._workers[offer[0]], chunk.size_bytes
-        deliveries = state.lock(worker.number, chunk.offset, chunk.end, self.now_ms())
-        worker.change_credit(worker.credit - 1, worker.credit_bytes - size_bytes)
-        self._count(self._counted + 1)
-        if state.due_ms < self._timer_ms:
-            self._set_timer()
-        if rates:
-            self._quota.charge(rates, batch.meta.size_bytes)
-        self._leader.counts.delivered(self.vcid, 1, size_bytes)
-        handout = Handout(chunk, chunk.offset, chunk.end, deliveries, state.generation, size_bytes)
-        worker.on_messages([handout])
-        return True
 
     @property
     def has_backlog(self) -> bool:
@@ -709,8 +687,7 @@ def dispatch(
     """
     handouts: dict[AttachedWorker, list[Handout]] = {}
     backlog = state.ready.count + max(0, end - state.next_unread)
-    share, start = rules.fair_share(backlog, len(state.credit)), 0
-    is_starved = False
+    share, start, is_starved = rules.fair_share(backlog, len(state.credit)), 0, False
     while state.credit:
         offer = state.offer(start) if state.ready.rows or state.alone.rows else None
         if offer is None:
@@ -732,17 +709,18 @@ def dispatch(
             if start <= first:
                 break
             continue
-        if not worker.is_kafka:
-            chunk.unpack()
-        last = min(last, chunk.end)
-        if not chunk.is_whole and payloads.skip_absent(chunk, first, last):
+        part, needs_part = chunk.native, not (chunk.is_whole and worker.gets_whole(chunk))
+        if part is None and needs_part and (part := payloads.unpack(chunk, first)) is None:
+            break
+        last = min(last, (part or chunk).end)
+        if part and not part.is_whole and payloads.skip_absent(chunk, part, first, last):
             continue
-        count, cost_bytes = _portion(worker, chunk, last - first, share, most_bytes)
+        count, cost_bytes = _portion(worker, chunk, part, last - first, share, most_bytes)
         last, most_bytes = first + count, most_bytes - cost_bytes
         deliveries = state.lock(number, first, last, now_ms)
         worker.change_credit(worker.credit - count, worker.credit_bytes - cost_bytes)
         handout = Handout(
-            chunk, first, last, deliveries, state.generation, cost_bytes, waiting.is_alone
+            chunk, part, first, last, deliveries, state.generation, cost_bytes, waiting.is_alone
         )
         handouts.setdefault(worker, []).append(handout)
         if last == chunk.end or not state.ready.overlaps(last, chunk.end):
@@ -754,27 +732,35 @@ def dispatch(
 
 
 def _admit(state: Deliveries, payloads: Payloads, end: int, room: int) -> bool:
-    """Take in the next unread messages, and return whether there were any in memory."""
+    """Take in the next unread messages, and return whether there were any at hand."""
     first = state.next_unread
     chunk = payloads.first_from(first)
     if room <= 0 or first >= end or chunk is None or chunk.offset > first:
         return False
     last = min(chunk.end, first + room)
-    keys = () if state.keys is None else chunk.keys(first, last)
-    if not chunk.is_whole:
-        payloads.skip_absent(chunk, first, last)
+    keys: Sequence[int | None] = ()
+    if not chunk.is_whole or state.keys is not None:
+        if (part := chunk.native or payloads.unpack(chunk, first)) is None:
+            return False
+        last = min(last, part.end)
+        if not part.is_whole and payloads.skip_absent(chunk, part, first, last):
+            payloads.drop_if_spent(chunk)
+        if state.keys is not None:
+            keys = part.keys(first, last)
     state.admit(first, last, chunk.seq, keys)
     return True
 
 
 def _portion(
-    worker: AttachedWorker, chunk: Chunk, offered: int, share: int, most_bytes: int
-) -> tuple[int, int]:
+    worker: AttachedWorker, chunk: Chunk, part: Part | None, offered: int, share: int,
+    most_bytes: int,
+) -> tuple[int, int]:  # fmt: skip
     """Return how many of the offered messages a worker gets, and their cost in bytes."""
     if worker.is_kafka and chunk.record_batch is not None:
         # Kafka's clients are sent the whole batch for any part of it.
         return offered, len(chunk.record_batch)
-    each_bytes = -(-chunk.size_bytes // (chunk.end - chunk.offset))
+    assert part is not None
+    each_bytes = part.each_bytes
     count = min(offered, max(1, min(worker.credit_bytes, most_bytes) // each_bytes))
     if not worker.is_kafka:
         count = min(count, share)

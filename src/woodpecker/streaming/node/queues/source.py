@@ -45,10 +45,10 @@ class Stretch:
     filtered_bytes: int = 0
     chunks: list[Chunk] = field(default_factory=list)
 
-    def add(self, chunk: Chunk, settings: QueueSettings) -> None:
-        """Append the next chunk, without the messages that the queue's filter excludes."""
-        if settings.where != ANYTHING:
-            chunk.select(settings.where)
+    def add(self, chunk: Chunk, settings: QueueSettings, lowest: int = 0) -> None:
+        """Append the next chunk, without the messages below ``lowest`` or outside the filter."""
+        chunk.narrow(lowest, settings.where)
+        if not chunk.is_whole and settings.where != ANYTHING:
             self.filtered_bytes += chunk.bytes_of(
                 chunk.end - chunk.offset - count_of(chunk.present)
             )
@@ -116,8 +116,7 @@ async def read_stretch(
             # The beginning of a transaction has left the log, so only the archive can have it.
             leader.trimmed(-1, error)
             return await read_stretch(leader, vcid, settings, wanted)
-        chunk.hide_below(leader.starts.sequenced(vcid).offset)
-        stretch.add(chunk, settings)
+        stretch.add(chunk, settings, leader.starts.sequenced(vcid).offset)
         stretch.place = chunk.seq
     stretch.end = max(stretch.end, reached)
     return stretch

@@ -24,6 +24,7 @@ from dataclasses import replace
 from woodpecker.errors import OutOfRange, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.runtime.work_budget import WorkBudget
 from woodpecker.streaming import frames
 from woodpecker.streaming.auth.read_rates import Reader
 from woodpecker.streaming.core.batch_meta import BatchMeta, TxnRecords
@@ -39,6 +40,7 @@ from woodpecker.streaming.node.read.channel_reader import ChannelReader
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, size_of
 from woodpecker.streaming.node.read.outgoing_batches import (
     OutgoingBatch,
+    Unpacking,
     cost_of,
     outgoing_of,
     outgoing_of_entry,
@@ -97,6 +99,9 @@ class ServedConsumer:
         self._reader.follows_start = wish.start.form in FROM_FIRST_KEPT
         # These messages are waiting for credit.
         self._held: OutgoingBatch | None = None
+        # The rest of the Kafka batch to which they belong.
+        self._unpacking: Unpacking | None = None
+        self._work = WorkBudget()
         # The batch of an open transaction before which the consumer has paused.
         self._paused_at: BatchMeta | None = None
         # True if the archive or the channel's start has passed the next transactional batch.
@@ -122,8 +127,8 @@ class ServedConsumer:
             if self._paused_at is not None and not self._is_open(self._paused_at):
                 self._paused_at = None
                 self._resume()
-        elif self._held is None and self._may_take(slot) and self._take_slot(slot):
-            if not self.is_ended and self._held is not None:
+        elif not self._is_holding and self._may_take(slot) and self._take_slot(slot):
+            if not self.is_ended and self._is_holding:
                 self._reader.resume_at(slot.number + 1, self._serving.sequencer.acked)
         else:
             seq = slot.meta.seq if slot.meta is not None else self._serving.sequencer.acked
@@ -148,7 +153,7 @@ class ServedConsumer:
 
     def progress(self) -> Position | None:
         """Return a position from which the client can resume, or None while messages wait [C31]."""
-        if self._held is not None or self._is_completing or self.is_ended:
+        if self._is_holding or self._is_completing or self.is_ended:
             return None
         if self._reader.is_at_tail:
             return self._serving.position
@@ -179,7 +184,7 @@ class ServedConsumer:
         if self.is_ended:
             return
         self.is_ended = True
-        self._held = None
+        self._held = self._unpacking = None
         self._quota.close()
         if last is not None:
             self._outbox.put(last)
@@ -225,7 +230,7 @@ class ServedConsumer:
                 return
             if self.is_ended or self._task is not None:
                 return
-            if self._held is not None:
+            if self._is_holding:
                 reader.resume_at(slot.number + 1, slot.end)
                 return
         if reader.slot is None:
@@ -300,7 +305,7 @@ class ServedConsumer:
         self._after_taking()
 
     def _after_taking(self) -> None:
-        if self.is_ended or self._held is not None:
+        if self.is_ended or self._is_holding:
             return
         if self.has_stop and self._is_past(self._reader.assembly.next, self._reader.last_tick):
             position = self._reader.assembly.next
@@ -320,8 +325,19 @@ class ServedConsumer:
     def _deliver(self, delivery: Delivery[LogBatch]) -> None:
         if rates := self._serving.read_rates(self.vcid):
             self._quota.charge(rates, sum([piece.meta.size_bytes for piece in delivery.pieces]))
-        self._held = outgoing_of(delivery, self._where, self._stop, unpacks=self._unpacks)
+        self._hold(outgoing_of(delivery, self._where, self._stop, unpacks=self._unpacks))
         self._send_held()
+
+    def _hold(self, outgoing: OutgoingBatch | Unpacking | None) -> None:
+        if outgoing is None or isinstance(outgoing, OutgoingBatch):
+            self._held = outgoing
+        else:
+            self._unpacking = outgoing
+
+    @property
+    def _is_holding(self) -> bool:
+        """Whether messages that it has taken in are still to be sent."""
+        return self._held is not None or self._unpacking is not None
 
     def _take_ephemeral(self, ephemeral: Ephemeral) -> None:
         messages = ephemeral.messages
@@ -345,21 +361,39 @@ class ServedConsumer:
 
     def _send_held(self) -> bool:
         """Send held messages as far as the credit allows. Return whether more can be taken in."""
-        if self._held is None:
+        if not self._is_holding:
             return True
-        if not self._reader.is_at_tail and self._refuse_if_removed(self._held):
+        while (held := self._held or self._unpack_more()) is not None:
+            if not self._reader.is_at_tail and self._refuse_if_removed(held):
+                return False
+            fits, self._held = held.split(self._credit)
+            if fits is not None:
+                self._put(fits)
+            if self._held is not None and self._credit >= self._most_credit:
+                # A message larger than the whole credit would wait forever, so it is sent anyway.
+                fits, self._held = self._held.first()
+                self._put(fits)
+            if self._held is not None:
+                return False
+        if self._unpacking is not None:
             return False
-        fits, self._held = self._held.split(self._credit)
-        if fits is not None:
-            self._put(fits)
-        if self._held is not None and self._credit >= self._most_credit:
-            # A message larger than the whole credit would wait forever, so it is sent anyway.
-            fits, self._held = self._held.first()
-            self._put(fits)
-        if self._held is None:
-            self._after_taking()
-            return not self.is_ended
-        return False
+        self._after_taking()
+        return not self.is_ended
+
+    def _unpack_more(self) -> OutgoingBatch | None:
+        """Return the next messages of a Kafka batch, unless it ends or others must run first."""
+        while self._unpacking is not None:
+            if self._work.is_spent:
+                self._work.when_refilled(self._resume)
+                break
+            if (step := next(self._unpacking, None)) is None:
+                self._unpacking = None
+                break
+            work, outgoing = step
+            self._work.charge(work)
+            if outgoing is not None:
+                return outgoing
+        return None
 
     def _refuse_if_removed(self, outgoing: OutgoingBatch) -> bool:
         """End the consumer if the channel's start has passed its next message [C120]."""
@@ -444,11 +478,10 @@ class ServedConsumer:
                 return
             start = self._reader.take(entry)
             self._charge(entry.size_bytes)
-            self._held = outgoing_of_entry(
-                entry, start, self._where, self._stop, unpacks=self._unpacks
+            self._hold(
+                outgoing_of_entry(entry, start, self._where, self._stop, unpacks=self._unpacks)
             )
-            if self._held is None:
-                self._after_taking()
+            self._after_taking()
             await self._sent_all()
         # With a filter and blocks that were read ahead, nothing else may have let others run.
         await self._serving.runtime.sleep_ms(0)

@@ -6,18 +6,18 @@ Every function may raise Refused and the errors of the store.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 from woodpecker.errors import OutOfRange
-from woodpecker.streaming.codec.slices import PLAIN, Entry
+from woodpecker.runtime.work_budget import WorkBudget
+from woodpecker.streaming.codec.slices import KAFKA, PLAIN, Entry
 from woodpecker.streaming.core.archive.search import Wanted
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.node.read.offset_reader import NumberedBatch, OffsetReader, log_floor
-from woodpecker.streaming.node.read.outgoing_batches import whole_of_entry
 from woodpecker.streaming.node.serving import Serving
-from woodpecker.streaming.unpacking import indexed
+from woodpecker.streaming.unpacking import Unpacker
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -66,24 +66,33 @@ async def last_between(serving: Serving, vcid: int, first: int, end: int) -> Pos
     while last is None and first < end:
         begin = max(first, end - step)
         async for batch in OffsetReader(serving, vcid, begin, end, committed=True).batches():
-            if (offset := _last_below(batch, end)) is not None:
+            if (offset := await _last_below(batch, end)) is not None:
                 last = batch.position_at(offset)
         end, step = begin, step * 8
     return last
 
 
-def _last_below(batch: NumberedBatch, end: int) -> int | None:
-    source = batch.source
+async def _last_below(batch: NumberedBatch, end: int) -> int | None:
+    source, bound = batch.source, end - batch.offset
     if batch.end <= end:
         return batch.end - 1
-    if isinstance(source, Entry) and source.messages < source.span:
-        whole = whole_of_entry(source)
-        offsets = [whole.offset_at(number) for number in range(whole.count)]
-    elif not isinstance(source, Entry) and source.has_gaps:
-        offsets = [batch.offset + index for index in indexed(source.messages.payloads[0])[1]]
-    else:
+    if not isinstance(source, Entry) and source.has_gaps:
+        indexes = await _indexes_near(source.messages.payloads[0], bound - 1)
+    elif not isinstance(source, Entry) or source.messages == source.span:
         return end - 1
-    return max((offset for offset in offsets if offset < end), default=None)
+    elif source.kind == KAFKA:
+        indexes = await _indexes_near(source.payloads[0], bound - 1)
+    else:
+        indexes = source.indexes or range(source.messages)
+    return max((batch.offset + index for index in indexes if index < bound), default=None)
+
+
+async def _indexes_near(batch: bytes, index: int) -> Sequence[int]:
+    """Return the indexes of the last part of a Kafka batch that begins at or before ``index``."""
+    unpacker, budget = Unpacker(batch), WorkBudget()
+    for work in unpacker.opening:
+        await budget.spend(work)
+    return unpacker.messages(unpacker.parts_from(index)[0])[1]
 
 
 async def seq_at(serving: Serving, tick: int) -> int:

@@ -25,7 +25,7 @@ from woodpecker.streaming.node.read.log_batch import (
     size_of,
     size_of_pairs,
 )
-from woodpecker.streaming.unpacking import indexed
+from woodpecker.streaming.unpacking import Unpacker
 
 
 class OutgoingBatch(Struct, frozen=True, kw_only=True):
@@ -115,12 +115,17 @@ class OutgoingBatch(Struct, frozen=True, kw_only=True):
         return parts[0], parts[1]
 
 
+# The work of each step of unpacking a Kafka batch, and the messages that it has produced.
+Unpacking = Iterator[tuple[int, OutgoingBatch | None]]
+
+
 def outgoing_of(
     delivery: Delivery[LogBatch], where: Where, stop: Stop, *, unpacks: bool = False
-) -> OutgoingBatch | None:
+) -> OutgoingBatch | Unpacking | None:
     """Return the messages of a delivery that the consumer receives, or None if there are none.
 
-    Every batch of the delivery must have its content loaded.
+    Every batch of the delivery must have its content loaded. A Kafka batch that is not sent as it
+    is stored is unpacked only as the result is iterated.
 
     Args:
         unpacks: the client can unpack Kafka record batches, so they are sent as stored unless
@@ -133,15 +138,15 @@ def outgoing_of(
         packed = _packed(delivery)
         if packed is not None:
             return packed
-    whole, skip = whole_of(delivery), delivery.skip
-    if skip and whole.indexes:
-        skip = bisect_left(whole.indexes, skip)
-    return _selected(whole, skip, where, stop)
+    first = delivery.pieces[0]
+    if isinstance(first.meta.column.body, Records) and first.content is not None:
+        return _unpacking(delivery, first.content.messages.payloads[0], delivery.skip, where, stop)
+    return _selected(whole_of(delivery), delivery.skip, where, stop)
 
 
 def outgoing_of_entry(
     entry: Entry, start: Position, where: Where, stop: Stop, *, unpacks: bool = False
-) -> OutgoingBatch | None:
+) -> OutgoingBatch | Unpacking | None:
     """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on."""
     is_whole = (entry.seq, 0) >= (start.seq, start.index)
     is_unfiltered = is_whole and where == ANYTHING and _precedes(entry.seq, entry.tick, stop)
@@ -159,20 +164,51 @@ def outgoing_of_entry(
             packed=entry.messages,
             offset=entry.offset,
         )
+    if entry.kind == KAFKA:
+        if entry.seq < start.seq:
+            return None
+        return _unpacking(entry, entry.payloads[0], 0 if is_whole else start.index, where, stop)
     whole = whole_of_entry(entry)
     skip = 0 if is_whole else _count_below(whole, start.seq, start.index)
     return _selected(whole, skip, where, stop)
 
 
+def _unpacking(
+    source: Delivery[LogBatch] | Entry, batch: bytes, first_index: int, where: Where, stop: Stop
+) -> Unpacking:
+    unpacker = Unpacker(batch)
+    yield from zip(unpacker.opening, repeat(None))
+    for number in unpacker.parts_from(first_index):
+        work, part = unpack_part(source, unpacker, number)
+        skip = bisect_left(part.indexes or (0,), first_index)
+        yield work, _selected(part, skip, where, stop)
+        if _end(part, stop) < part.count:
+            return
+
+
+def unpack_part(
+    source: Delivery[LogBatch] | Entry, unpacker: Unpacker, number: int
+) -> tuple[int, OutgoingBatch]:
+    """Return the work and the messages of one part of an opened Kafka batch."""
+    messages, indexes, work = unpacker.messages(number)
+    return work, OutgoingBatch(
+        seqs=[source.seq] * len(indexes),
+        indexes=indexes if indexes[-1] else (),
+        ticks=[source.tick] * len(indexes),
+        messages=messages,
+        cost_bytes=cost_of(messages),
+        low=source.low,
+        term=source.term,
+        offset=source.offset + indexes[0] if source.offset >= 0 else -1,
+    )
+
+
 def whole_of_entry(entry: Entry) -> OutgoingBatch:
-    """Return all messages of an archive's entry, at the positions that they had in the log [C50]."""
-    if entry.kind == KAFKA:
-        messages, indexes = indexed(entry.payloads[0])
-    else:
-        messages = Messages(
-            payloads=entry.payloads, keys=entry.keys, properties=entry.properties, types=entry.types
-        )
-        indexes = entry.indexes or range(len(messages))
+    """Return all messages of a native entry, at the positions that they had in the log [C50]."""
+    messages = Messages(
+        payloads=entry.payloads, keys=entry.keys, properties=entry.properties, types=entry.types
+    )
+    indexes = entry.indexes or range(len(messages))
     count, is_plain = len(messages), entry.kind == PLAIN
     return OutgoingBatch(
         seqs=_shifted(indexes, entry.seq) if is_plain else [entry.seq] * count,
@@ -264,7 +300,7 @@ def _costs(messages: Messages) -> Iterator[int]:
 
 
 def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
-    """Return all messages of a delivery, unfiltered."""
+    """Return all messages of a native delivery, unfiltered."""
     if not delivery.is_txn and (batch := delivery.pieces[0].content) is not None:
         seq, tick, count = delivery.seq, delivery.tick, delivery.count
         return OutgoingBatch(
@@ -273,11 +309,7 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
             term=delivery.term, offset=delivery.offset,
         )  # fmt: skip
     contents = [piece.content for piece in delivery.pieces if piece.content is not None]
-    indexes: Sequence[int] = ()
-    if isinstance(delivery.pieces[0].meta.column.body, Records):
-        messages, indexes = indexed(contents[0].messages.payloads[0])
-        cost_bytes = cost_of(messages)
-    elif len(contents) == 1 and not delivery.is_joined:
+    if len(contents) == 1 and not delivery.is_joined:
         messages, cost_bytes = contents[0].messages, contents[0].size_bytes
     else:
         messages = joined_columns([content.messages for content in contents])
@@ -285,16 +317,15 @@ def whole_of(delivery: Delivery[LogBatch]) -> OutgoingBatch:
             messages = structs.replace(_cut(messages, 0, 1), payloads=[join(messages.payloads)])
         cost_bytes = cost_of(messages)
     count = len(messages)
-    indexes = indexes or range(count)
     return OutgoingBatch(
         seqs=[delivery.seq] * count,
-        indexes=indexes if indexes[-1] else (),
+        indexes=range(count) if count > 1 else (),
         ticks=[delivery.tick] * count,
         messages=messages,
         cost_bytes=cost_bytes,
         low=delivery.low,
         term=delivery.term,
-        offset=delivery.offset + indexes[0],
+        offset=delivery.offset,
     )
 
 

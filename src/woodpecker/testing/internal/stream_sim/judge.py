@@ -286,7 +286,7 @@ async def _read(
 def _payloads(piece: LogBatch) -> Sequence[bytes]:
     messages = piece.messages
     if isinstance(piece.meta.column.body, Records):
-        messages = unpacked(messages.payloads[0])
+        return [one for part in unpacked(messages.payloads[0]) for one in part.payloads]
     return messages.payloads
 
 

@@ -1,0 +1,126 @@
+"""Decides which produced batches are opened before they are written, and checks their records.
+
+Parsing every record would make producing many times as expensive. A client that builds batches
+wrongly does so from the start, so a connection's batches are parsed only until one of their kind
+has been sound. After one that was not, all of them are.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from math import inf
+
+from woodpecker.codec.kafka_records import (
+    BadBatch,
+    BatchHead,
+    Defect,
+    OpenBatch,
+    RecordColumns,
+    has_doubtful_count,
+    may_be_too_large,
+    refusal_of,
+)
+from woodpecker.errors import Corrupt
+from woodpecker.kafka.api.refusals import batch_error_of
+from woodpecker.kafka.ports import BatchRules, KafkaRefusal
+from woodpecker.kafka.topic_settings import BEFORE_MS
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.work_budget import WorkBudget
+
+NO_TIME = -1
+# A response names at most this many records of a batch, which may have millions.
+RECORD_ERRORS_MAX_COUNT = 10_000
+NEEDS_KEY = "this topic is compacted, so every record needs a key"
+
+
+class FaultyRecords(KafkaRefusal):
+    """Refuses a batch, and names the records that are to blame."""
+
+    def __init__(self, reason: Error, message: str, indexes: Sequence[int]) -> None:
+        super().__init__(reason, message)
+        self.indexes = indexes
+
+
+class Inspector:
+    """Checks the records of one connection's batches, a bounded amount in each turn."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._work = WorkBudget()
+        self._naming = WorkBudget(3 * RECORD_ERRORS_MAX_COUNT)
+        # A kind is a codec, and whether there are several records, which some faults need.
+        self._sound_kinds: set[tuple[int, bool]] = set()
+        self._is_faulty = False
+
+    def must_open(self, rules: BatchRules, data: bytes, head: BatchHead) -> bool:
+        """Return whether a batch with a valid header needs ``inspect``."""
+        codec, is_multiple = head.attributes & 7, head.count > 1
+        return (
+            (codec, is_multiple) not in self._sound_kinds
+            or rules.needs_keys
+            or rules.before_max_ms is not None
+            or (is_multiple and has_doubtful_count(head))
+            or (codec != 0 and may_be_too_large(data, head))
+        )
+
+    async def inspect(self, rules: BatchRules, data: bytes) -> None:
+        """Parse a batch. Raises: BadBatch. FaultyRecords: a setting of the topic forbids it."""
+        batch, now_ms = OpenBatch(data), self._runtime.now_us() // 1000
+        has_age_limit = rules.before_max_ms is not None and not rules.has_append_time
+        keyless: list[int] = []
+        mistimed: list[int] = []
+        try:
+            for part in batch.scan():
+                if rules.needs_keys and len(keyless) < RECORD_ERRORS_MAX_COUNT:
+                    keyless += _without_key(part)
+                if has_age_limit and len(mistimed) < RECORD_ERRORS_MAX_COUNT:
+                    mistimed += _with_bad_time(part, rules, now_ms)
+                await self._work.spend(part.work)
+            if flaw := batch.wrong_order or batch.flaw:
+                raise Corrupt(flaw)
+        except Corrupt as error:
+            self._is_faulty = True
+            self._sound_kinds.clear()
+            raise refusal_of(error) from None
+        if not self._is_faulty:
+            self._sound_kinds.add((batch.head.attributes & 7, batch.head.count > 1))
+        if keyless:
+            reason = batch_error_of(BadBatch(Defect.INVALID, NEEDS_KEY))
+            raise FaultyRecords(reason, NEEDS_KEY, keyless)
+        if mistimed:
+            text = (
+                f"a record is older than the topic's {BEFORE_MS} of {rules.before_max_ms} allows, "
+                f"or more than {rules.after_max_ms} ms ahead"
+            )
+            raise FaultyRecords(Error.INVALID_TIMESTAMP, text, mistimed)
+
+    def records_with_bad_times(self, rules: BatchRules, data: bytes) -> list[int]:
+        """Name the records for whose times the log has refused a batch, if that is quickly done."""
+        found: list[int] = []
+        if self._naming.is_spent:
+            return []
+        try:
+            for part in OpenBatch(data).scan():
+                self._naming.charge(part.work)
+                if self._naming.is_spent:
+                    return []
+                found += _with_bad_time(part, rules, self._runtime.now_us() // 1000)
+        except Corrupt:
+            return []
+        return found
+
+
+def _without_key(part: RecordColumns) -> Iterable[int]:
+    if None not in part.keys:
+        return ()
+    return [index for index, key in zip(part.indexes, part.keys, strict=True) if key is None]
+
+
+def _with_bad_time(part: RecordColumns, rules: BatchRules, now_ms: int) -> Iterable[int]:
+    oldest_ms = -inf if rules.before_max_ms is None else now_ms - rules.before_max_ms
+    return [
+        index
+        for index, time_ms in zip(part.indexes, part.times_ms, strict=True)
+        if NO_TIME != time_ms < oldest_ms or time_ms > now_ms + rules.after_max_ms
+    ]

@@ -1,0 +1,77 @@
+"""Limits the CPU work that one reader or connection does in one iteration of the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Generator
+from typing import TypeVar
+
+T = TypeVar("T")
+
+# The unit of work is the parsing of one small record, so this takes a few milliseconds.
+TURN_WORK = 1_000
+
+
+class WorkBudget:
+    """Counts work that is done in steps. It is full again in the next iteration of the loop.
+
+    One budget covers all the batches of its owner, because many small ones cost as much as a large
+    one. The last step may overdraw it.
+    """
+
+    __slots__ = ("_most", "_spent", "_waiting")
+
+    def __init__(self, work: int = TURN_WORK) -> None:
+        self._most = work
+        self._spent = 0
+        self._waiting: dict[Callable[[], None], None] = {}
+
+    @property
+    def is_spent(self) -> bool:
+        """Whether the next step must wait."""
+        return self._spent >= self._most
+
+    def charge(self, work: int) -> None:
+        """Count a step that was done."""
+        if work and not self._spent:
+            asyncio.get_running_loop().call_soon(self._refill)
+        self._spent += work
+
+    def when_refilled(self, resume: Callable[[], None]) -> None:
+        """Call ``resume`` once the budget, which must be spent, is full again."""
+        assert self.is_spent
+        self._waiting[resume] = None
+
+    async def spend(self, work: int) -> None:
+        """Count a step that was done, and wait until the next one may follow."""
+        self.charge(work)
+        while self.is_spent:
+            refilled = asyncio.Event()
+            self.when_refilled(refilled.set)
+            await refilled.wait()
+
+    async def run(self, steps: Generator[int, None, T]) -> T:
+        """Run a generator that yields the work of each step, and return its result."""
+        await self.spend(0)
+        while True:
+            try:
+                work = next(steps)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            await self.spend(work)
+
+    def attempt(self, steps: Generator[int, None, T]) -> T | None:
+        """Do the same as ``run`` without waiting, or give up and return None."""
+        while not self.is_spent:
+            try:
+                self.charge(next(steps))
+            except StopIteration as end:
+                result: T = end.value
+                return result
+        return None
+
+    def _refill(self) -> None:
+        waiting, self._waiting, self._spent = self._waiting, {}, 0
+        for resume in waiting:
+            resume()

@@ -1,0 +1,181 @@
+"""However many records a batch has, the event loop does little in each of its iterations.
+
+The work is counted in calls of functions. ``python -m tests.odd_batches`` prints CPU times.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import contextmanager
+from functools import cache
+
+import pytest
+from tests.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
+from tests.odd_batches.readers import COMPLETE, READERS, consumer, finish, load_arrow, plant
+from tests.unit.kafka.service_kit import a_service, produce_request
+from tests.unit.streaming.mirror_kit import Copier
+
+from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
+from woodpecker.streaming.node.queues import payloads
+from woodpecker.streaming.node.queues.letters import read_letters
+from woodpecker.streaming.node.queues.queue import UNLIMITED
+from woodpecker.testing.virtual import on_virtual_time
+
+RECORDS = 20_000
+# Parsing alone takes more than ten calls for each record. This many take about 40 ms.
+MOST_CALLS = 150_000
+SHAPES = {
+    "dense": cache(lambda: dense(RECORDS)),
+    "gaps": cache(lambda: dense(RECORDS, step=2)),
+    "headers": cache(lambda: with_many_headers(40, 1_000)),
+}
+OFFSETS = {"dense": range(RECORDS), "gaps": range(0, 2 * RECORDS, 2), "headers": range(40)}
+
+
+@contextmanager
+def in_short_steps(most_calls=MOST_CALLS):
+    loop, calls = asyncio.get_running_loop(), [0]
+    run_once = loop._run_once
+
+    def count(_frame, event, _):
+        calls[-1] += event in ("call", "c_call")
+
+    loop._run_once = lambda: (calls.append(0), run_once())
+    sys.setprofile(count)
+    try:
+        yield
+    finally:
+        sys.setprofile(None)
+        del loop._run_once
+    assert max(calls) < most_calls < sum(calls)
+
+
+def cases(shape, names):
+    return [(shape, name) for name in names if name not in ("Fetch", "share group")]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("shape", "name"),
+    [
+        *cases("dense", READERS),
+        *cases("headers", ["consumer", "consumer with an end", "worker", "table"]),
+        ("gaps", "consumer"),
+        ("gaps", "share group"),
+    ],
+)
+@on_virtual_time
+async def test_every_reader_unpacks_in_steps(shape, name):
+    if name == "table":
+        await load_arrow()
+    async with a_service() as service:
+        await service.connect().create("t")
+        await plant(service, SHAPES[shape]())
+        last = await finish(service)
+        with in_short_steps():
+            offsets = await READERS[name](service)
+        if name in COMPLETE or name == "share group":
+            assert offsets == [*OFFSETS[shape], last]
+        else:
+            assert last in offsets
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{}, {"cleanup.policy": "compact"}, {"message.timestamp.before.max.ms": str(1 << 60)}],
+)
+@on_virtual_time
+async def test_a_dense_batch_is_accepted_in_steps(settings):
+    data = dense(5_000)
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", settings)
+        with in_short_steps(30_000):
+            assert not (await client.produce("t", data)).error_code
+
+
+@on_virtual_time
+async def test_many_small_batches_for_a_compacted_topic_share_one_turn():
+    request = produce_request("t", batch_of([record(at) for at in range(100)], ZSTD))
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t", {"cleanup.policy": "compact"})
+        await client.ask(request)
+        with in_short_steps(30_000):
+            client.send_bytes(client.frame(request) * 50)
+            for _ in range(50):
+                await client.answer(ProduceRequest)
+        assert await finish(service) == 5_100
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_a_dense_batch_is_archived_and_compacted_in_steps():
+    async with a_service() as service:
+        await service.connect().create("t", {"cleanup.policy": "compact"})
+        await plant(service, SHAPES["dense"]())
+        await finish(service)
+        with in_short_steps():
+            await asyncio.sleep(300)
+        assert await consumer(service) == [*range(RECORDS - 100, RECORDS + 1)]
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_a_mirror_cuts_and_copies_a_dense_batch_in_steps():
+    data, end = SHAPES["gaps"](), 2 * RECORDS - 1
+    async with a_service() as service:
+        copier = await Copier(service.native, "t").create()
+        with in_short_steps():
+            state = await copier.append(0, end, data, start=5)
+        assert (state.refusal, state.end) == (None, end)
+        channel = await service.native.open_channel("t")
+        assert [one.offset async for one in channel.consume(end="tail")] == [*range(6, end, 2)]
+
+
+async def a_queue(service, **settings):
+    partitions = service.context.partitions
+    vcid, leader = (await partitions.open("t", 0)).vcid, partitions.leader_of("t", 0)
+    queue, handouts = await leader.queues.open(vcid, "q", QueueSettings(**settings), 0), []
+    worker = queue.attach(handouts.extend, pytest.fail)
+    worker.add_credit(UNLIMITED, UNLIMITED)
+    await asyncio.sleep(1)
+    return leader, worker, handouts
+
+
+@pytest.mark.deep
+@on_virtual_time
+async def test_dead_letters_are_read_from_a_dense_batch_in_steps():
+    async with a_service() as service:
+        await service.connect().create("t")
+        await plant(service, SHAPES["dense"]())
+        leader, worker, _ = await a_queue(service, dead_letters="failed")
+        leader.queues.on_rejected = lambda _: None
+        rejected = [(5, 6), (700, 701), (1_000, RECORDS)]
+        worker.settle(Disposition.REJECT, rejected)
+        await worker.queue.durable()
+        with in_short_steps():
+            found = await read_letters(leader, worker.queue)
+        assert found.offsets == [5, 700, *range(1_000, found.offsets[-1] + 1)]
+        assert [key for _, key, _, _ in found.letters] == [
+            b"%d" % (at % 100) for at in found.offsets
+        ]
+        assert not found.expired
+
+
+@on_virtual_time
+async def test_a_queue_keeps_few_batches_unpacked_while_their_messages_wait(monkeypatch):
+    monkeypatch.setattr(payloads, "UNPACKED_BYTES", 1_000)
+    async with a_service() as service:
+        await service.connect().create("t")
+        for number in range(8):
+            await plant(service, batch_of([record(0, value=b"%d" % number * 10_000)], ZSTD))
+        _, worker, handouts = await a_queue(service, is_ordered=True)
+        chunks = [row[2] for row in worker.queue._payloads._chunks]
+        assert [bool(chunk.unpacked_bytes) for chunk in chunks] == [False] * 5 + [True] * 2
+        for number in range(8):
+            assert handouts.pop().outgoing().messages.payloads == [b"%d" % number * 10_000]
+            worker.settle(Disposition.ACK, [(number, number + 1)])
+            await asyncio.sleep(1)

@@ -1,0 +1,116 @@
+"""Batches with a right checksum and wrong records are refused, and stored ones stop no reader."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from tests.odd_batches.batches import CODECS, GZIP, ZSTD, batch_of, compressed, record, sealed
+from tests.odd_batches.readers import COMPLETE, READERS, finish, plant
+from tests.unit.kafka.service_kit import a_service, produce_request
+
+from woodpecker.codec.kafka_records import OpenBatch
+from woodpecker.kafka.wire.errors import Error
+from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.testing.virtual import on_virtual_time
+
+TWO = [record(0), record(1)]
+FAULTY = {
+    **{f"not in codec {codec}": batch_of(TWO, attributes=codec) for codec in CODECS[1:]},
+    "no records": sealed(b"", 2),
+    "a record too few": batch_of([record(0, value=bytes(50))], count=2),
+    "a record too many": batch_of(TWO, count=1),
+    "a record that is cut": sealed(b"".join(TWO)[:-1], 2),
+    "the same offset twice": batch_of([record(0), record(0)]),
+    "a header without a name": batch_of([record(0, headers=b"\x02\x01\x00")]),
+    "a negative number of headers": batch_of([record(0, headers=b"\x01")]),
+    "bytes after the headers": batch_of([record(0, headers=b"\0?")]),
+    "gzip without its end": sealed(compressed(GZIP, b"".join(TWO))[:-4], 2, attributes=GZIP),
+}
+
+
+@pytest.fixture
+def opened(monkeypatch):
+    """The number of records in each batch that was parsed."""
+    counts, scan = [], OpenBatch.scan
+    monkeypatch.setattr(
+        OpenBatch, "scan", lambda self: counts.append(self.head.count) or scan(self)
+    )
+    return counts
+
+
+@on_virtual_time
+async def test_a_faulty_client_is_refused_and_the_operator_is_told(caplog):
+    async with a_service() as service:
+        await service.connect().create("t")
+        errors = {
+            name: (await service.connect("faulty").produce("t", data)).error_code
+            for name, data in FAULTY.items()
+        }
+        assert errors == dict.fromkeys(FAULTY, Error.INVALID_RECORD)
+        assert "cannot be decompressed" in caplog.text
+        assert await finish(service) == 0
+
+
+@pytest.mark.parametrize("codec", CODECS)
+@on_virtual_time
+async def test_a_false_count_is_refused_even_from_a_client_that_was_sound(codec):
+    async with a_service() as service:
+        await service.connect().create("t")
+        for count in (100, 2**31 - 1):
+            client = service.connect()
+            assert not (await client.produce("t", batch_of(TWO, codec))).error_code
+            answer = await client.produce("t", batch_of(TWO, codec, count=count))
+            assert answer.error_code == Error.INVALID_RECORD
+
+
+@on_virtual_time
+async def test_a_sound_client_has_one_batch_of_each_kind_parsed_and_a_faulty_one_all(opened):
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t")
+        for data in [batch_of(TWO[:1]), batch_of(TWO), batch_of(TWO, ZSTD)] * 3:
+            assert not (await client.produce("t", data)).error_code
+        assert opened == [1, 2, 2]
+        assert (await client.produce("t", FAULTY["not in codec 1"])).error_code
+        for _ in range(2):
+            assert not (await client.produce("t", batch_of(TWO))).error_code
+            assert (await client.produce("t", FAULTY["a record that is cut"])).error_code
+
+
+@on_virtual_time
+async def test_no_batch_overtakes_one_that_is_being_parsed():
+    large = batch_of([record(at) for at in range(3_000)], ZSTD)
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t")
+        await client.produce("t", batch_of(TWO))
+        for data in (large, batch_of(TWO)):
+            client.send(produce_request("t", data))
+        answers = [await client.answer(ProduceRequest) for _ in range(2)]
+        offsets = [one.responses[0].partition_responses[0].base_offset for one in answers]
+        assert offsets == [2, 3_002]
+
+
+@pytest.mark.parametrize("name", READERS)
+@on_virtual_time
+async def test_a_stored_batch_with_a_false_count_is_passed_at_once(name):
+    async with a_service() as service:
+        await service.connect().create("t")
+        await plant(service, batch_of(TWO, count=2**31 - 1))
+        last = await finish(service)
+        async with asyncio.timeout(10):
+            offsets = await READERS[name](service)
+        assert last == 2**31 - 1
+        assert offsets == [0, last] if name in COMPLETE else {last} <= set(offsets) <= {0, last}
+
+
+@on_virtual_time
+async def test_a_search_by_time_begins_at_a_start_deep_within_a_false_count():
+    async with a_service() as service:
+        client = service.connect()
+        await client.create("t")
+        await plant(service, batch_of(TWO, count=2**31 - 1))
+        partition = await service.context.partitions.open("t", 0)
+        assert await partition.delete_records(2**30) == 2**30
+        assert (await client.offset("t", 0)).offset == 2**30
