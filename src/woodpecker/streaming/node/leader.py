@@ -596,7 +596,7 @@ class PchannelLeader:
                 self._take_note(meta)
         elif not turn.is_packed:
             self._steps = self._first_steps  # no longer idle
-        self.tail.extend(turn, metas)
+        self.tail.extend(turn)
         if listeners.watchers and (first.offset >= 0 or isinstance(first.body, _MOVING_BOUNDS)):
             listeners.tell(turn.first_offsets)
         if first.vcid in listeners.by_vcid or type(first.body) is Grant:

@@ -5,8 +5,10 @@ They share one memory budget with the runs that are read for lagging consumers (
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import Any, Protocol
+
+from msgspec import structs
 
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge
@@ -123,23 +125,24 @@ class Tail:
         seqs = range(self._buffer.first, end)
         return Buffered(seqs=seqs, size_bytes=self.size_bytes, free_bytes=free_bytes)
 
-    def extend(self, turn: Turn, metas: Sequence[BatchMeta]) -> None:
-        """Append the next acknowledged batches, which have this metadata."""
-        batches, columns = turn.batches, None
-        contents: Sequence[Content | bytes]
-        if turn.is_packed:
-            contents = payloads = [one.payload for one in batches]
-            sizes = [len(payload) + PACKED_SLOT_BYTES for payload in payloads]
-            columns = [one.column for one in batches]
-        else:
-            contents = unpacked = [one.unpack() for one in batches]
-            sizes = [one.size_bytes + SLOT_BYTES for one in unpacked]
-        next_offsets = []
+    def extend(self, turn: Turn) -> None:
+        """Append the next acknowledged batches."""
+        # The buffer stores each field of the batches in a column of its own.
+        rows = map(structs.astuple, turn.batches)
+        metas, columns, next_offsets, payloads, unpacked = zip(*rows, strict=True)
         # A batch that takes no offset is alone in its turn.
-        if batches[0].next_offset >= 0:
-            next_offsets = [one.next_offset for one in batches]
-            self.next_offsets.update({one.meta.column.vcid: one.next_offset for one in batches})
-        self._buffer.extend(metas, contents, sizes, next_offsets, columns)
+        if next_offsets[0] < 0:
+            next_offsets = ()
+        else:
+            self.next_offsets.update(
+                {one.meta.column.vcid: one.next_offset for one in turn.batches}
+            )
+        if turn.is_packed:
+            sizes = [len(payload) + PACKED_SLOT_BYTES for payload in payloads]
+            self._buffer.extend(metas, payloads, sizes, next_offsets, columns)
+        else:
+            sizes = [batch.size_bytes + SLOT_BYTES for batch in unpacked]
+            self._buffer.extend(metas, unpacked, sizes, next_offsets)
         self._budget.grew(sum(sizes))
 
     def append_ephemeral(self, ephemeral: Ephemeral) -> Slot[Content] | None:
