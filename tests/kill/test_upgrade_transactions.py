@@ -83,6 +83,7 @@ async def test_a_released_member_succeeds_a_coordinator_with_unclaimed_spares(tm
             member.argv = [*member.argv, "--name", member.name]
             stack.push_async_callback(member.kill)
         await asyncio.gather(*map(start, cluster.members))
+        await cluster.run("cluster", "mode", "object")
         async with connect(cluster.addresses, timeout_s=TIMEOUT_S) as client:
             for topic in (TOPIC, NAME):
                 await client.create_channel(topic, partitions=PARTITIONS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.spares_kit import PATHS, count_paths
 
-from woodpecker.testing.internal.kafka_sim.plan import MIXED_SEEDS, THEMES
+from woodpecker.testing.internal.kafka_sim.plan import MIXED_SEEDS, draw
 from woodpecker.testing.sim.run import run_seed
 
 
@@ -20,8 +20,7 @@ def test_some_seeds_commit_over_two_modes_while_journals_are_killed():
 
 def test_some_seeds_reach_claims_early_markers_and_spares_after_a_failover(monkeypatch):
     counts = count_paths(monkeypatch)
-    # A theme leaves out most of the faults that cause a failover.
-    for seed in (one for one in range(400) if one % 10 not in THEMES):
+    for seed in (one for one in range(100) if draw(one).theme == "successors"):
         result = run_seed(seed, kind="kafka")
         assert result.is_good, result.violations
         if set(+counts) == PATHS:

@@ -39,7 +39,8 @@ class Chain(Step):
         if self.restart == "after the end":
             await Restart(kill=self.kill).run(trial)
         await trial.kafka.complete_transaction()
-        if self.restart and not self.claims:
+        # If the channel is in mode object, its coordinator is not, and has no spares.
+        if self.restart and not self.claims and trial.setup.mode != "object":
             marker = Entry(state=MARKER, sent_s=trial.now_s)
             reference.append(reference.partition(-1), [marker], trial.now_s)
 

@@ -151,6 +151,13 @@ def test_chained_transactions_reach_claims_early_markers_and_spares_after_a_fail
     assert set(+counts) == PATHS
 
 
+@pytest.mark.deep
+def test_a_coordinator_in_mode_quorum_has_no_spares():
+    assert (
+        run(parse("Setup(members=2, mode='object'); Chain(restart='while open'); Read()")) is None
+    )
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

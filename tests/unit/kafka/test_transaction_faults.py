@@ -261,7 +261,7 @@ async def test_a_checkpoint_holds_transactions_in_every_phase():
 
 
 @on_virtual_time
-async def test_a_busy_producer_pays_for_no_proof_and_no_write_of_its_own_for_completion():
+async def test_a_busy_producer_pays_for_no_write_for_completion_and_proves_only_claims():
     async with a_cluster() as cluster:
         producer, coordinator = await a_producer(cluster), cluster.brokers["n0"]
         proofs, prove = [], coordinator.leader("p0").prove
@@ -272,8 +272,8 @@ async def test_a_busy_producer_pays_for_no_proof_and_no_write_of_its_own_for_com
         for _ in range(5):
             await producer.write(b"1", 1)
             assert not await producer.end()
-        # Each transaction adds its partitions together with the group, and decides.
-        assert (len(coordinator.site.disk.sent) - blocks, proofs) == (10, [])
+        # Each transaction adds its partitions, claims the group, and decides.
+        assert (len(coordinator.site.disk.sent) - blocks, len(proofs)) == (10, 5)
 
 
 async def restored(cluster, tmp_path, monkeypatch, after, step):

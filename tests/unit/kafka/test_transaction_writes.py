@@ -172,10 +172,13 @@ async def test_only_a_recent_commit_leaves_spares(event):
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_a_replaced_coordinator_confirms_no_claim_without_a_recent_proof():
+async def test_a_replaced_coordinator_confirms_no_claim_however_recent_its_last_proof():
     async with a_cluster() as cluster:
         producer, old = await with_spares(cluster), cluster.brokers["n0"]
         await replace_unnoticed(cluster, old, "p0")
+        # To a machine that was suspended, no time seems to have passed.
+        sequencer = old.leader("p0").sequencer
+        sequencer.proven_us = sequencer.monotonic_us
         producer.wires[await cluster.leading("p0")], producer.is_patient = old.connect(), False
         assert await producer.add("b") is Error.NOT_COORDINATOR
 

@@ -3,7 +3,9 @@
 - [C340] After a commit, the record that opens the same producer's next transaction also lists the
   participants that it used recently. These *spares* are stored like all others. An abort leaves
   none, because a write that was given up could join the next transaction through a spare.
-- [C341] Adding a spare *claims* it, which passes the usual checks and writes nothing.
+- [C341] Adding a spare *claims* it, which passes the usual checks and writes nothing. It needs a
+  proof of ownership. A replaced coordinator would let the next transaction's writes begin before
+  the markers of the last one, and they would join that one [C66].
 - [C342] The coordinator that opened a transaction ignores the spares that are not claimed: they
   may accept no write, and get no marker. Its successors do not know the claims, and mark them all.
 
@@ -27,9 +29,6 @@ from woodpecker.streaming.core.txn.records import Participant, TxnAdd, in_parts
 SPARES_MAX = 256
 # A successor must reach the log of every spare, so it should not depend on logs long out of use.
 KEPT_US = 60_000_000
-# A claim needs no proof of ownership if the last one is this young. A replaced coordinator can then
-# confirm a claim, but not the write that follows [C68].
-PROOF_FRESH_MS = 1_000
 
 
 class Spare(NamedTuple):

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 
+from woodpecker.client.writer import pacer_of
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import TaskSet
@@ -89,8 +90,7 @@ class TxnCoordinator:
         before = await self._finish_last(name) or self._spares.get(name, ())
         guard()
         decision, left = spares.add(self._rows.get(name), before, who, participants, log_id=log_id)
-        is_trusted = len(left) < len(before) and self.leader.proof_age_ms < spares.PROOF_FRESH_MS
-        await self._decide(name, decision, left, proves=not is_trusted)
+        await self._decide(name, decision, left)
 
     async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
         """Decide the outcome, and wait a limited time for the markers."""
@@ -231,7 +231,8 @@ class TxnCoordinator:
         await self._wait_for_markers(name)
         left = spares.left_by(self._rows.get(name), self._spares.get(name, ()))
         self._complete(name)
-        return left
+        # A claim's proof reads the metadata, which can take far longer than a write to a disk.
+        return left if pacer_of(self.leader.writer).writes_objects else ()
 
     async def _wait_for_markers(self, name: str) -> bool:
         """Wait a limited time for the id's markers, and return whether none is missing."""

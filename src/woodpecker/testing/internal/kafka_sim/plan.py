@@ -81,8 +81,17 @@ def _expiring(plan: KafkaPlan) -> None:
     plan.pace_ms = 1_000.0
 
 
+def _successors(plan: KafkaPlan) -> None:
+    """Logs move while producers commit one transaction after another to changing partitions."""
+    _calm(plan)
+    plan.topics = (Topic(name=KEPT, partitions=3), *plan.topics[1:])
+    plan.users, plan.late_share = "ttgoo", 0.0
+
+
 # By the last digit of the seed. A theme brings together what would rarely meet by chance.
-THEMES = {1: _abandoned, 2: _heirs, 3: _tombstones, 4: _expiring, 6: _abandoned, 7: _heirs}
+THEMES = {
+    1: _abandoned, 2: _heirs, 3: _tombstones, 4: _expiring, 6: _abandoned, 7: _heirs, 8: _successors,
+}  # fmt: skip
 
 
 def draw_without_theme(seed: int) -> KafkaPlan:

@@ -125,6 +125,7 @@ RECONNECT = Setup(transactions=(2,), reconnects=1)
 RECOVERY = Setup(transactions=(2,), timeouts=1, recovers=True)
 RIVALS = Setup(participants=(A,), transactions=(1, 1), timeouts=1, recovers=True)
 SPARES = Setup(participants=(A, OFFSETS), transactions=(2,), skips=True, replacements=1)
+THREE_TIMES = replace(SPARES, transactions=(3,))
 UNADDED = Setup(transactions=(2,), skips=True, forgets=True)
 RECREATED = replace(UNADDED, participants=(A, A_AGAIN))
 STRAYS = Setup(transactions=(2,), skips=True, strays=True, replacements=1)
@@ -157,8 +158,8 @@ TRANSACTIONS = cases.Part(
         _world(ONE_LOG),
         _world(ZOMBIE, is_large=True),
         _world(replace(SPLIT, timeouts=1), is_large=True),
-        _world(replace(ONE_LOG, transactions=(2,), skips=True), is_large=True),
-        _world(replace(SPARES, transactions=(3,), timeouts=1), is_large=True),
+        _world(replace(ONE_LOG, transactions=(2,), skips=True, timeouts=0), is_large=True),
+        _world(THREE_TIMES, is_large=True),
     ),
     mutants=(
         _mutant("no closed number", Setup(), number_of_write=ignores_markers),
@@ -188,6 +189,7 @@ TRANSACTIONS = cases.Part(
         _mutant("spares outlive their transaction", SPARES, add=keeps_earlier_spares),
         _mutant("an abort leaves spares", STRAYS, left_by=left_by_abort),
         _mutant("a claim admits a zombie's write", ZOMBIE, verify=trusts_claims),
+        _mutant("a claim needs no proof", THREE_TIMES, proves_claims=False),
         _mutant("a recreated topic stays unclaimed", RECREATED, verify=verifies_without_claim),
         _mutant(
             "an early marker reaches a child", replace(SPLIT, timeouts=1), holds_all=holds_by_name

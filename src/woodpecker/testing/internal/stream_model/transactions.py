@@ -100,6 +100,7 @@ class Rules:
     holds_all: Callable[..., bool] = participant.holds_all
     # A successor's spares, from its row and from what the coordinator before the last one knew.
     inherit: Callable[[TransactionalId | None, Spares], Spares] = lambda *_: ()
+    proves_claims: bool = True
     notices_refusal: bool = True
     reads_durable: bool = True
     decides_first: bool = True
@@ -465,7 +466,8 @@ class TransactionsModel(Model[State]):
             # A retry would claim the participant, and hide a first attempt that fails to.
             if changed.view != changed.log and not isinstance(decision, Refusal):
                 yield "adds without a retry", self._flush(changed), added
-        if (row := self._row(state.stale)) and row.phase is Phase.OPEN:
+        row = None if self.rules.proves_claims else self._row(state.stale)
+        if row and row.phase is Phase.OPEN:
             decision, left = self.rules.add(row, state.stale_spares, who, wanted, log_id=LOG_ID)
             if not decision and left != state.stale_spares:
                 yield "claims at the replaced coordinator", state._replace(stale_spares=left), then
