@@ -7,6 +7,7 @@ import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import field
+from itertools import islice
 from math import inf
 from operator import attrgetter
 from typing import Protocol, cast
@@ -47,6 +48,8 @@ CLOSING_S = 30.0
 LINGER_S = 0.5
 # A client that reads nothing for this long is disconnected, because its responses hold memory.
 UNREAD_MS = 30_000
+# A client that has had no response for this long waits for the store, whatever its settings.
+STALLED_S = 2.0
 PROBE_S = 15  # the silence after which TCP keepalive checks that the client still exists
 # These requests wait for other clients, and so do not delay the end of their connection.
 OPEN_ENDED = frozenset({"Fetch", "ShareFetch", "JoinGroup", "SyncGroup"})
@@ -202,6 +205,15 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def handler(self) -> asyncio.Task[None] | None:
         """The task of the request that has to wait, if there is one."""
         return self._handler
+
+    def produce_calls(self, most: int) -> list[ProduceCall]:
+        """Return the oldest Produce requests in flight, or none if the server holds the client back."""
+        if not self._started or self._waiting or self._handler or not self._is_reading:
+            return []
+        if self._now_s() - self._answered_s > STALLED_S:
+            return []
+        calls = islice(self._started, most)
+        return [call for call in calls if type(call) is ProduceCall and call.envelope.acks]
 
     def pause_writing(self) -> None:
         """Start no further requests while the client is not reading its responses."""

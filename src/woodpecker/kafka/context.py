@@ -19,6 +19,7 @@ from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.auth.authorizer import Authorizer
+from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.metadata.access import AccessRecords
@@ -87,6 +88,7 @@ class RequestContext:
     """Gives handlers the session of one connection, the back end's ports and the settings.
 
     ``feature_level`` returns the store's level, which may be a moment old, and never raises.
+    ``report_producers`` tells the cluster which producers their own settings hold back at present.
     """
 
     session: KafkaConnectionState
@@ -104,6 +106,7 @@ class RequestContext:
     administration: Administration | None = None
     settings: BrokerSettings = DEFAULTS
     feature_level: Callable[[], Awaitable[int]] = _newest_level
+    report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)

@@ -15,6 +15,7 @@ from woodpecker.kafka.connection import LINGER_S, Answer, KafkaConnection, Produ
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.dispatch import answer
 from woodpecker.kafka.memory_budget import MemoryBudget
+from woodpecker.kafka.producer_watch import SAMPLE_MS, ProducerWatch
 from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.kafka.tls_stream import TlsStream
 from woodpecker.lazy_dataclasses import dataclass
@@ -93,6 +94,7 @@ class KafkaServer:
         self._connections: dict[KafkaConnection, None] = {}
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
+        self._watching: asyncio.Task[None] | None = None
 
     async def listen(self, listeners: Sequence[Listener]) -> list[Listener]:
         """Bind the addresses without serving yet, and return the listeners with their real ports.
@@ -131,6 +133,7 @@ class KafkaServer:
         )
         self._unwatch = context.authorizer.watch(self._recheck_permissions)
         self._closing_idle = self._runtime.spawn(self._close_idle(), "close idle Kafka connections")
+        self._watching = self._runtime.spawn(self._watch_producers(), "watch Kafka producers")
         for server in self._servers:
             await server.start_serving()
 
@@ -162,6 +165,12 @@ class KafkaServer:
                 if connection.count_idle(IDLE_CHECK_MS) > most_ms:
                     connection.abort()
 
+    async def _watch_producers(self) -> None:
+        watch = ProducerWatch()
+        while True:
+            await self._runtime.sleep_ms(SAMPLE_MS)
+            self._context.report_producers(watch.look(self._connections))
+
     def _recheck_permissions(self) -> None:
         """Close the connections that have lost their credential, or now need one.
 
@@ -187,7 +196,7 @@ class KafkaServer:
         self._unwatch()
         for server in self._servers:
             server.close()
-        await cancel_and_wait(self._closing_idle)
+        await cancel_and_wait(self._closing_idle, self._watching)
         handlers = [connection.handler for connection in self._connections]
         for connection in list(self._connections):
             connection.close()

@@ -85,7 +85,7 @@ class TlsStream(asyncio.BufferedProtocol, asyncio.Transport):
             try:
                 while filled < len(space) and (incoming.pending or tls.pending()):
                     # With a buffer, this returns a count, whatever its annotation says.
-                    size = cast("int", tls.read(len(space) - filled, space[filled:]))  # type: ignore[arg-type]
+                    size = cast("int", tls.read(len(space) - filled, space[filled:]))
                     if not size:
                         raise ssl.SSLZeroReturnError
                     filled += size

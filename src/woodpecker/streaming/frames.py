@@ -14,6 +14,7 @@ from msgspec import Struct
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
+from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.splits.slots import Cession
@@ -346,6 +347,7 @@ class NodeStatus:
     bill: Bill | None = None  # None where requests are free
     pacing: Pacing | None = None  # None from older versions
     traffic: Sequence[LogTraffic] = ()  # of each log that is not idle; none from older versions
+    held_producers: Sequence[HeldProducer] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -183,6 +183,7 @@ class Service:
             authorizer=service._member.authorizer,
             access=service._member.access,
             quotas=self.node.quotas,
+            report_producers=self.node.report_producers,
             feature_level=KnownLevel(self.records, self.runtime).get,
         )
 

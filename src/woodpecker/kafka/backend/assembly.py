@@ -57,5 +57,6 @@ def start_backend(
         authorizer=member.authorizer,
         access=member.access,
         quotas=node.quotas,
+        report_producers=node.report_producers,
         settings=settings,
     )

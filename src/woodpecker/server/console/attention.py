@@ -8,6 +8,7 @@ from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
+from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.mixture import Part
@@ -34,6 +35,7 @@ def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
         Need(level=NOTICE, text=str(hot), command=_command_for(hot)) for hot in state.hot_partitions
     ]
     found += cost_notices(state, NOTICE)
+    found += producer_notices(state, NOTICE)
     found += [need for record in journals for need in _of_journal(record)]
     return by_level(found)
 

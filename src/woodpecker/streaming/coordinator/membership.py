@@ -19,6 +19,7 @@ from woodpecker.streaming.core.cluster import fleet
 from woodpecker.streaming.core.cluster.assignment import HOLDING, NodeLife, OwnerObservation
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
 from woodpecker.streaming.core.cluster.fleet import HEARD_MS, Fleet, NodeHealth
+from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS, QuotaTotals
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
@@ -68,6 +69,7 @@ class Membership:
         self._quotas = QuotaTotals()
         self._bills: dict[str, Bill | None] = {}
         self._pacings: dict[str, Pacing | None] = {}
+        self._held_producers: dict[str, Sequence[HeldProducer]] = {}
         self._traffic: dict[str, dict[str, LogTraffic]] = {}  # by node and pchannel
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
@@ -122,6 +124,7 @@ class Membership:
                 self._quotas.report(name, ())
                 self._bills.pop(name, None)
                 self._pacings.pop(name, None)
+                self._held_producers.pop(name, None)
                 self._traffic.pop(name, None)
             if node.record.is_up:
                 link = f"link to node {name} {node.record.incarnation}"
@@ -242,6 +245,10 @@ class Membership:
     def pacing(self, name: str) -> Pacing | None:
         """Return the options by which a node spaces its blocks, if it has reported them."""
         return self._pacings.get(name)
+
+    def held_producers(self, name: str) -> Sequence[HeldProducer]:
+        """Return the Kafka producers of a node that their own settings hold back."""
+        return self._held_producers.get(name, ())
 
     def bill(self, without: str = "") -> Bill | None:
         """Return what the requests of the responding nodes cost, or None if they are free."""
@@ -369,6 +376,7 @@ class Membership:
         self._quotas.report(frame.node, frame.quotas)
         self._bills[frame.node] = frame.bill
         self._pacings[frame.node] = frame.pacing
+        self._held_producers[frame.node] = frame.held_producers
         self._traffic[frame.node] = {one.pchannel: one for one in frame.traffic}
         changed = {status.pchannel: status for status in frame.pchannels}
         if frame.is_full:

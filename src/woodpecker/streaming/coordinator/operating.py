@@ -197,6 +197,7 @@ class Operations:
             ),
             waits_for=waits_for,
             pacing=self._membership.pacing(name),
+            held_producers=self._membership.held_producers(name),
         )
 
     def _held(self, node: str) -> list[str]:

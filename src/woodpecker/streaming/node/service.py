@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from itertools import count
 from typing import Any, TypeVar, cast
@@ -18,6 +18,7 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.auth.requests import members_only
+from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.owner import State
 from woodpecker.streaming.core.features import FIRST, LEVEL
 from woodpecker.streaming.core.records import NodeRecord
@@ -212,6 +213,10 @@ class StreamingNode:
     def authorizer(self) -> Authorizer:
         """The node's authorizer."""
         return self._context.authorizer
+
+    def report_producers(self, held: Sequence[HeldProducer]) -> None:
+        """Name these Kafka producers to the coordinator, in place of the earlier ones."""
+        self._statuses.held_producers = held
 
     @property
     def quotas(self) -> Quotas:

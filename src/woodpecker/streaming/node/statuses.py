@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import frames
+from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.billing import Billing
 from woodpecker.streaming.node.leader import NodeContext
@@ -22,6 +23,7 @@ class Statuses:
 
     Attributes:
         is_known: whether a coordinator has asked for the status since the node started.
+        held_producers: the Kafka producers here that their own settings hold back.
     """
 
     def __init__(
@@ -33,6 +35,7 @@ class Statuses:
         self._changed: dict[int, asyncio.Event] = {}
         self._streams = 0
         self.is_known = False
+        self.held_producers: Sequence[HeldProducer] = ()
 
     def wake(self) -> None:
         """Make every stream report changes now instead of at its next heartbeat."""
@@ -91,6 +94,7 @@ class Statuses:
             bill=self._billing.own,
             pacing=self._billing.pacing,
             traffic=[traffic for owner in self._owners.values() if (traffic := owner.traffic)],
+            held_producers=self.held_producers,
         )
 
     async def _hear(

@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
+from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus
 
@@ -412,6 +413,7 @@ class NodeInfo:
     waits_for: str = ""
     pacing: Pacing | None = None  # None until the node has reported it
     streaming_is_drained: bool = False
+    held_producers: Sequence[HeldProducer] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -328,7 +328,7 @@ class DescribeClusterRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("node", "incarnation", "address", "zone", "is_alive", "draining", "frozen", "pchannels", "version", "safe_to_terminate", "waits_for", "pacing", "streaming_is_drained")
+    __slots__ = ("node", "incarnation", "address", "zone", "is_alive", "draining", "frozen", "pchannels", "version", "safe_to_terminate", "waits_for", "pacing", "streaming_is_drained", "held_producers")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -342,6 +342,7 @@ class NodeInfo(_message.Message):
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     PACING_FIELD_NUMBER: _ClassVar[int]
     STREAMING_IS_DRAINED_FIELD_NUMBER: _ClassVar[int]
+    HELD_PRODUCERS_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     address: str
@@ -355,7 +356,8 @@ class NodeInfo(_message.Message):
     waits_for: str
     pacing: _manager_pb2.Pacing
     streaming_is_drained: bool
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., is_alive: bool = ..., draining: bool = ..., frozen: bool = ..., pchannels: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., safe_to_terminate: bool = ..., waits_for: _Optional[str] = ..., pacing: _Optional[_Union[_manager_pb2.Pacing, _Mapping]] = ..., streaming_is_drained: bool = ...) -> None: ...
+    held_producers: _containers.RepeatedCompositeFieldContainer[_manager_pb2.HeldProducer]
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., is_alive: bool = ..., draining: bool = ..., frozen: bool = ..., pchannels: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., safe_to_terminate: bool = ..., waits_for: _Optional[str] = ..., pacing: _Optional[_Union[_manager_pb2.Pacing, _Mapping]] = ..., streaming_is_drained: bool = ..., held_producers: _Optional[_Iterable[_Union[_manager_pb2.HeldProducer, _Mapping]]] = ...) -> None: ...
 
 class PchannelInfo(_message.Message):
     __slots__ = ("pchannel", "log", "term", "state", "node", "reason", "waits_for", "status", "mode")

@@ -7,6 +7,7 @@ from typing import Any
 from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
+from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
@@ -195,6 +196,9 @@ USE = Use(
 )
 BILL = Bill(blocks=[12.5, 3.0], other=4.25, limit=200)
 PACING = Pacing(linger_ms=250, max_cost_per_month=200)
+HELD = HeldProducer(
+    client="c", host="h", topic="t", cause="small_batches", requests=5, batch_bytes=9
+)
 STATUS_UP: tuple[frames.WatchStatus, ...] = (
     frames.WatchStatus(epoch=2),
     frames.WatchStatus(epoch=2, others=[USE], agreed_us=19, bill=BILL),
@@ -210,6 +214,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
         quotas=[USE],
         bill=BILL,
         pacing=PACING,
+        held_producers=[HELD],
         traffic=[LogTraffic(pchannel="p0", vcids=[7, 300], bytes_s=[1 << 33, 1])],
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),
@@ -268,6 +273,7 @@ _NODE = requests.NodeInfo(
     streaming_is_drained=True,
     waits_for="p0",
     pacing=PACING,
+    held_producers=[HELD],
 )
 _PCHANNEL = requests.PchannelInfo(
     pchannel="p0",
