@@ -10,7 +10,7 @@ import pytest
 from tests.integration.cluster_kit import quick_command
 from tests.integration.released_kit import released_env
 from tests.integration.streaming_kit import Sender, judge, payloads
-from tests.kill.test_upgrade_to_archive import read
+from tests.kill.test_upgrade_to_archive import KEYS, read
 from tests.kill.upgrade_load import PARTITIONS, TOPIC, Reader, Transactions, by_partition, until
 from tests.processes import COMMAND, clean_env
 from tests.seeds import chance, in_ci
@@ -34,12 +34,12 @@ HELPS_BACKUPS = 6
 
 
 class Cluster:
-    """Three members of a release, on a store in a directory."""
+    """Three members of a release, on a store in a directory or on the given one."""
 
-    def __init__(self, directory, release):
+    def __init__(self, directory, release, store=None):
         self._directory = directory
-        self._released = released_env(release)
-        store, metadata = f"file://{directory}/store", f"file://{directory}/metadata"
+        self._released = released_env(release) | KEYS
+        store, metadata = store or f"file://{directory}/store", f"file://{directory}/metadata"
         self._where = ("--store", store, "--metadata", metadata)
         self.members, brokers = [], []
         for number in (1, 2, 3):
@@ -56,7 +56,7 @@ class Cluster:
         """Run a command of this version, and return all that it printed."""
         argv = [*COMMAND, *self._where, *map(str, words)]
         options = {"capture_output": True, "text": True, "timeout": 200, "check": False}
-        done = await asyncio.to_thread(subprocess.run, argv, env=clean_env(), **options)
+        done = await asyncio.to_thread(subprocess.run, argv, env=clean_env(**KEYS), **options)
         assert done.returncode == code, done.stderr
         return done.stdout + done.stderr
 
@@ -73,7 +73,7 @@ class Cluster:
 
     async def upgrade(self, member):
         await member.stop()
-        member._env = clean_env()
+        member._env = clean_env(**KEYS)
         await start(member)
 
     @asynccontextmanager

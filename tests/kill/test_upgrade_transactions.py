@@ -13,6 +13,9 @@ from tests.kill.test_upgrade_to_archive import read
 from tests.kill.upgrade_load import PARTITIONS, TIMEOUT_S, TOPIC, Transactions, by_partition, until
 
 from woodpecker.app.streaming import connect
+from woodpecker.bench.distant.proxy import delayed
+from woodpecker.bench.goals.distant import NO_DISTANCE
+from woodpecker.bench.servers import started
 from woodpecker.kafka.transaction_admin import TransactionAdmin
 from woodpecker.streaming.core.groups.records import home_of
 
@@ -76,9 +79,12 @@ async def move(cluster, pchannel, name):
 
 
 async def test_a_released_member_succeeds_a_coordinator_with_unclaimed_spares(tmp_path):
-    cluster = Cluster(tmp_path, RELEASE)
-    new, *old = cluster.members
     async with AsyncExitStack() as stack:
+        # Only a log in a bucket has spares.
+        place = await stack.enter_async_context(started("localbucket"))
+        bucket = await stack.enter_async_context(delayed(place.storage, NO_DISTANCE))
+        cluster = Cluster(tmp_path, RELEASE, bucket.url)
+        new, *old = cluster.members
         for member in cluster.members:
             member.argv = [*member.argv, "--name", member.name]
             stack.push_async_callback(member.kill)
