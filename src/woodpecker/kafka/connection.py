@@ -310,7 +310,7 @@ class KafkaConnection(asyncio.BufferedProtocol):
     def _free(self) -> None:
         """Let later requests start as soon as the calling handler has to wait."""
         task = self._handler
-        if task is not None and task is asyncio.current_task():
+        if task is asyncio.current_task() and task is not None:
             self.session.tasks.add(task)
             task.add_done_callback(self.session.tasks.discard)
             self._current = self._handler = None
