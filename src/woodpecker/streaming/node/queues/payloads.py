@@ -61,6 +61,7 @@ class Payloads:
         self._leader = leader
         self._vcid = vcid
         self._state = state
+        self._has_filter = state.settings.where != ANYTHING
         self._budget = budget
         self._tasks = tasks
         self._on_read = on_read
@@ -111,7 +112,7 @@ class Payloads:
         for gap in missing(part.present, first, part.end):
             unread_count += count_of(self._state.unread.within(*gap))
             self._state.skip(*gap)
-        if chunk.native is None and self._state.settings.where != ANYTHING:
+        if chunk.native is None and self._has_filter:
             self._quota.charge(self._leader.read_rates(self._vcid), chunk.bytes_of(unread_count))
         return True
 
@@ -123,8 +124,8 @@ class Payloads:
         is_next = first == max(self._ahead[0], self._state.next_unread)
         if is_next and self.size_bytes < AHEAD_BYTES and (chunk := simple_chunk(batch)):
             self._ahead = chunk.end, chunk.seq
-            if self._state.settings.where == ANYTHING:
-                self._keep([chunk])
+            if not self._has_filter:
+                self._put(chunk)
             else:
                 stretch = Stretch(first, first, chunk.seq)
                 stretch.add(chunk, self._state.settings)
@@ -185,20 +186,17 @@ class Payloads:
             self._quota.charge(self._leader.read_rates(self._vcid), stretch.filtered_bytes)
         for gap in stretch.gaps():
             self._state.skip(*gap)
-        self._keep(stretch.chunks)
-
-    def _keep(self, chunks: list[Chunk]) -> None:
         # The first chunk is the one that is waited for, so it must be evicted last.
-        kept = []
-        for chunk in chunks:
+        for chunk in reversed(stretch.chunks):
             if self._is_needed(chunk):
                 for _, _, old in self._chunks.within(chunk.offset, chunk.end):
                     self._drop(old)
-                self._chunks.put(chunk.offset, chunk.end, chunk)
-                kept.append(chunk)
-        for chunk in reversed(kept):
-            self._sizes[chunk] = size = chunk.size_bytes + CHUNK_OVERHEAD_BYTES
-            self.size_bytes += size
+                self._put(chunk)
+
+    def _put(self, chunk: Chunk) -> None:
+        self._chunks.put(chunk.offset, chunk.end, chunk)
+        self._sizes[chunk] = size = chunk.size_bytes + CHUNK_OVERHEAD_BYTES
+        self.size_bytes += size
 
     def _is_needed(self, chunk: Chunk) -> bool:
         state, first, end = self._state, chunk.offset, chunk.end
