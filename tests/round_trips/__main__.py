@@ -49,10 +49,12 @@ TARGETS = {
         "transaction_offsets": Target(1.5),
     },
     3: {
-        "transaction": Target(7, of_old_wait=0.8),
+        # On idle logs, a transaction saves only one of its six writes.
+        "transaction": Target(7),
         "busy_transaction": Target(of_old_wait=0.8),
+        "busy_wide_transaction": Target(of_old_wait=0.8),
         "transaction_offsets": Target(1.5),
-        "idempotent": Target(of_old_wait=0.8),
+        "idempotent": Target(2.5, of_old_wait=0.8),
         "recommended": Target(2.5),
     },
 }

@@ -19,8 +19,6 @@ PARTITIONS = {"t": 32, "keyed": 24, "other": 6}
 WAITING_PRODUCERS = 16
 NEIGHBOUR_RATE, STEADY_RATE, COMMIT_RATE = 100, 500, 40
 IDEMPOTENT = {"enable.idempotence": True}
-# What docs/from-kafka.md recommends to an idempotent librdkafka producer on a distant bucket.
-RECOMMENDED = {"sticky.partitioning.linger.ms": 100}
 
 
 class Loads:
@@ -150,7 +148,8 @@ class Loads:
         return self._steadily(self.producer(IDEMPOTENT), "keyed", PARTITIONS["keyed"])
 
     def recommended(self):
-        return self._steadily(self.producer(IDEMPOTENT | RECOMMENDED), "keyed", PARTITIONS["keyed"])
+        """The same load with the settings that docs/performance.md recommends: the defaults."""
+        return self._steadily(self.producer(), "keyed", PARTITIONS["keyed"])
 
     def _steadily(self, producer, topic, partitions):
         waits, chance = [], random.Random(2)
@@ -216,17 +215,22 @@ class Loads:
 
     # --- transactions ---
 
-    def transaction(self, offset_waits=None):
+    def wide_transaction(self):
+        """The same as ``transaction``, with one partition of each member."""
+        return self.transaction(logs=None)
+
+    def transaction(self, offset_waits=None, logs=2):
         """One step of an exactly-once application, until a reader of committed messages has it.
 
-        It writes to two partitions, or in a cluster to one partition of each member.
+        It writes to two partitions, which in a cluster are in different logs. Its id and its group
+        are always the same, so that all versions coordinate them in the same logs.
         """
         producer = self.producer({"transactional.id": "x"})
         producer.init_transactions()
-        partitions = list(self.leaders("t").values())
+        partitions = sorted(self.leaders("t").values())[:logs]
         partitions = partitions if len(partitions) > 1 else [1, 2]
         with (
-            self.consumer() as source,
+            self.consumer({"group.id": "source"}) as source,
             self.consumer({"isolation.level": "read_committed"}) as reader,
         ):
             _, end = reader.get_watermark_offsets(TopicPartition("t", partitions[0]))

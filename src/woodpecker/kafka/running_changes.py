@@ -85,7 +85,9 @@ class RunningChanges:
         Returns whether it is such a change itself, and may free its connection.
         """
         kind = type(request)
-        things = set(CHANGED_BY[kind](request)) if kind in CHANGED_BY else {_ANYTHING}
+        things: set[Hashable] = (
+            set(CHANGED_BY[kind](request)) if kind in CHANGED_BY else {_ANYTHING}
+        )
         may_join = kind is self._kind and _ANYTHING not in things and len(self.tasks) < AT_ONCE
         if self.tasks and not (may_join and all(map(things.isdisjoint, self.tasks.values()))):
             await asyncio.gather(*map(asyncio.shield, self.tasks), return_exceptions=True)
