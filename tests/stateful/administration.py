@@ -6,7 +6,7 @@ import asyncio
 import copy
 from contextlib import suppress
 
-from tests.stateful.cluster import Cluster
+from tests.stateful.cluster import TICK_STEP_S, Cluster
 from tests.stateful.kafka_client import TRANSACTIONAL_ID
 from tests.stateful.reading import learn_positions, policy_of
 from tests.stateful.reference import ABORTED, require, require_equal
@@ -358,6 +358,8 @@ class BringBack(Recreate):
 
     async def create(self, trial):
         directory, reference = trial.backup
+        # Like a new leader, the restored log begins above every tick that its source may have shown.
+        await asyncio.sleep(TICK_STEP_S)
         restoring = asyncio.create_task(trial.cluster.bring_back(directory, NAME, trial.client))
         if self.crash_after_ms:
             await asyncio.sleep(self.crash_after_ms / 1000)

@@ -17,6 +17,15 @@ CASES = {
         "Setup(eager_archive=True, archive_delay_s=22, retention_age_s=20); Take(); Send(); "
         "Wait(seconds=30); KafkaTransaction(then='abort'); Wait(seconds=30); Take()"
     ),
+    "times are exact in a channel that was restored alone": (
+        "Setup(); BringBack(); SendByKey(); Wait(); Wait(); Send(); Take(start=3)"
+    ),
+    "a group that only a copier has used is still a copy after a restore": (
+        "Setup(); Revert(); CopyOffset(); Restore(); CopyOffset()"
+    ),
+    "a copier still updates a group's offset after a restore": (
+        "Setup(); Mirror(); Copy(); CopyOffset(lag=1); Restore(); CopyOffset()"
+    ),
 }
 
 

@@ -152,6 +152,9 @@ def remove_group_members(fold: Fold, now_us: int) -> None:
         generation = group.generation
         if generation is not None and generation.members:
             generation = replace(generation, protocol="", leader="", members=())
+        # A mirror's copy is recognized by its tick, and must remain one [C270].
+        if fold.mirrored_groups.is_copy(name, fold.groups):
+            fold.mirrored_groups[name] = now_us
         # The offsets of an empty group expire, counted from its tick, and the backup may be old.
         fold.groups[name] = replace(group, generation=generation, tick=now_us)
     for name, row in fold.consumer_groups.items():
