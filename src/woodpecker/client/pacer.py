@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.core.costs import due_ms, paid_until, spaced_until
@@ -107,6 +108,19 @@ class Pacer:
         if self._hold.until_ms <= self._runtime.monotonic_ms():
             self.is_holding = False
             self._on_due()
+
+    @contextmanager
+    def expecting(self) -> Iterator[None]:
+        """Prolong the hold during a read whose client will write as soon as it is answered."""
+        # If no block is waiting, the client has none to miss.
+        if self.is_holding and self._timer is not None:
+            self._hold.prolong(self._runtime.monotonic_ms())
+        try:
+            yield
+        finally:
+            self._hold.answered(self._runtime.monotonic_ms())
+            if self._timer is not None:
+                self._on_due()
 
     def cancel(self) -> None:
         """Cancel the pending call of ``on_due``, if there is one."""

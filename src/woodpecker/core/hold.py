@@ -13,6 +13,10 @@ HOLD_MS = 12.0
 # With faster PUTs, holding a block would cost about as much as missing it.
 SLOW_PUT_MS = 20.0
 SMOOTHING = 16
+# A prolonged hold lasts at most this share of a PUT. Any longer, it would save its client little.
+LONGEST_SHARE = 0.75
+# A client that was answered late does not linger again, so this only covers its round trip.
+RETURN_MS = 6.0
 
 
 class Hold:
@@ -23,7 +27,7 @@ class Hold:
     """
 
     def __init__(self) -> None:
-        self.until_ms = -math.inf
+        self.until_ms = self._begun_ms = -math.inf
         self._put_ms = 0.0
         self._missing = 0
 
@@ -32,7 +36,16 @@ class Hold:
         self._put_ms += (took_ms - self._put_ms) / (SMOOTHING if self._put_ms else 1)
         begins = batches > 0 and not in_flight and self._put_ms >= SLOW_PUT_MS
         self.until_ms = now_ms + HOLD_MS if begins else -math.inf
-        self._missing = batches
+        self._missing, self._begun_ms = batches, now_ms
+
+    def prolong(self, now_ms: float) -> None:
+        """Note a client that has come back, but must wait for a read before it can write [C344]."""
+        if self.until_ms > now_ms:
+            self.until_ms = max(self.until_ms, self._begun_ms + LONGEST_SHARE * self._put_ms)
+
+    def answered(self, now_ms: float) -> None:
+        """Note that the read of such a client has ended."""
+        self.until_ms = min(self.until_ms, max(self._begun_ms + HOLD_MS, now_ms + RETURN_MS))
 
     def arrived(self, batches: int) -> None:
         """Note batches that have just been queued."""

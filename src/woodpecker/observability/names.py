@@ -125,6 +125,12 @@ class Counter(Name):
         ("outcome",),
         "Kafka transactions: committed, aborted, timed_out, or fenced by a producer or an operator",
     )
+    KAFKA_TXN_CLAIMS = (
+        "kafka_txn_claims",
+        "requests",
+        (),
+        "requests that added participants to a Kafka transaction without a write",
+    )
     STREAM_DELIVERED = "stream_delivered", "messages", (), "messages sent to consumers"
     STREAM_QUOTA_READ = (
         "stream_quota_read_bytes",

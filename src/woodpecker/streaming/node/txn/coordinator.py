@@ -90,7 +90,13 @@ class TxnCoordinator:
         before = await self._finish_last(name) or self._spares.get(name, ())
         guard()
         decision, left = spares.add(self._rows.get(name), before, who, participants, log_id=log_id)
-        await self._decide(name, decision, left)
+        is_claim = not decision and len(left) < len(before)
+        await self._decide(name, decision, left, proves=not is_claim)
+        if is_claim:
+            # The proof outlasts the usual hold, so the write that follows would miss its block [C344].
+            with pacer_of(self.leader.writer).expecting():
+                await self.leader.prove()
+            self.leader.counts.add(Counter.KAFKA_TXN_CLAIMS)
 
     async def end(self, who: Holder, guard: Guard, *, is_commit: bool) -> None:
         """Decide the outcome, and wait a limited time for the markers."""
