@@ -6,6 +6,7 @@ import pytest
 from tests.kill.test_faults import AGAIN, assert_good
 from tests.tiers import size
 
+from woodpecker.bench.servers import started
 from woodpecker.testing.internal.faults.transaction_load import PLACES, violations
 from woodpecker.testing.internal.faults.transactions import STRIKES, transactions
 
@@ -13,8 +14,13 @@ from woodpecker.testing.internal.faults.transactions import STRIKES, transaction
 @pytest.mark.timeout(1500)
 async def test_kills_and_pauses(tmp_path):
     rounds = size(1, full=4)
-    report = await transactions(tmp_path, strikes=rounds * len(STRIKES), seed=1, command=AGAIN)
+    strikes = rounds * len(STRIKES)
+    # Only a log in a bucket has spares. The next test has coordinators without them.
+    async with started("localbucket") as place:
+        bucket = place.storage
+        report = await transactions(tmp_path, strikes=strikes, seed=1, command=AGAIN, bucket=bucket)
     assert_good(report)
+    assert report.counts["claims of spares"] > 5 * rounds
     assert [report.counts[name] for name in STRIKES] == [rounds] * 5
     assert report.counts["transactions committed"] > 12 * rounds
     assert report.counts["transactions aborted"] > rounds

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import shutil
 import sys
 import time
@@ -18,6 +19,8 @@ from contextlib import AsyncExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+
+import aiohttp
 
 from woodpecker.testing.internal.faults import transaction_worker
 from woodpecker.testing.internal.faults.arena import Report, say
@@ -37,6 +40,7 @@ from woodpecker.testing.servers.process import ServerProcess
 MEMBERS, WORKERS = 3, 3
 STRIKES = ("member killed", "worker killed", "member paused", "worker paused", "both killed")
 LONGEST_PAUSE_S, LONGEST_ABSENCE_S = 13.0, 4.0
+CLAIMS = re.compile(r"^woodpecker_kafka_txn_claims_total\S* (\S+)$", re.MULTILINE)
 QUICK_ARCHIVE = {
     "WOODPECKER_TEST_SETTINGS": "archive_interval_ms=2000,archive_min_age_ms=2000,"
     "checkpoint_age_ms=5000,free_interval_ms=2000,free_patience_ms=5000"
@@ -44,17 +48,25 @@ QUICK_ARCHIVE = {
 
 
 async def transactions(
-    directory: Path, *, strikes: int, seed: int, command: str, modes: Sequence[str] = ()
+    directory: Path,
+    *,
+    strikes: int,
+    seed: int,
+    command: str,
+    modes: Sequence[str] = (),
+    bucket: str = "",
 ) -> Report:
     """Strikes that often. After each strike, everything fed until then must reach the output.
 
     Args:
         modes: those of the output topics. By default they follow the cluster's.
+        bucket: the URL of a store. The cluster then has mode ``object``, in which coordinators keep
+            spare participants. By default the store is a directory.
     """
     report = Report(title="Kafka transactions on three members", seed=seed, command=command)
     began_s = time.monotonic()
     async with AsyncExitStack() as stack:
-        run = _Run(directory, report, stack)
+        run = _Run(directory, report, stack, bucket)
         await run.start(modes)
         await run.strike(strikes)
         await run.judge()
@@ -63,7 +75,7 @@ async def transactions(
 
 
 class _Run:
-    def __init__(self, directory: Path, report: Report, stack: AsyncExitStack) -> None:
+    def __init__(self, directory: Path, report: Report, stack: AsyncExitStack, bucket: str) -> None:
         self._report = report
         self._stack = stack
         self._rng = random.Random(report.seed)
@@ -71,13 +83,16 @@ class _Run:
             MemberNode(
                 f"member-{number}",
                 directory,
-                store=str(directory / "store"),
+                store=bucket or str(directory / "store"),
+                metadata=f"file://{directory}/metadata" if bucket else None,
                 host=replace(TIED, address=f"127.0.0.{number}"),
                 serves_kafka=True,
                 env=JOURNAL | QUICK_ARCHIVE,
             )
             for number in range(1, MEMBERS + 1)
         ]
+        # By process, because a member that was killed counts from zero again.
+        self._claims: dict[int | None, int] = {}
         self._brokers = [member.kafka for member in self._members]
         self._workers = [self._worker(directory / f"worker-{n}") for n in range(1, WORKERS + 1)]
         self._readers: dict[Reader, asyncio.Future[None]] = {}
@@ -139,8 +154,17 @@ class _Run:
             await (self._kill(victims) if what == "killed" else self._pause(victims[0]))
             self._report.counts[name] += 1
             await self._progress(self._feeder.count + transaction_worker.PARTITIONS, name)
+            await self._count_claims()
             whom = ", ".join(victim.data_dir.name for victim in victims)
             say(f"  {number}. {name} ({whom}): caught up after {time.monotonic() - began_s:.0f} s")
+
+    async def _count_claims(self) -> None:
+        async with aiohttp.ClientSession() as session:
+            for member in self._members:
+                async with session.get(f"http://{member.http}/metrics") as reply:
+                    found = CLAIMS.findall(await reply.text())
+                self._claims[member.pid] = sum(int(float(one)) for one in found)
+        self._report.counts["claims of spares"] = sum(self._claims.values())
 
     async def _kill(self, victims: Sequence[ServerProcess]) -> None:
         await asyncio.gather(*(victim.kill() for victim in victims))
