@@ -1,7 +1,7 @@
 """Kafka's producers on the model of the distant bucket, where time is virtual."""
 
 from functools import partial
-from statistics import median
+from statistics import fmean, median
 
 import pytest
 
@@ -11,10 +11,17 @@ from woodpecker.bench.distant.model import run_model
 from woodpecker.host.memory import WINDOWS
 
 
-def test_a_steady_load_is_acknowledged_within_two_puts():
-    latencies = run_model(partial(steady_latencies, seconds=4, rate=200), Distance(put_ms=60))
-    assert len(latencies) == 800
+@pytest.mark.parametrize(
+    ("sigma", "seconds"),
+    # With jitter, a few dozen PUTs can all be slower than their median, so that case needs hundreds.
+    [(0, 4), pytest.param(0.35, 30, marks=pytest.mark.deep)],
+)
+def test_a_steady_load_is_acknowledged_within_two_puts(sigma, seconds):
+    load = partial(steady_latencies, seconds=seconds, rate=200)
+    latencies = run_model(load, Distance(put_ms=60, sigma=sigma))
+    assert len(latencies) == 200 * seconds
     assert 0.060 < median(latencies) <= 0.120
+    assert fmean(latencies) <= 1.9 * 0.060
 
 
 @pytest.mark.deep
