@@ -48,7 +48,7 @@ help:
 	@echo 'make test-newest  run the fast tests with the newest dependencies and without uvloop'
 	@echo 'make kill       kill, pause and disconnect real processes for hours (KILLS=500)'
 	@echo 'make servers    install Go and the servers that tests start (needs micromamba and npm)'
-	@echo 'make counts     fail if a small request costs more bytecodes than its limit'
+	@echo 'make counts     fail if a small request costs 15% more bytecodes than when last measured'
 	@echo 'make sim        run the four fault simulators with the seeds of this source'
 	@echo 'make check      check lint, formatting, types and imports, and test the architecture and the manual'
 	@echo 'make docs       build the manual as a site with search, and fail on a broken link'

@@ -19,7 +19,7 @@ from tests.counts.server import counted_server
 SAMPLES = 8
 SLACK = 0.15
 # For each load: its count as last measured, without and with users.
-MEASURED = {"together": (1_516, 1_838), "alone": (4_622, 5_259), "fetch": (7_860, 9_566), "job": (9_263, 10_149)}  # fmt: skip
+MEASURED = {"together": (1_578, 1_900), "alone": (4_728, 5_372), "fetch": (7_993, 9_702), "job": (10_434, 11_522)}  # fmt: skip
 # For each load: its title, its function, and how often a sample repeats it.
 LOADS = {
     "together": ("Produce, with 256 in flight", loads.produce_together, 1),
