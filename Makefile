@@ -54,7 +54,7 @@ help:
 	@echo 'make docs       build the manual as a site with search, and fail on a broken link'
 	@echo 'make proto      regenerate the Python code after a change of a .proto file'
 	@echo 'make openapi    regenerate docs/openapi.json after a change of /api/v1'
-	@echo 'make reference  regenerate docs/reference.md after a change of a public signature or docstring'
+	@echo 'make reference  regenerate docs/reference/python.md after a change of a public signature or docstring'
 	@echo 'make manifests  regenerate deploy/kubernetes after a change of the Helm chart (needs make servers)'
 	@echo 'make screenshots  retake the console screenshots in README.md (needs Chromium, takes two minutes)'
 	@echo 'make clean      remove $(VENV) and caches'

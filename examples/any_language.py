@@ -5,7 +5,7 @@
 
 sends the words to the channel, prints all that the channel holds, and ends. Every language with gRPC can do the
 same, from the .proto files (src/woodpecker/streaming/proto) or by reflection, as here. What the frames mean is
-in docs/other-languages.md.
+in docs/reference/other-languages.md.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
     python examples/any_language_worker.py 127.0.0.1:7300 images resize 2
 
 takes two messages of a channel without partitions, prints and acknowledges them, and ends. It does
-not reconnect. The frames are explained in docs/other-languages.md.
+not reconnect. The frames are explained in docs/reference/other-languages.md.
 """
 
 from __future__ import annotations

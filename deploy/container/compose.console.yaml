@@ -1,4 +1,4 @@
-# Adds TLS, a login and the console to compose.yaml. Create the files of step 2 in docs/cluster.md,
+# Adds TLS, a login and the console to compose.yaml. Create the files of step 2 in docs/guides/cluster.md,
 # with subjectAltName=DNS:member-1,DNS:member-2,DNS:member-3,DNS:localhost,IP:127.0.0.1. Then run:
 #   sudo install -D -o 10001 -m 400 -t /etc/woodpecker member.pem member.key secret
 #   sudo install -m 444 ca.pem /etc/woodpecker

@@ -1,7 +1,7 @@
 # Lets Kafka clients outside the cluster connect. A client must reach each member separately, so
 # each pod gets a load balancer of its own.
 #
-# 1. Turn on TLS (docs/cluster.md), and add your cloud's annotation for internal load balancers.
+# 1. Turn on TLS (docs/guides/cluster.md), and add your cloud's annotation for internal load balancers.
 # 2. Set OUTSIDE_DOMAIN in woodpecker.yaml, and apply both files.
 # 3. Point woodpecker-0.OUTSIDE_DOMAIN at the first load balancer in your DNS, and so on.
 #

@@ -15,7 +15,7 @@
 # (SASL_PLAINTEXT, SCRAM-SHA-512). Native clients connect to woodpecker:7300. For Kafka clients
 # outside the cluster, see outside.yaml.
 #
-# For TLS and the console, render the chart with the values in docs/kubernetes.md, using
+# For TLS and the console, render the chart with the values in docs/guides/kubernetes.md, using
 # `helm template`.
 #
 # Before you scale down, drain the last member:

@@ -5,7 +5,7 @@
 //     node examples/node/client.js 127.0.0.1:7300 orders paid packed
 //
 // sends the words to the channel, prints all that the channel holds, and ends. What the frames mean is in
-// docs/other-languages.md.
+// docs/reference/other-languages.md.
 
 "use strict";
 

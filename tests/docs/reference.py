@@ -1,4 +1,4 @@
-"""Writes docs/reference.md from the signatures and docstrings of the public API.
+"""Writes docs/reference/python.md from the signatures and docstrings of the public API.
 
 Run it with ``make reference``. It reads the source with ``ast`` instead of inspecting objects, so
 its output does not depend on the version of Python or on the extras that are installed.
@@ -22,7 +22,7 @@ from woodpecker.core.manifest import Options
 from woodpecker.core.options import BOUNDS, Bound
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = ROOT / "docs" / "reference.md"
+PAGE = ROOT / "docs/reference/python.md"
 WIDTH = 100
 SECTIONS = {
     "Args": "Arguments",
@@ -38,7 +38,7 @@ HEAD = """\
 
 # Python reference
 
-This page lists the public classes and functions. To learn how they work together, start with [Logs](logs.md), [Channels](channels.md), [Work queues](queues.md) or [Tables](tables.md).
+This page lists the public classes and functions. To learn how they work together, start with [Logs](../guides/logs.md), [Channels](channels.md), [Work queues](queues.md) or [Tables](tables.md).
 
 The page assumes `import woodpecker as wp`. Classes whose heading does not start with `wp` or `woodpecker` are returned by other calls, so you never import them. A name that ends in `_s`, `_ms` or `_us` is in seconds, milliseconds or microseconds.
 """
@@ -350,7 +350,7 @@ def allowed(bound: Bound) -> str:
 def options_section() -> Iterator[str]:
     yield (
         "`Client.create_log` and `Log.alter` take these options. "
-        "[Logs](logs.md#options) explains what they mean."
+        "[Logs](../guides/logs.md#options) explains what they mean."
     )
     rows = ["| option | default | allowed values |", "|---|---|---|"]
     for name, bound in BOUNDS.items():

@@ -1,4 +1,4 @@
-"""docs/channels.md: programs and commands run as printed."""
+"""docs/reference/channels.md: programs and commands run as printed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from woodpecker.streaming import Standalone
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/channels.md"
+PAGE = "docs/reference/channels.md"
 FIRST, *SNIPPETS = pages.blocks(PAGE, "python")
 
 

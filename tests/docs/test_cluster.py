@@ -1,4 +1,4 @@
-"""docs/cluster.md: both clusters run as printed, with other addresses and a directory as the bucket."""
+"""docs/guides/cluster.md: both clusters run as printed, with other addresses and a directory as the bucket."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/cluster.md"
+PAGE = "docs/guides/cluster.md"
 FIRST, USE = blocks(PAGE, "sh", section="Three members on one machine")
 MEMBERS = [FIRST.replace("/1 ", f"/{n} ").replace("0.0.1", f"0.0.{n}") for n in "123"]
 CERTIFICATES, START, ADD_USER = blocks(PAGE, "sh", section="On several machines")

@@ -1,4 +1,4 @@
-"""The section on compaction in docs/retention.md runs as printed."""
+"""The section on compaction in docs/reference/retention.md runs as printed."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from woodpecker.streaming import Standalone
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/retention.md"
+PAGE = "docs/reference/retention.md"
 
 
 def test_the_program_rebuilds_the_state(tmp_path):

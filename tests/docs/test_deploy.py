@@ -251,7 +251,7 @@ def test_kubernetes_needs_a_secret_that_is_not_published_and_uses_a_loaded_image
 
 
 def test_the_manuals_bucket_rules_keep_deleted_data_for_a_day_at_most():
-    text = (ROOT / "docs/stores.md").read_text()
+    text = (ROOT / "docs/reference/stores.md").read_text()
     s3, gcs = map(json.loads, re.findall(r"```json\n(.*?)```", text, re.DOTALL))
     assert s3["Rules"][0]["NoncurrentVersionExpiration"] == {"NoncurrentDays": 1}
     assert gcs["rule"][0]["condition"] == {"daysSinceNoncurrentTime": 1}

@@ -16,7 +16,7 @@ ERRORS = {error.code: error for error in ALL_ERRORS}
 
 
 def _text(page: str) -> str:
-    return (ROOT / "docs" / page).read_text(encoding="utf-8")
+    return (ROOT / "docs/reference" / page).read_text(encoding="utf-8")
 
 
 def test_the_page_has_every_error_with_its_exit_code() -> None:

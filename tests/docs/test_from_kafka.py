@@ -1,4 +1,4 @@
-"""docs/from-kafka.md: its commands run as printed. Its program runs in tests/kafka."""
+"""docs/reference/from-kafka.md: its commands run as printed. Its program runs in tests/kafka."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.docs.conftest import Shell
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/from-kafka.md"
+PAGE = "docs/reference/from-kafka.md"
 
 
 def test_the_commands(shell: Shell) -> None:

@@ -1,4 +1,4 @@
-"""docs/from-kafka.md lists exactly the requests and versions that the server supports."""
+"""docs/reference/from-kafka.md lists exactly the requests and versions that the server supports."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from woodpecker.kafka.wire.apis import APIS
 
-PAGE = Path(__file__).parents[2] / "docs" / "from-kafka.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/from-kafka.md"
 HEAD = "| For | Requests and their versions | Below feature level 3 |\n|---|---|---|\n"
 REFUSED_BELOW_3 = {"ConsumerGroupHeartbeat", "ShareGroupHeartbeat"}
 

@@ -1,4 +1,4 @@
-"""docs/logs.md: its blocks run as printed, and its example of a test fails as the page says."""
+"""docs/guides/logs.md: its blocks run as printed, and its example of a test fails as the page says."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.docs import pages
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/logs.md"
+PAGE = "docs/guides/logs.md"
 
 
 def test_the_blocks_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

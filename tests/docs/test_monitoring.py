@@ -1,4 +1,4 @@
-"""docs/monitoring.md: its program runs, and it agrees with the metrics and the shipped alerts."""
+"""docs/guides/monitoring.md: its program runs, and it agrees with the metrics and the shipped alerts."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from woodpecker.server.roles.streaming_pages import (
 )
 from woodpecker.streaming.settings import DEFAULTS
 
-PAGE = "docs/monitoring.md"
+PAGE = "docs/guides/monitoring.md"
 RULES = "deploy/monitoring/alerts.yaml"
 
 

@@ -28,7 +28,10 @@ def test_a_wheel_holds_the_manual(tmp_path: Path) -> None:
     subprocess.run((*command, ROOT), check=True, timeout=200)
     (wheel,) = tmp_path.glob("*.whl")
     names = set(zipfile.ZipFile(wheel).namelist())
-    pages = {f"woodpecker/manual/{page.name}" for page in (ROOT / "docs").glob("*.md")}
+    pages = {
+        f"woodpecker/manual/{page.parent.name}/{page.name}" for page in ROOT.glob("docs/*/*.md")
+    }
+    assert pages
     assert pages | {"woodpecker/__init__.py", "woodpecker/py.typed"} <= names
     assert not [name for name in names if name.startswith("woodpecker/manual/") and ".png" in name]
     assert {name.partition("/")[0].partition("-")[0] for name in names} == {

@@ -1,4 +1,4 @@
-"""docs/protocol.md and the code name the same rules: each has a docstring or comment where the page says."""
+"""docs/reference/protocol.md and the code name the same rules: each has a docstring or comment where the page says."""
 
 from __future__ import annotations
 
@@ -13,7 +13,9 @@ ROW = re.compile(r"^\| ([LC]\d+) \| .+ \| (?:`([\w/]+\.py)`)? *\|$", re.MULTILIN
 def _rules() -> dict[str, str]:
     """Number of each rule and the file that states it; an empty cell repeats the one above."""
     rules, module = {}, ""
-    for number, named in ROW.findall((ROOT / "docs" / "protocol.md").read_text(encoding="utf-8")):
+    for number, named in ROW.findall(
+        (ROOT / "docs/reference/protocol.md").read_text(encoding="utf-8")
+    ):
         module = named or module
         rules[number] = module
     return rules

@@ -1,4 +1,4 @@
-"""docs/queues.md: programs and commands run as printed."""
+"""docs/reference/queues.md: programs and commands run as printed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from woodpecker.streaming import Standalone
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/queues.md"
+PAGE = "docs/reference/queues.md"
 
 
 def test_the_idempotent_worker(shell):
@@ -68,7 +68,7 @@ async def test_batches(tmp_path, capsys):
 
 def test_the_handler_is_the_one_that_the_tutorial_runs():
     (handler,) = pages.blocks(PAGE, "python", section="Stopping a worker")
-    assert any(handler in program for program in pages.blocks("docs/tutorial.md", "python"))
+    assert any(handler in program for program in pages.blocks("docs/guides/tutorial.md", "python"))
 
 
 def _administer(shell):

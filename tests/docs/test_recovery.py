@@ -1,4 +1,4 @@
-"""The commands of docs/recovery.md, as they are printed."""
+"""The commands of docs/guides/recovery.md, as they are printed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-BRING_BACK, RESCUE = blocks("docs/recovery.md", "sh")
+BRING_BACK, RESCUE = blocks("docs/guides/recovery.md", "sh")
 
 
 def test_lost_metadata(shell: Shell) -> None:

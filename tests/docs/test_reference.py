@@ -1,4 +1,4 @@
-"""docs/reference.md is current, and covers every public name."""
+"""docs/reference/python.md is current, and covers every public name."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def _callables(thing) -> dict:
 
 def test_the_page_is_current() -> None:
     is_current = reference.render() == PAGE
-    assert is_current, "docs/reference.md is out of date: run `make reference`"
+    assert is_current, "docs/reference/python.md is out of date: run `make reference`"
 
 
 def test_every_public_name_and_method_is_on_the_page() -> None:

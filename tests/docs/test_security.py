@@ -1,4 +1,4 @@
-"""docs/security.md: three members with TLS, a secret and a user, as printed."""
+"""docs/guides/security.md: three members with TLS, a secret and a user, as printed."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-CERTIFICATES, START, _ = blocks("docs/cluster.md", "sh", section="On several machines")
-ADD_USER, AS_USER = blocks("docs/security.md", "sh")
+CERTIFICATES, START, _ = blocks("docs/guides/cluster.md", "sh", section="On several machines")
+ADD_USER, AS_USER = blocks("docs/guides/security.md", "sh")
 
 
 def _run_aloud(shell: Shell, block: str) -> None:

@@ -1,4 +1,4 @@
-"""docs/tables.md: its blocks run as printed."""
+"""docs/reference/tables.md: its blocks run as printed."""
 
 import asyncio
 
@@ -11,7 +11,7 @@ import woodpecker as wp
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/tables.md"
+PAGE = "docs/reference/tables.md"
 ORDER = b'{"state": "NY", "total": 2.5, "paid_at": "2013-01-01T10:00:00Z"}'
 
 

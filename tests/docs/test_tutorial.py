@@ -1,4 +1,4 @@
-"""docs/tutorial.md runs as printed, in one shell, and prints what it says."""
+"""docs/guides/tutorial.md runs as printed, in one shell, and prints what it says."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.docs import pages
 
 pytestmark = pytest.mark.integration
 
-PAGE = "docs/tutorial.md"
+PAGE = "docs/guides/tutorial.md"
 # A reader waits where the page says so. A failed step must not leave the processes running.
 PRELUDE = f"""
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT

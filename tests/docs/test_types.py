@@ -20,8 +20,8 @@ PROGRAMS = sorted([*(ROOT / "examples").glob("*.py"), *(ROOT / "demo").glob("*.p
 USES_WOODPECKER = re.compile(r"wp\.|(?<!/tmp/)woodpecker")
 # What a page says that its blocks have, but for what earlier blocks made.
 GIVEN = {
-    "docs/channels.md": "client: wp.streaming.StreamingClient, channel: wp.streaming.Channel",
-    "docs/queues.md": "client: wp.streaming.StreamingClient, channel: wp.streaming.Channel",
+    "docs/reference/channels.md": "client: wp.streaming.StreamingClient, channel: wp.streaming.Channel",
+    "docs/reference/queues.md": "client: wp.streaming.StreamingClient, channel: wp.streaming.Channel",
 }
 
 

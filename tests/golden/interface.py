@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "cli.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/cli.md"
 
 MODULES = (
     "woodpecker", "woodpecker.blocking", "woodpecker.streaming", "woodpecker.blocking_streaming",

@@ -1,4 +1,4 @@
-"""A real Spark in another process, whose session is created by the first block of docs/spark.md."""
+"""A real Spark in another process, whose session is created by the first block of docs/reference/spark.md."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.iceberg.lakes import AWS_ENV, NAME, SQLITE, jars_of
 from tests.kafka.conftest import CACHE, pip_installed
 from tests.processes import clean_env, running_async
 
-PAGE = "docs/spark.md"
+PAGE = "docs/reference/spark.md"
 PYSPARK = "pyspark==4.1.4"
 # By default, Spark also looks for packages in a repository of its own.
 ONLY_MAVEN_CENTRAL = """<ivysettings>

@@ -31,7 +31,7 @@ from woodpecker.streaming.requests.splits import Portion, SplitLog
 from woodpecker.streaming.standalone import SETTINGS
 from woodpecker.streaming.transport.memory import MemoryNetwork
 
-PAGE = "docs/iceberg.md"
+PAGE = "docs/guides/iceberg.md"
 NODE = "n"
 SLOW = pytest.mark.slow
 

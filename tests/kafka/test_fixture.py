@@ -101,13 +101,13 @@ def run_pytest(directory, *args, python=sys.executable, code=0, **env):
 def test_the_manual_and_a_run_that_does_not_use_the_fixture(project):
     (project / "test_a.py").write_text(UNUSED)
     assert "2 passed" in run_pytest(project, "-W", "error")
-    (project / "test_a.py").write_text("\n".join(blocks("docs/test-broker.md", "python")))
+    (project / "test_a.py").write_text("\n".join(blocks("docs/guides/test-broker.md", "python")))
     (project / "conftest.py").write_text('pytest_plugins = ["woodpecker.testing.kafka_plugin"]')
     assert "4 passed" in run_pytest(project, "-W", "error")
 
 
 def test_the_manuals_configuration_and_markers(project):
-    (settings,), port = blocks("docs/test-broker.md", "toml"), str(free_port())
+    (settings,), port = blocks("docs/guides/test-broker.md", "toml"), str(free_port())
     (project / "pyproject.toml").write_text(settings.replace("9092", port))
     (project / "test_a.py").write_text(CONFIGURED)
     (project / "test_b.py").write_text(UNCHANGED.replace("9092", port))
@@ -143,7 +143,7 @@ def test_a_clean_installation_has_the_fixture(tmp_path):
     python = tmp_path / "venv" / "bin" / "python"
     install = [python, "-m", "pip", "install", "-q", f"{ROOT}[kafka]", "pytest", "confluent-kafka"]
     subprocess.run(install, check=True)
-    (tmp_path / "test_a.py").write_text("\n".join(blocks("docs/test-broker.md", "python")))
+    (tmp_path / "test_a.py").write_text("\n".join(blocks("docs/guides/test-broker.md", "python")))
     (tmp_path / "unused.py").write_text(UNUSED)
     assert "4 passed" in run_pytest(tmp_path, "test_a.py", python=python)
     assert "2 passed" in run_pytest(tmp_path, "unused.py", python=python)

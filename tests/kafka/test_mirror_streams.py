@@ -62,7 +62,7 @@ async def move(run, service, is_killed):
     cli, kafka = Cli(service.location.store), run.address
     copy, promote = (
         shlex.split(one.replace("\\\n", "").replace("kafka-1:9092", kafka))[1:]
-        for one in blocks("docs/mirror.md", "sh", section="Move a Kafka Streams application")
+        for one in blocks("docs/guides/mirror.md", "sh", section="Move a Kafka Streams application")
     )
     run.start()
     run.feed(3 * KEYS)

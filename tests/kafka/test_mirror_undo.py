@@ -1,4 +1,4 @@
-"""The steps of ``docs/mirror-undo.md``, with a real Kafka as the source."""
+"""The steps of ``docs/guides/mirror-undo.md``, with a real Kafka as the source."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from woodpecker.bench.peers.kafka_server import kafka_jars
 
 pytestmark = pytest.mark.slow
 
-PAGE = "docs/mirror-undo.md"
+PAGE = "docs/guides/mirror-undo.md"
 COUNT = PARTITIONS[LIVE]
 TOOLS = {"kafka-topics.sh": "TopicCommand", "kafka-console-producer.sh": "ConsoleProducer"}
 ONE_BROKER = """replication.factor=1

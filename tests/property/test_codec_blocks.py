@@ -1,4 +1,4 @@
-"""Blocks against a second decoder, written from docs/formats.md as slowly and plainly as can be."""
+"""Blocks against a second decoder, written from docs/reference/formats.md as slowly and plainly as can be."""
 
 from __future__ import annotations
 

@@ -148,7 +148,7 @@ class Loads:
         return self._steadily(self.producer(IDEMPOTENT), "keyed", PARTITIONS["keyed"])
 
     def recommended(self):
-        """The same load with the settings that docs/performance.md recommends: the defaults."""
+        """The same load with the settings that docs/reference/performance.md recommends: the defaults."""
         return self._steadily(self.producer(), "keyed", PARTITIONS["keyed"])
 
     def _steadily(self, producer, topic, partitions):

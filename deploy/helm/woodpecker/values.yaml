@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains how to install this chart.
+# docs/guides/kubernetes.md explains how to install this chart.
 
 # Build it from deploy/container/Containerfile.
 image: woodpecker:0.3.0.dev0

@@ -1,4 +1,4 @@
-"""Turns entries and messages into Arrow record batches. See docs/tables.md.
+"""Turns entries and messages into Arrow record batches. See docs/reference/tables.md.
 
 The modules of this package import pyarrow, so callers load them only after ``require_pyarrow``.
 """

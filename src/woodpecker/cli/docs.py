@@ -17,6 +17,8 @@ from woodpecker.errors import NotFound
 _PACKAGE = Path(woodpecker.__file__).parent
 # pyproject.toml puts docs/ here in a wheel; in a clone the pages lie beside src
 DIRECTORIES = (_PACKAGE / "manual", _PACKAGE.parents[1] / "docs")
+# Messages of earlier releases and users' notes still have the old names.
+RENAMED = {"reference": "python"}
 
 
 def add_to(app: typer.Typer) -> None:
@@ -32,26 +34,32 @@ def docs(
 ) -> None:
     """Print a page of the manual."""
     session: Session = ctx.obj
-    directory = next((found for found in DIRECTORIES if (found / "cli.md").exists()), None)
+    directory = next((found for found in DIRECTORIES if (found / "guides").is_dir()), None)
     if directory is None:
         raise NotFound(f"this installation of Woodpecker has no manual at {DIRECTORIES[0]}")
-    pages = {path.stem: path for path in sorted(directory.glob("*.md"))}
+    pages = {path.stem: path for path in sorted(directory.glob("*/*.md"))}
     if page:
-        if page not in pages:
+        # Earlier releases name pages by paths such as docs/NAME.md.
+        name = Path(page).name.removesuffix(".md")
+        name = RENAMED.get(name, name)
+        if name not in pages:
             raise NotFound(f"the manual has no page {page!r}; it has {', '.join(pages)}")
-        _print(pages[page].read_text(encoding="utf-8"))
+        _print(pages[name].read_text(encoding="utf-8"))
         return
-    rows = [_describe(path) for path in pages.values()]
     if session.is_json:
-        print_json(rows)
+        print_json([_describe(path) for path in pages.values()])
         return
-    print_table(("page", "sections"), [(row["page"], ", ".join(row["sections"])) for row in rows])
+    rows = [(name, path.parent.name, _headings(path, "#")[0]) for name, path in pages.items()]
+    print_table(("page", "part", "title"), rows)
     print(f"\nPrint a page with `woodpecker docs PAGE`. The files are in {directory}")
 
 
 def _describe(path: Path) -> dict[str, str | list[str]]:
-    sections = re.findall(r"^## (.+)$", path.read_text(encoding="utf-8"), re.MULTILINE)
-    return {"page": path.stem, "sections": sections, "path": str(path)}
+    return {"page": path.stem, "sections": _headings(path, "##"), "path": str(path)}
+
+
+def _headings(path: Path, level: str) -> list[str]:
+    return re.findall(rf"^{level} (.+)$", path.read_text(encoding="utf-8"), re.MULTILINE)
 
 
 def _print(text: str) -> None:

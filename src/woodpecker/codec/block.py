@@ -1,7 +1,7 @@
 """Blocks: the unit of write, checksum, replication and read.
 
 128 bytes of header (``header.py``), then the body: lengths of the payloads, optional columns, payloads
-joined. All of it is laid out in docs/formats.md. Work is done per block, not per entry: no Python loop
+joined. All of it is laid out in docs/reference/formats.md. Work is done per block, not per entry: no Python loop
 runs over small entries when a block is packed (``packing.py``) or read.
 """
 

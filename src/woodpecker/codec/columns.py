@@ -1,4 +1,4 @@
-"""Optional columns of a block body: timestamps, headers, batches, controls (docs/formats.md).
+"""Optional columns of a block body: timestamps, headers, batches, controls (docs/reference/formats.md).
 
 Each variable column begins with its own length, so one can be read without the others. Decoders check
 every length against the bytes at hand before they allocate anything.

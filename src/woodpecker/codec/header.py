@@ -1,4 +1,4 @@
-"""The fixed header of a block: 128 bytes, two checksums, one link (docs/formats.md).
+"""The fixed header of a block: 128 bytes, two checksums, one link (docs/reference/formats.md).
 
 The header's own CRC lets a scan tell a block's beginning from other bytes and know its length before
 its body is there. The digest (XXH3-128 of bytes 24 to the end as stored) is checksum and chain link at

@@ -2,7 +2,7 @@
 
 - [L25] Every query to a replica fences it. E is the highest block in the votes, once the replicas
   with complete votes form a fence cover (N - A + 1), or once all N have voted, counting lower
-  bounds. Fewer votes decide nothing. docs/protocol.md has the proof.
+  bounds. Fewer votes decide nothing. docs/reference/protocol.md has the proof.
 - The maximum is right because a confirmed block is on A disks, so at least one replica of any cover
   has it. An unconfirmed block may be kept too, since nobody was promised that it is absent.
 - [L26] The end is never below a LAC that any replica was told. If the voters hold less, disks have

@@ -1,4 +1,4 @@
-"""Copies a channel into an Iceberg table. See docs/iceberg.md.
+"""Copies a channel into an Iceberg table. See docs/guides/iceberg.md.
 
 Most modules of this package import pyiceberg, so callers load them only after ``require_pyiceberg``.
 """

@@ -55,7 +55,7 @@ PROBE_S = 15  # the silence after which TCP keepalive checks that the client sti
 OPEN_ENDED = frozenset({"Fetch", "ShareFetch", "JoinGroup", "SyncGroup"})
 NOT_OFFERED = (
     "it is not supported, so the connection is closed; let the client negotiate its versions, "
-    "or set them to those in docs/from-kafka.md"
+    "or set them to those in `woodpecker docs from-kafka`"
 )
 
 _SIZE = attrgetter("size")

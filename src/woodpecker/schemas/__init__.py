@@ -1,1 +1,1 @@
-"""Decodes Avro and JSON in Confluent's framing, with a schema registry. See docs/schemas.md."""
+"""Decodes Avro and JSON in Confluent's framing, with a schema registry. See docs/reference/schemas.md."""

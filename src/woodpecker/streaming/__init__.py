@@ -1,4 +1,4 @@
-"""The streaming service: publish and subscribe on named channels. See docs/channels.md.
+"""The streaming service: publish and subscribe on named channels. See docs/reference/channels.md.
 
 The public names of its clients, and nothing else. They are loaded when first used, so that importing a
 part of the service does not load the whole.

@@ -1,4 +1,4 @@
-"""What coordinator, nodes and clients say to one another, whatever carries it (docs/other-languages.md).
+"""What coordinator, nodes and clients say to one another, whatever carries it (docs/reference/other-languages.md).
 
 ``transport/memory.py`` hands these objects over as they are; ``transport/grpc_*.py`` turn them into the
 messages of ``woodpecker.streaming.v1`` and back. Unary requests are in ``requests.py``.

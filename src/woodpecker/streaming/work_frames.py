@@ -1,7 +1,7 @@
 """The frames of a Work stream, on which workers take messages from shared subscriptions.
 
 A worker here is one program's connection to the queue of one partition. Messages are named by their
-offsets. docs/other-languages.md describes the conversation.
+offsets. docs/reference/other-languages.md describes the conversation.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Judges of a history: which invariants of docs/protocol.md does it break?
+"""Judges of a history: which invariants of docs/reference/protocol.md does it break?
 
 Pure functions, no I/O. The final content of the log gives every entry that was written its seq, so
 linearizability of append, conditional append and trim needs no search: a history is linearizable if

@@ -1,4 +1,4 @@
-"""The console in Chromium behind a real nginx, configured as docs/console.md says."""
+"""The console in Chromium behind a real nginx, configured as docs/reference/console.md says."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.processes import clean_env, spawn
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.process import free_port
 
-PAGE = "docs/console.md"
+PAGE = "docs/reference/console.md"
 WAIT_MS = 40_000
 TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 

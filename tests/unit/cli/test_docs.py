@@ -12,10 +12,10 @@ PAGES = Path(__file__).parents[3] / "docs"
 def test_pages_are_listed_and_printed_as_they_are() -> None:
     cli = Cli(None)
     rows = cli.json("docs")
-    assert {row["page"] for row in rows} == {path.stem for path in PAGES.glob("*.md")}
+    assert {row["page"] for row in rows} == {path.stem for path in PAGES.glob("*/*.md")}
     assert "Retention" in next(row for row in rows if row["page"] == "logs")["sections"]
     assert b"operations" in cli.ok("docs")
-    assert cli.ok("docs", "logs") == (PAGES / "logs.md").read_bytes()
+    assert cli.ok("docs", "logs") == (PAGES / "guides/logs.md").read_bytes()
 
 
 def test_a_page_that_is_not_there_names_those_that_are() -> None:

@@ -1,4 +1,4 @@
-"""Named rules of the manifest, one test each; the sentence tested is in docs/protocol.md."""
+"""Named rules of the manifest, one test each; the sentence tested is in docs/reference/protocol.md."""
 
 from __future__ import annotations
 

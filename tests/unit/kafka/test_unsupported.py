@@ -98,6 +98,6 @@ async def test_an_unknown_request_closes_its_connection_and_is_logged_once(caplo
             client = service.connect()
             send_raw(client, key, version)
             assert client.is_closed
-        lines = [line for line in caplog.messages if "docs/from-kafka.md" in line]
+        lines = [line for line in caplog.messages if "woodpecker docs from-kafka" in line]
         assert len(lines) == 2
         assert "'raw' at 127.0.0.1 got UNSUPPORTED_VERSION for Fetch version 17" in lines[1]

@@ -28,7 +28,7 @@ def load(tmp_path):
 
 @pytest.mark.parametrize(("encoding", "newline"), [("utf-8-sig", "\n"), ("utf-16", "\r\n")])
 def test_the_manuals_file_is_read_however_it_was_saved(load, encoding, newline):
-    text, *_ = pages.blocks("docs/mirror-sources.md", "properties")
+    text, *_ = pages.blocks("docs/reference/mirror-sources.md", "properties")
     config = load(text.replace("\n", newline), encoding)
     assert config.login == Login("mirror", b"a long secret", "SCRAM-SHA-512")
     assert (config.tls.check_hostname, config.tls.verify_mode) == (True, ssl.CERT_REQUIRED)

@@ -220,7 +220,7 @@ def test_a_setting_that_cannot_be_applied_is_named(load, text, reason):
 
 
 def test_the_manuals_files_are_read(load):
-    _, oauth, msk = map(load, pages.blocks("docs/mirror-sources.md", "properties"))
+    _, oauth, msk = map(load, pages.blocks("docs/reference/mirror-sources.md", "properties"))
     assert (oauth.login.user, oauth.login.issuer.scope) == ("mirror", "kafka")
     assert msk.login.issuer == MskSigner()
 

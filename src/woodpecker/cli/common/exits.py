@@ -1,4 +1,4 @@
-"""Turns errors into exit codes, with one code for each class of error (docs/cli.md)."""
+"""Turns errors into exit codes, with one code for each class of error (docs/reference/cli.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The input and output formats of entries on the command line. docs/cli.md describes them."""
+"""The input and output formats of entries on the command line. docs/reference/cli.md describes them."""
 
 from __future__ import annotations
 

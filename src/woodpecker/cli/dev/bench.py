@@ -501,7 +501,7 @@ def targets(
         bool, typer.Option("--quick", help="Finish sooner, with less exact results.")
     ] = False,
 ) -> None:
-    """Measure the figures in docs/performance.md, and compare them with their targets."""
+    """Measure the figures in `woodpecker docs performance`, and compare them with their targets."""
     from woodpecker.bench import targets as bench
     from woodpecker.bench.pairs import Plan
 

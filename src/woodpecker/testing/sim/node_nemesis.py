@@ -164,7 +164,7 @@ class NodeNemesis:
     def _set_back(self, node: SimNode) -> None:
         """A copy of the disk is made now; later it is put in the disk's place.
 
-        Only once the node was started again in between: else nobody can tell (see docs/protocol.md).
+        Only once the node was started again in between: else nobody can tell (see docs/reference/protocol.md).
         """
         disk = node.disk
         if node.snapshot is None:

@@ -1,4 +1,4 @@
-"""The limits in docs/channels.md are the true ones: the limit itself is accepted, and more is refused."""
+"""The limits in docs/reference/channels.md are the true ones: the limit itself is accepted, and more is refused."""
 
 from __future__ import annotations
 

@@ -102,7 +102,7 @@ def applied(before: AssignmentMap, change: MapChange) -> AssignmentMap | None:
 
 
 def _digest(entry: MapEntry) -> int:
-    """Of one entry; other implementations need the same: see docs/other-languages.md."""
+    """Of one entry; other implementations need the same: see docs/reference/other-languages.md."""
     fields = (entry.pchannel, str(entry.term), entry.node, entry.incarnation, entry.address)
     text = "\0".join((*fields, "1" if entry.serving else "0"))
     return int.from_bytes(blake2b(text.encode(), digest_size=DIGEST_BYTES).digest(), "big")

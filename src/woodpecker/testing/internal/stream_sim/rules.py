@@ -1,6 +1,6 @@
 """The rules by which a streaming service is judged, over what was written down. Pure: lists of what is broken.
 
-Names like S5 are the invariants in docs/protocol.md. ``tests/unit/testing``
+Names like S5 are the invariants in docs/reference/protocol.md. ``tests/unit/testing``
 has a bad history for each rule.
 """
 
