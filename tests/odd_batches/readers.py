@@ -13,6 +13,7 @@ from tests.unit.kafka.share_kit import EARLIEST, Sharer, configure, said
 import woodpecker as wp
 from woodpecker.codec.kafka_records import read_head
 from woodpecker.kafka.ports import Connection, NewBatch
+from woodpecker.streaming.client.read.iceberg_source import ChannelTopic
 
 LAST, LAST_MS = b"the last message", 1_500
 ONLY_LAST = wp.Where(key=LAST)
@@ -63,6 +64,20 @@ async def table(service):
     return offsets
 
 
+async def rows_for_sink(service, start=None):
+    """Yield the rows that an Iceberg sink gets, each time with the position that it may commit."""
+    channel = await service.native.open_channel("t")
+    topic = ChannelTopic(channel._env, channel._lanes, channel._layout)
+    (end,) = await topic.ends()
+    start = start or await topic.after_time(0, 0)
+    async for rows, position in topic.read(0, start, end, None):
+        yield rows.fixed, position
+
+
+async def sink(service):
+    return [at async for rows, _ in rows_for_sink(service) for at in rows["offset"].to_pylist()]
+
+
 async def share_group(service):
     client, name = service.connect(), next(_names)
     end = (await service.context.partitions.open("t", 0)).end
@@ -111,6 +126,7 @@ COMPLETE = {
     "subscription": subscriber,
     "worker": partial(subscriber, shared=True),
     "table": table,
+    "Iceberg sink": sink,
 }
 READERS = COMPLETE | {
     "consumer with a filter": partial(consumer, where=ONLY_LAST),

@@ -12,11 +12,20 @@ from functools import cache
 
 import pytest
 from tests.odd_batches.batches import ZSTD, batch_of, dense, record, with_many_headers
-from tests.odd_batches.readers import COMPLETE, READERS, consumer, finish, load_arrow, plant
+from tests.odd_batches.readers import (
+    COMPLETE,
+    READERS,
+    consumer,
+    finish,
+    load_arrow,
+    plant,
+    rows_for_sink,
+)
 from tests.unit.kafka.service_kit import a_service, produce_request
 from tests.unit.streaming.mirror_kit import Copier
 
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.streaming.client.read import iceberg_source
 from woodpecker.streaming.core.queues.records import Disposition, QueueSettings
 from woodpecker.streaming.node.queues import payloads
 from woodpecker.streaming.node.queues.letters import read_letters
@@ -68,7 +77,7 @@ def cases(shape, names):
 )
 @on_virtual_time
 async def test_every_reader_unpacks_in_steps(shape, name):
-    if name == "table":
+    if name in ("table", "Iceberg sink"):
         await load_arrow()
     async with a_service() as service:
         await service.connect().create("t")
@@ -133,6 +142,32 @@ async def test_a_mirror_cuts_and_copies_a_dense_batch_in_steps():
         assert (state.refusal, state.end) == (None, end)
         channel = await service.native.open_channel("t")
         assert [one.offset async for one in channel.consume(end="tail")] == [*range(6, end, 2)]
+
+
+@on_virtual_time
+async def test_a_sink_that_resumes_keeps_empty_keys_and_null_headers(monkeypatch):
+    monkeypatch.setattr(iceberg_source, "BATCH_ROWS", 1_000)
+    data = batch_of([record(at, key=b"", headers=b"\x02\x02h\x01") for at in range(900)])
+    async with a_service() as service:
+        await service.connect().create("t")
+        for _ in range(3):
+            await plant(service, data)
+        (_, committed), *rest = [one async for one in rows_for_sink(service)]
+        resumed = [one async for one in rows_for_sink(service, committed)]
+        expected = [row for rows, _ in rest for row in rows.to_pylist()]
+        found = [row for rows, _ in resumed for row in rows.to_pylist()]
+        assert (found[0]["key"], found[0]["headers"]) == (b"", [{"name": b"h", "value": None}])
+        assert found == expected
+
+
+@on_virtual_time
+async def test_a_sink_gets_a_dense_batch_in_parts(monkeypatch):
+    monkeypatch.setattr(iceberg_source, "BATCH_ROWS", 1_000)
+    async with a_service() as service:
+        await service.connect().create("t")
+        await plant(service, dense(5_000))
+        sizes = [len(rows) async for rows, _ in rows_for_sink(service)]
+        assert (sum(sizes), max(sizes)) == (5_000, 2_000)
 
 
 async def a_queue(service, **settings):

@@ -200,7 +200,7 @@ class ChannelTopic:
                 if delivery.frame is not None:
                     gathered.add(delivery.frame, delivery.records)
                     reached = delivery.place
-                if len(gathered) >= BATCH_ROWS or gathered.size_bytes >= BATCH_BYTES:
+                if _is_full(gathered, is_within_batch=deliveries.consumer.is_unpacking):
                     # This also sends the credit, so the server reads on during the conversion.
                     await check(checked)
                     checked = reached
@@ -284,6 +284,16 @@ def _for_sink(error: WoodpeckerError) -> WoodpeckerError:
     if error.earliest is None or error.earliest < 0:
         return OutOfRange(reason)
     return Gap(Kind.RESTORE if _CUT_OFF in str(error) else Kind.TRIM, reason, error.earliest)
+
+
+def _is_full(gathered: Gathered, *, is_within_batch: bool) -> bool:
+    """Return whether to hand over the rows, after which the sink may commit and stop.
+
+    A read that resumes within a Kafka batch gets native messages, which have no empty keys and no
+    null header values. So only a batch that exceeds a limit by itself is ever divided.
+    """
+    factor = 2 if is_within_batch else 1
+    return len(gathered) >= factor * BATCH_ROWS or gathered.size_bytes >= factor * BATCH_BYTES
 
 
 def _place(info: ChannelInfo, at: Position) -> PartitionPosition:
