@@ -19,7 +19,7 @@ from tests.counts.server import counted_server
 SAMPLES = 8
 SLACK = 0.15
 # For each load: its count as last measured, without and with users.
-MEASURED = {"together": (1_578, 1_900), "alone": (4_728, 5_372), "fetch": (7_993, 9_702), "job": (10_434, 11_522)}  # fmt: skip
+MEASURED = {"together": (1_520, 1_835), "alone": (4_668, 5_314), "fetch": (7_950, 9_638), "job": (10_326, 11_398)}  # fmt: skip
 # For each load: its title, its function, and how often a sample repeats it.
 LOADS = {
     "together": ("Produce, with 256 in flight", loads.produce_together, 1),

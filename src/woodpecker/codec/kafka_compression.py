@@ -44,11 +44,14 @@ def is_installed() -> bool:
     return checksums is not None
 
 
-def crc32c(data: bytes | bytearray | memoryview) -> int:
-    """Return the CRC-32C of ``data``, or raise Corrupt if the ``kafka`` extra is not installed."""
-    if checksums is None:
-        raise Corrupt(HOW_TO_GET)
-    return checksums.crc32c(data)
+def _missing_crc32c(_: object) -> int:
+    raise Corrupt(HOW_TO_GET)
+
+
+crc32c: Callable[[bytes | bytearray | memoryview], int] = (
+    checksums.crc32c if is_installed() else _missing_crc32c
+)
+"""Returns the CRC-32C of some data, or raises Corrupt if the ``kafka`` extra is not installed."""
 
 
 class TooLarge(Corrupt):

@@ -89,7 +89,7 @@ async def test_a_deleted_topic_leaves_no_statistics_and_no_cached_reads():
         assert leader.runs.size_bytes
         await asyncio.sleep(900)
         await service.read("t")
-        tables = leader.counts.end_seqs, leader.runs.used_bytes, leader.slices.read_bytes
+        tables = leader.counts.newest, leader.runs.used_bytes, leader.slices.read_bytes
         assert all(tables)
         await service.native.delete_channel("t")
         assert not any(tables)

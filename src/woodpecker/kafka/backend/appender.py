@@ -15,7 +15,7 @@ from msgspec.structs import asdict
 from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.backend.refusals import RETRIABLE, refused
 from woodpecker.kafka.outcomes import BatchOutcome
-from woodpecker.kafka.ports import NewBatch
+from woodpecker.kafka.ports import Connection, NewBatch
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.streaming.core import refusals
 from woodpecker.streaming.core.batch_meta import Records, TxnRecords
@@ -24,7 +24,7 @@ from woodpecker.streaming.core.txn.coordinator import Holder
 from woodpecker.streaming.core.write.admission import SPARED_SHARE, Refuse
 from woodpecker.streaming.core.write.kafka_admission import Again
 from woodpecker.streaming.node.leader import PchannelLeader
-from woodpecker.streaming.node.quotas import Accounts
+from woodpecker.streaming.node.quotas import Accounts, Quotas
 from woodpecker.streaming.node.read.log_batch import ENTRY_OVERHEAD_BYTES
 from woodpecker.streaming.node.sequencer import ClockReading, Rejected
 
@@ -49,6 +49,17 @@ class Sent(BatchOutcome, kw_only=True):
     records: Records
     ahead_max_ms: int
     accounts: Accounts
+
+
+class _QuotaRefusals(dict[Accounts, Refusal | None]):
+    """The quotas that the batches of one turn have met, each with its refusal if it is exceeded."""
+
+    def __init__(self, quotas: Quotas) -> None:
+        self._quotas = quotas
+
+    def __missing__(self, accounts: Accounts) -> Refusal | None:
+        refusal = self[accounts] = self._quotas.refusal(accounts, rate=False)
+        return refusal
 
 
 class BatchAppender:
@@ -82,14 +93,14 @@ class BatchAppender:
         """Write the gathered batches, as far as the log has room for them."""
         leader, gathered = self._leader, self._gathered
         while gathered and not self._is_waiting:
-            batches, size_bytes = _next_turn(gathered)
+            batches, totals = _next_turn(gathered)
             count, now = len(batches), self._sequencer.read_clock()
-            cost = size_bytes + ENTRY_OVERHEAD_BYTES * count + self._spared_bytes
+            cost = totals[-1] + ENTRY_OVERHEAD_BYTES * count + self._spared_bytes
             if leader.refusal is not None:
                 del gathered[:count]
                 self._refuse(batches, leader.refusal)
             elif leader.has_room(cost, now):
-                del gathered[: self._write_turn(batches, size_bytes, now)]
+                del gathered[: self._write_turn(batches, totals, now)]
             else:
                 self._write_after(partial(leader.wait_for_room, cost))
 
@@ -107,24 +118,24 @@ class BatchAppender:
 
     # --- steps that never await ---
 
-    def _write_turn(self, batches: list[Sent], size_bytes: int, now: ClockReading) -> int:
+    def _write_turn(self, batches: list[Sent], totals: list[int], now: ClockReading) -> int:
         """Write batches up to the first that is not to be written, and return how many are dealt with.
 
         The result is 0 only if the first one has to wait for space.
         """
         sequencer, wall_us = self._sequencer, self._now_us()
         tick = sequencer.tick_at(now)
-        over_quota = self._quota_refusals(batches)
+        validate, over_quota = self._sequenced.records_validator(), _QuotaRefusals(self._quotas)
         written: list[Sent] = []
-        answer = partial(self._answer, written, now.monotonic_us)
+        answer = partial(self._answer, written, totals, now.monotonic_us)
         judged: Records | Again | Refuse | Exception
         try:
-            with sequencer.kafka_turn(len(batches), size_bytes, now, answer) as write:
+            with sequencer.kafka_turn(len(batches), totals[-1], now, answer) as write:
                 for sent in batches:
                     records, held = sent.records, sent.connection.refused
-                    judged = self._sequenced.validate_records(
+                    judged = validate(
                         sent.vcid, records, tick=tick,
-                        over_quota=over_quota.get(sent.accounts) if over_quota else None,
+                        over_quota=over_quota[sent.accounts] if sent.accounts else None,
                         held_back=held.get((sent.vcid, records.producer)) if held else None,
                         ahead_max_ms=sent.ahead_max_ms, wall_us=wall_us,
                     )  # fmt: skip
@@ -148,14 +159,6 @@ class BatchAppender:
         if isinstance(judged, Records):
             return len(written)
         return len(written) + self._answer_unwritten(batches[len(written)], judged, now)
-
-    def _quota_refusals(self, batches: list[Sent]) -> dict[Accounts, Refusal | None]:
-        """Return the quotas that apply to these batches, each with its refusal if it is exceeded."""
-        found: dict[Accounts, Refusal | None] = {}
-        for sent in batches:
-            if sent.accounts and sent.accounts not in found:
-                found[sent.accounts] = self._quotas.refusal(sent.accounts, rate=False)
-        return found
 
     def _charge(self, written: list[Sent]) -> None:
         sizes = defaultdict[Accounts, int](int)
@@ -208,9 +211,12 @@ class BatchAppender:
             self._full_since_ms = now_ms
         return now_ms < self._full_since_ms + FULL_WAIT_MS
 
-    def _answer(self, batches: list[Sent], sent_us: int, refusal: Refusal | None) -> None:
+    def _answer(
+        self, batches: list[Sent], totals: list[int], sent_us: int, refusal: Refusal | None
+    ) -> None:
+        """Answer the written batches of a turn, which are its first ones."""
         if refusal is None:
-            size_bytes = sum([sent.records.size_bytes for sent in batches])
+            size_bytes = totals[len(batches) - 1]
             self._count_ack(len(batches), size_bytes, (self._sequencer.settled_us - sent_us) / 1000)
             _finish(batches)
         else:
@@ -253,15 +259,17 @@ class BatchAppender:
             held[key] = records.epoch, records.sequence
 
 
-def _next_turn(gathered: list[Sent]) -> tuple[list[Sent], int]:
-    """Return the first batches that fit into a turn, which is at least one, and their size."""
+def _next_turn(gathered: list[Sent]) -> tuple[list[Sent], list[int]]:
+    """Return the first batches that fit into a turn, at least one, and running totals of their bytes."""
     totals = list(accumulate([sent.records.size_bytes for sent in gathered[:TURN_MAX_COUNT]]))
     count = bisect_right(totals, TURN_MAX_BYTES) or 1
-    return gathered[:count], totals[count - 1]
+    return gathered[:count], totals[:count]
 
 
 def _finish(batches: list[Sent]) -> None:
+    connections: dict[Connection, None] = {}
     for sent in batches:
         sent.is_done = True
-    for connection in dict.fromkeys([sent.connection for sent in batches]):
+        connections[sent.connection] = None
+    for connection in connections:
         connection.notify()

@@ -112,7 +112,8 @@ def _place_of(leader: PchannelLeader, vcid: int, done: Position) -> _Place:
 
 def _is_at_end(leader: PchannelLeader, vcid: int, done: Position) -> bool:
     """Return whether the position is known to lie behind the channel's last message."""
-    return done.seq >= leader.counts.end_seqs.get(vcid, leader.subscriptions.idle_from)
+    newest = leader.counts.newest.get(vcid)
+    return done.seq >= (leader.subscriptions.idle_from if newest is None else newest.end)
 
 
 def _lag_from(leader: PchannelLeader, vcid: int, offset: int) -> int:

@@ -583,7 +583,8 @@ class PchannelLeader:
         if self._is_closed:
             # The acknowledgement arrived after a shutdown that could not wait for it.
             return
-        metas, listeners = [one.meta for one in turn.batches], self.listeners
+        batches = turn.by_field()
+        metas, listeners = batches.metas, self.listeners
         # A record of the leader is alone in its turn, and so is a batch that has listeners.
         first = metas[0].column
         self.written_bytes += turn.size_bytes
@@ -596,7 +597,7 @@ class PchannelLeader:
                 self._take_note(meta)
         elif not turn.is_packed:
             self._steps = self._first_steps  # no longer idle
-        self.tail.extend(turn)
+        self.tail.extend(batches, is_packed=turn.is_packed)
         if listeners.watchers and (first.offset >= 0 or isinstance(first.body, _MOVING_BOUNDS)):
             listeners.tell(turn.first_offsets)
         if first.vcid in listeners.by_vcid or type(first.body) is Grant:

@@ -7,6 +7,8 @@ chooses between ``leader.durable``, which leaves those out, and ``leader.sequenc
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
+from typing import Protocol
 
 from woodpecker.streaming.core.archive.expiry import occupied_bytes
 from woodpecker.streaming.core.batch_meta import Records
@@ -23,6 +25,15 @@ from woodpecker.streaming.core.write.admission import Refuse, trim_refusal
 from woodpecker.streaming.core.write.kafka_admission import Again, validate_records
 from woodpecker.streaming.node.quotas import Accounts, Quotas
 from woodpecker.streaming.node.sequencer import Sequencer
+
+
+class ValidateRecords(Protocol):
+    """Returns ``records`` if that batch should be written now, and otherwise its response."""
+
+    def __call__(
+        self, vcid: int, records: Records, *, tick: int, over_quota: Refusal | None,
+        held_back: tuple[int, int] | None, ahead_max_ms: int, wall_us: int,
+    ) -> Records | Again | Refuse: ...  # fmt: skip
 
 
 class DurableState:
@@ -112,15 +123,9 @@ class SequencedState:
 
     # --- producers ---
 
-    def validate_records(
-        self, vcid: int, records: Records, *, tick: int, over_quota: Refusal | None,
-        held_back: tuple[int, int] | None, ahead_max_ms: int, wall_us: int,
-    ) -> Records | Again | Refuse:  # fmt: skip
-        """Return ``records`` if that batch should be written now, and otherwise its response."""
-        return validate_records(
-            self._fold, vcid, records, tick=tick, over_quota=over_quota, held_back=held_back,
-            ahead_max_ms=ahead_max_ms, wall_us=wall_us,
-        )  # fmt: skip
+    def records_validator(self) -> ValidateRecords:
+        """Return a function that judges a Kafka batch by all that was sequenced before the call."""
+        return partial(validate_records, self._fold)
 
     def transaction_of_write(
         self, vcid: int, who: Holder, verified: Verified | Refusal | None, monotonic_us: int

@@ -413,7 +413,7 @@ class Sequencer:
             self._lost.append(meta)
             raise self._abandon(turn, error) from error
         turn.first_offsets.setdefault(vcid, column.offset)
-        batches.append(batch := Sequenced(meta, encoded, next_offset, payload))
+        batches.append(batch := Sequenced(meta, vcid, encoded, next_offset, payload))
         return batch
 
     def _rejected(self, mismatch: Mismatch) -> Rejected:

@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 
-from msgspec import structs
-
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.observability.names import Counter, Gauge
 from woodpecker.observability.series import binder_of
@@ -17,7 +15,7 @@ from woodpecker.streaming.core.archive.timing import Buffered
 from woodpecker.streaming.core.batch_meta import BatchMeta
 from woodpecker.streaming.core.read.tail_buffer import Slot, TailBuffer
 from woodpecker.streaming.node.read.log_batch import Ephemeral, LogBatch, PackedBatch
-from woodpecker.streaming.node.write.turn import Turn
+from woodpecker.streaming.node.write.turn import ByField
 
 Content = LogBatch | Ephemeral
 # The memory of the objects that describe a batch. It exceeds the size of a commit or a small message.
@@ -125,24 +123,20 @@ class Tail:
         seqs = range(self._buffer.first, end)
         return Buffered(seqs=seqs, size_bytes=self.size_bytes, free_bytes=free_bytes)
 
-    def extend(self, turn: Turn) -> None:
-        """Append the next acknowledged batches."""
-        # The buffer stores each field of the batches in a column of its own.
-        rows = map(structs.astuple, turn.batches)
-        metas, columns, next_offsets, payloads, unpacked = zip(*rows, strict=True)
+    def extend(self, batches: ByField, *, is_packed: bool) -> None:
+        """Append the batches of the next acknowledged turn."""
+        metas, next_offsets = batches.metas, batches.next_offsets
         # A batch that takes no offset is alone in its turn.
         if next_offsets[0] < 0:
             next_offsets = ()
         else:
-            self.next_offsets.update(
-                {one.meta.column.vcid: one.next_offset for one in turn.batches}
-            )
-        if turn.is_packed:
-            sizes = [len(payload) + PACKED_SLOT_BYTES for payload in payloads]
-            self._buffer.extend(metas, payloads, sizes, next_offsets, columns)
+            self.next_offsets.update(zip(batches.vcids, next_offsets, strict=True))
+        if is_packed:
+            sizes = [len(payload) + PACKED_SLOT_BYTES for payload in batches.payloads]
+            self._buffer.extend(metas, batches.payloads, sizes, next_offsets, batches.columns)
         else:
-            sizes = [batch.size_bytes + SLOT_BYTES for batch in unpacked]
-            self._buffer.extend(metas, unpacked, sizes, next_offsets)
+            sizes = [batch.size_bytes + SLOT_BYTES for batch in batches.unpacked]
+            self._buffer.extend(metas, batches.unpacked, sizes, next_offsets)
         self._budget.grew(sum(sizes))
 
     def append_ephemeral(self, ephemeral: Ephemeral) -> Slot[Content] | None:

@@ -44,7 +44,7 @@ class Counts:
     The hot path only adds to plain integers, and ``tell`` flushes them once a second.
 
     Attributes:
-        end_seqs: by vcid, the seq after the newest messages that this leader has written.
+        newest: by vcid, the batch with the newest messages that this leader has written.
         last_second: what the partitions received and served between the last two calls of ``tell``.
     """
 
@@ -60,7 +60,7 @@ class Counts:
         self._traffic = defaultdict[int, Traffic](Traffic)
         self._moved_bytes = defaultdict[int, int](int)  # received and served, by vcid
         self.last_second = LogTraffic(pchannel=pchannel)
-        self.end_seqs: dict[int, int] = {}
+        self.newest: dict[int, BatchMeta] = {}
         self._archived = 0  # the bytes written to the archive that the observer has been told of
         self.messages_s = self.delivered_s = 0  # counts between the last two calls of `tell`
         self._others: Tally[tuple[Counter, tuple[tuple[str, str], ...]]] = Tally()
@@ -84,7 +84,7 @@ class Counts:
                 size_bytes = meta.size_bytes
             else:
                 continue
-            self.end_seqs[column.vcid] = meta.end
+            self.newest[column.vcid] = meta
             traffic = self._recent[column.vcid]
             traffic.messages += messages
             traffic.size_bytes += size_bytes
@@ -103,7 +103,7 @@ class Counts:
     def forget(self, vcid: int) -> None:
         """Drop what was counted for a channel that is deleted."""
         self._add_up()
-        self.end_seqs.pop(vcid, None)
+        self.newest.pop(vcid, None)
         self._traffic.pop(vcid, None)
 
     def take_traffic(self) -> Mapping[int, Traffic]:

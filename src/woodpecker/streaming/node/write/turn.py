@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from msgspec import Struct, field, structs
@@ -27,6 +27,7 @@ class Sequenced(Struct, gc=False):
     """
 
     meta: BatchMeta
+    vcid: int
     column: bytes
     next_offset: int
     payload: bytes
@@ -35,6 +36,17 @@ class Sequenced(Struct, gc=False):
     def unpack(self) -> LogBatch:
         """Return it as consumers see it."""
         return self.unpacked or kafka_batch(self.meta, self.payload)
+
+
+class ByField(Struct):
+    """The batches of a turn, with one sequence for each field of ``Sequenced``, in the same order."""
+
+    metas: Sequence[BatchMeta]
+    vcids: Sequence[int]
+    columns: Sequence[bytes]
+    next_offsets: Sequence[int]
+    payloads: Sequence[bytes]
+    unpacked: Sequence[LogBatch]  # only valid if the turn is not packed
 
 
 class Turn(Struct, eq=False):
@@ -76,6 +88,10 @@ class Turn(Struct, eq=False):
             self.answers += later.answers
         return is_alike
 
+    def by_field(self) -> ByField:
+        """Return the batches in the form that the tail buffer, the index and the counters take."""
+        return ByField(*zip(*map(structs.astuple, self.batches), strict=True))
+
     def singles(self) -> Iterator[Turn]:
         """Yield a turn for each batch. The last one has the answers."""
         for one in self.batches:
@@ -85,6 +101,6 @@ class Turn(Struct, eq=False):
                 limit=one.meta.column.limit,
                 answers=self.answers if one is self.batches[-1] else [],
                 batches=[one],
-                first_offsets={one.meta.column.vcid: one.meta.column.offset},
+                first_offsets={one.vcid: one.meta.column.offset},
                 size_bytes=one.unpack().size_bytes,
             )
