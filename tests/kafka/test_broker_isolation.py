@@ -22,6 +22,7 @@ from tests.processes import running
 
 import woodpecker as wp
 from woodpecker.testing.kafka import KafkaBroker
+from woodpecker.testing.kafka_host.link import shared_host
 
 # Both this process and its brokers' keep running. The fork holds their pipe open.
 KILLED = """
@@ -178,8 +179,10 @@ def has_ended(process):
         return True
 
 
-def test_a_killed_process_is_reported_and_replaced():
+def test_a_killed_process_is_reported_and_replaced(monkeypatch):
     with KafkaBroker() as broker:
+        # The exit code is not known until the last thread has ended, which can take a while.
+        monkeypatch.setattr(shared_host()._process, "poll", lambda: None)
         (host,) = hosts_of(os.getpid())
         host.kill()
         until(lambda: has_ended(host))

@@ -52,6 +52,7 @@ class Host:
 
     def __init__(self) -> None:
         self.owner = getpid()
+        self._has_refused = False
         paths = [os.path.abspath(one) for one in sys.path if isinstance(one, str)]  # noqa: PTH100
         env = {key: one for key, one in os.environ.items() if not key.startswith(HIDDEN_VARIABLES)}
         try:
@@ -83,7 +84,8 @@ class Host:
     @property
     def is_running(self) -> bool:
         """Whether the process is alive. Only its owner can tell."""
-        return self._process.poll() is None
+        # A killed process has no exit code until its last thread has ended.
+        return self._process.poll() is None and not self._has_refused
 
     def end(self) -> None:
         """End the process, which has nothing to save. A forked child leaves that to its parent."""
@@ -107,6 +109,7 @@ class Host:
             line.sendall(self._token + LENGTH.pack(len(data)) + data)
             reply = _decode(list(iter(lambda: line.recv(1 << 20), b"")))
         except OSError as error:
+            self._has_refused |= isinstance(error, ConnectionRefusedError)
             raise Unavailable(
                 f"the test broker's process {self._process.pid} has ended or does not respond "
                 f"({error}): start a new broker"
