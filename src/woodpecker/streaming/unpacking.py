@@ -91,6 +91,12 @@ def _opening(batch: OpenBatch) -> Iterator[int]:
             "kafka.unreadable; a Kafka client may be able to read it: %s",
             error,
         )
+    else:
+        if flaw := batch.flaw or batch.wrong_order:
+            _log.warning(
+                "a faulty Kafka producer has stored a batch, of which the %d records that its "
+                "header counts are delivered: %s", batch.head.count, flaw,
+            )  # fmt: skip
 
 
 def spread(packed: Data, messages: Messages, indexes: Sequence[int]) -> Data:

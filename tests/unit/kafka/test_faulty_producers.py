@@ -12,6 +12,7 @@ from tests.unit.kafka.service_kit import a_service, produce_request
 from woodpecker.codec.kafka_records import OpenBatch
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.kafka.wire.records_api import ProduceRequest
+from woodpecker.streaming.unpacking import unpacked
 from woodpecker.testing.virtual import on_virtual_time
 
 TWO = [record(0), record(1)]
@@ -114,3 +115,11 @@ async def test_a_search_by_time_begins_at_a_start_deep_within_a_false_count():
         partition = await service.context.partitions.open("t", 0)
         assert await partition.delete_records(2**30) == 2**30
         assert (await client.offset("t", 0)).offset == 2**30
+
+
+@pytest.mark.parametrize("name", FAULTY)
+def test_no_stored_faulty_batch_is_read_without_a_warning(name, caplog):
+    assert unpacked(batch_of(TWO))
+    assert not caplog.records
+    assert unpacked(FAULTY[name])
+    assert [one.levelname for one in caplog.records] == ["WARNING"]
