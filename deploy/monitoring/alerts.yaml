@@ -1,4 +1,4 @@
-# Alerting rules for Prometheus. docs/guides/monitoring.md says what each alert means and what to do.
+# Alerting rules for Prometheus. docs/reference/alerts.md says what each alert means and what to do.
 groups:
   - name: woodpecker
     rules:

@@ -40,14 +40,18 @@ markdown_extensions:
 
 
 def navigation(readme: str) -> list[dict[str, object]]:
-    """Turn the table of pages into sections, each of which begins at a row in bold."""
-    sections: list[dict[str, object]] = [{"Overview": "README.md"}]
-    pages: list[dict[str, str]] = []
-    for cell in re.findall(r"^\| (.+?) \|", readme.partition("\n## Manual\n")[2], re.MULTILINE):
-        if cell.startswith("**"):
-            sections.append({cell.strip("*"): (pages := [])})
-        pages += [{title: path} for title, path in NAMED_LINK.findall(cell)]
-    return sections
+    """Turn the table of pages into the guides, followed by the reference of each subject."""
+    table = readme.partition("\n## Manual\n")[2]
+    _, *rows = (line.split("|")[1:-1] for line in table.splitlines() if line.startswith("| "))
+
+    def pages(cell: str) -> list[dict[str, str]]:
+        return [{title: path} for title, path in NAMED_LINK.findall(cell)]
+
+    return [
+        {"Overview": "README.md"},
+        {"Guides": [page for _, guides, _ in rows for page in pages(guides)]},
+        {"Reference": [{subject.strip(): pages(reference)} for subject, _, reference in rows]},
+    ]
 
 
 def listing(root: Path, target: Path) -> str:

@@ -45,6 +45,19 @@ class Shell:
         free = free_port(count=count)
         self.moves |= {str(first + number): str(free + number) for number in range(count)}
 
+    def use_bucket(self, server) -> None:
+        """Let the pages' buckets be prefixes of this test on a local S3 server."""
+        prefix = f"s3://bucket/{self.directory.name}"
+        self.moves |= {"s3://bucket/": f"{prefix}/", "s3://backups/": f"{prefix}/backups/"}
+        self.env = {name: value for name, value in self.env.items() if not name.startswith("AWS_")}
+        self.env |= {
+            "AWS_ENDPOINT_URL": server.endpoint,
+            "AWS_REGION": "us-east-1",
+            "AWS_ACCESS_KEY_ID": server.ACCESS_KEY,
+            "AWS_SECRET_ACCESS_KEY": server.SECRET_KEY,
+            "no_proxy": "*",
+        }
+
     def text(self, block: str) -> str:
         """As it is run."""
         for old, new in self.moves.items():
@@ -93,6 +106,13 @@ class Shell:
         server = self._servers.pop(number)
         server.kill()
         server.communicate()
+
+    def stop(self, number: int) -> None:
+        """End a server with SIGTERM, and check that it exits cleanly."""
+        server = self._servers[number]
+        server.terminate()
+        server.communicate(timeout=60)
+        assert self._servers.pop(number).returncode == 0
 
     def close(self) -> None:
         """End the servers, the last one first; each must end in good order."""

@@ -350,7 +350,7 @@ def allowed(bound: Bound) -> str:
 def options_section() -> Iterator[str]:
     yield (
         "`Client.create_log` and `Log.alter` take these options. "
-        "[Logs](../guides/logs.md#options) explains what they mean."
+        "[Details of logs](log-details.md#options) explains what they mean."
     )
     rows = ["| option | default | allowed values |", "|---|---|---|"]
     for name, bound in BOUNDS.items():

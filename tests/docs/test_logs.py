@@ -1,4 +1,4 @@
-"""docs/guides/logs.md: its blocks run as printed, and its example of a test fails as the page says."""
+"""The guide to logs runs as printed, and the example of a test fails as its page says."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from tests.docs import pages
 pytestmark = pytest.mark.integration
 
 PAGE = "docs/guides/logs.md"
+DETAILS = "docs/reference/log-details.md"
 
 
 def test_the_blocks_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    *snippets, in_threads, _ = pages.blocks(PAGE, "python")
+    *snippets, in_threads = pages.blocks(PAGE, "python")
     names: dict[str, Any] = {}
 
     async def run_all() -> None:
@@ -36,7 +37,7 @@ def test_the_example_of_a_test_finds_the_bug(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(
         'pytest_plugins = ["woodpecker.testing.pytest_plugin"]\n', encoding="utf-8"
     )
-    (tmp_path / "test_orders.py").write_text(pages.blocks(PAGE, "python")[-1], encoding="utf-8")
+    (tmp_path / "test_orders.py").write_text(pages.blocks(DETAILS, "python")[-1], encoding="utf-8")
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-q", "-p", "no:cacheprovider", tmp_path],
         cwd=tmp_path, capture_output=True, text=True, check=False, timeout=100,

@@ -1,4 +1,4 @@
-"""docs/guides/monitoring.md: its program runs, and it agrees with the metrics and the shipped alerts."""
+"""The pages on metrics and alerts agree with the code and the shipped rules."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ from woodpecker.server.roles.streaming_pages import (
 )
 from woodpecker.streaming.settings import DEFAULTS
 
-PAGE = "docs/guides/monitoring.md"
+PAGE = "docs/reference/metrics.md"
+ALERTS = "docs/reference/alerts.md"
 RULES = "deploy/monitoring/alerts.yaml"
 
 
@@ -57,8 +58,8 @@ def test_the_page_and_the_rules_have_the_same_alerts() -> None:
     for rule in text_of(RULES).split("- alert: ")[1:]:
         delay = re.findall(r"^ +for: (\w+)$", rule, re.MULTILINE) or ["none"]
         rules.append((rule.split()[0], *re.findall(r"severity: (\w+)", rule), *delay))
-    section = r"^### (Woodpecker\w+)\n\n\*\*(\w+), (?:after (\w+)|at once)\."
-    listed = re.findall(section, text_of(PAGE), re.MULTILINE)
+    section = r"^## (Woodpecker\w+)\n\n\*\*(\w+), (?:after (\w+)|at once)\."
+    listed = re.findall(section, text_of(ALERTS), re.MULTILINE)
     assert [(name, level.lower(), delay or "none") for name, level, delay in listed] == rules
 
 

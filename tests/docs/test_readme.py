@@ -34,7 +34,12 @@ def test_the_test(woodpecker_kafka) -> None:
     names["test_orders"](woodpecker_kafka)
 
 
-def test_the_service(shell: Shell) -> None:
+def test_the_service_on_a_directory(shell: Shell) -> None:
+    shell.moves["s3://bucket/wal"] = str(shell.directory / "store")
+    check_the_service(shell)
+
+
+def check_the_service(shell: Shell) -> None:
     shell.move_ports(7300, 3)
     shell.env["WOODPECKER_STREAMING_KAFKA"] = "off"
     shell.serve(START, lambda line: line.startswith("ready: "))

@@ -11,7 +11,7 @@ from tests.docs.pages import blocks
 
 pytestmark = pytest.mark.integration
 
-BRING_BACK, RESCUE = blocks("docs/guides/recovery.md", "sh")
+BACK_UP, _, BRING_BACK, RESCUE = blocks("docs/guides/recovery.md", "sh")
 
 
 def test_lost_metadata(shell: Shell) -> None:
@@ -49,9 +49,12 @@ def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:
     with Consumer(options) as group:
         group.commit(offsets=[TopicPartition("orders", 0, 4)], asynchronous=False)
     before = messages()
-    shell.run("woodpecker backup file:///tmp/woodpecker-backups")
+    shell.moves["s3://backups/wal"] = f"file://{shell.directory}/backups"
+    shell.run(BACK_UP)
     shell.run("woodpecker channel delete orders")
-    shell.run(f"exec 2>&1\n{BRING_BACK}")
+    shell.run(
+        f"exec 2>&1\n{BRING_BACK}woodpecker restore s3://backups/wal --log audit=audit-monday"
+    )
     shell.run("echo 4 | woodpecker produce orders:1")
     assert messages() == [*before, (1, 3, "4")]
     with Consumer(options) as group:

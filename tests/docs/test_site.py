@@ -7,7 +7,9 @@ import re
 import pytest
 from tests.docs import build_site, pages
 
-README = "# Home\n\n## Manual\n\n| Page | |\n|---|---|\n| **Build** | |\n| [A](docs/a.md) | |\n"
+README = (
+    "# Home\n\n## Manual\n\n| | | |\n|---|---|---|\n| Logs | [A](docs/a.md) | [B](docs/a.md) |\n"
+)
 
 
 def build(root, link):

@@ -27,7 +27,7 @@ async def test_prices_with_cents_after_a_whole_one_and_the_query_of_the_manual(s
     assert cells(shop, "total", "total_double", "total_decimal_0") == [
         (20, None, None), (None, 0.5, None), (3, None, None), (None, None, 2**63),
     ]  # fmt: skip
-    query, _ = pages.blocks("docs/guides/iceberg.md", "sql", section="When a type changes")
+    query, _ = pages.blocks("docs/reference/sinks.md", "sql", section="When a type changes")
     with duckdb.connect() as database:
         database.register("orders", shop.table.scan().to_arrow())
         assert database.sql(query.replace("lake.shop.", "")).fetchall() == [(23.5,)]

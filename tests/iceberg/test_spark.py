@@ -92,7 +92,7 @@ async def test_the_manual_reads_and_compacts_the_table(spark, lake, tmp_path):
         await topic.send(orders(("CA", "n/a")))
         await run_sink_once(arguments, lake)
         await spark.run(query)
-        _, misfits = pages.blocks("docs/guides/iceberg.md", "sql")
+        _, misfits = pages.blocks("docs/reference/sinks.md", "sql")
         [row] = await spark.sql(misfits.strip())
         assert "n/a" in row["error"] and row["total"] == "n/a"
 

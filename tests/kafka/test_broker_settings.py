@@ -206,7 +206,7 @@ def test_a_wrong_option_is_refused_by_name(arguments, text):
 
 
 def test_the_manual_names_every_setting():
-    page = (ROOT / "docs/guides/test-broker.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/test-broker-settings.md").read_text(encoding="utf-8")
     assert not [name for name in (*options.APPLIED, *options.NEEDLESS) if f"`{name}`" not in page]
 
 

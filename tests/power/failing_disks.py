@@ -72,7 +72,7 @@ def dead_buffer(machine, _cuts):
 
 
 def dead_journal(machine, _cuts):
-    """A member keeps serving without its journal, as docs/guides/operations.md says."""
+    """A member keeps serving without its journal, as docs/reference/failures.md says."""
     disk, store = machine.add_disk(), machine.directory / "store"
     places = (disk.path, machine.directory / "second", machine.directory / "third")
     for number, place in enumerate(places, 1):

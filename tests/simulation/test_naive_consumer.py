@@ -1,4 +1,4 @@
-"""The example of docs/guides/logs.md: a consumer that commits too early loses work, and the fixture finds it."""
+"""The example of docs/reference/log-details.md: a consumer that commits too early loses work, and the fixture finds it."""
 
 from __future__ import annotations
 

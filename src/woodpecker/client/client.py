@@ -75,7 +75,7 @@ class Client:
             exist_ok: If the log exists, open it and leave its options unchanged.
             attributes: Your own keys and values to store with the log, as strings.
             options: Log options such as ``mode``, ``compression`` and ``retention_age_s``.
-                ``woodpecker docs logs`` lists them all.
+                ``woodpecker docs log-details`` lists them all.
         Raises:
             AlreadyExists: The log exists, and ``exist_ok`` is false.
             InvalidRequest: The name or an option is invalid.

@@ -247,7 +247,7 @@ class GetStatus(Message, frozen=True, tag="get_status"):
 
 
 class Status(Message, frozen=True, tag="status"):
-    """JSON, for people and tools: see docs/guides/monitoring.md."""
+    """JSON, for people and tools."""
 
     text: bytes
 

@@ -423,7 +423,7 @@ def _disk_failed(node: str, error: OSError) -> Unavailable:
 
 
 def status_of(node: Node) -> Facts:
-    """Return a node's status, without its segments. docs/guides/monitoring.md explains each field."""
+    """Return a node's status, without its segments."""
     journal, upkeep, cache, reading, writing = (
         node.journal, node.upkeep, node.cache, node.reading, node.writing,
     )  # fmt: skip

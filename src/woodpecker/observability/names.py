@@ -1,6 +1,6 @@
 """Every counter, gauge, histogram, event and span, named once, with unit and meaning.
 
-This is the full list; docs/guides/monitoring.md names the important ones. A name's member is what drivers
+This is the full list; docs/reference/metrics.md names the important ones. A name's member is what drivers
 pass; its value is what shows up outside (Prometheus puts ``woodpecker_`` before it).
 """
 

@@ -65,5 +65,5 @@ class Simulator:
 
 @pytest.fixture
 def woodpecker_sim(request: pytest.FixtureRequest) -> Simulator:
-    """Run a scenario in a simulated world, seed by seed; see ``docs/guides/logs.md``."""
+    """Run a scenario in a simulated world, seed by seed; see ``docs/reference/log-details.md``."""
     return Simulator(request)

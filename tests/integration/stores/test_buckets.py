@@ -154,7 +154,7 @@ async def test_segments_on_another_server_are_found_whatever_the_environment_say
 
 
 async def test_rights_to_get_put_delete_and_list_suffice(seaweed):
-    """As docs/guides/security.md says; nothing about the bucket itself is asked."""
+    """As docs/reference/access.md says; nothing about the bucket itself is asked."""
     weed, *flags = seaweed.argv
     ports = {name: value for name, _, value in (flag.partition("=") for flag in flags)}
     shell = [

@@ -162,7 +162,7 @@ async def _examine_etcd(session: Session, found: Findings) -> None:
             "etcd requires no login, so anyone who can reach it can change every log and add users"
         )
         found.add(
-            "etcd", ok=None, detail=f"{text}; `woodpecker docs security` explains how to secure it"
+            "etcd", ok=None, detail=f"{text}; `woodpecker docs access` explains how to secure it"
         )
     etcd = open_etcd(metadata, SystemRuntime(), os.environ)
     try:

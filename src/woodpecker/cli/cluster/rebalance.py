@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 ABOUT_SPLITS = (
     "A split is permanent, and pauses the log's producers for a few seconds.",
     "Running Python clients of earlier versions keep working through the old leader.",
-    "See 'Add capacity' in `woodpecker docs cluster` for the limits.",
+    "See 'Rebalancing' in `woodpecker docs members` for the limits.",
 )
 GUESSED = (
     "The partitions of {} count as equally busy, because an older member leads them. "

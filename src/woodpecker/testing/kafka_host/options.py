@@ -112,7 +112,7 @@ def _by_kafkas_names(config: Mapping[str, str]) -> dict[str, str]:
     if refused:
         raise InvalidRequest(
             f"the test broker has no setting {'; and no '.join(refused)} "
-            "(`woodpecker docs test-broker` lists its settings)"
+            "(`woodpecker docs test-broker-settings` lists its settings)"
         )
     return given
 

@@ -1,7 +1,7 @@
 """For tests of your own code: a simulated store, several of your processes, faults by seed, virtual time.
 
 ``simulate(scenario, seed)`` runs ``await scenario(sim)`` on a loop of its own. Hours pass in no time, a
-hang is an error at once, and a seed always does the same. ``docs/guides/logs.md`` has an example.
+hang is an error at once, and a seed always does the same. ``docs/reference/log-details.md`` has an example.
 """
 
 from __future__ import annotations
