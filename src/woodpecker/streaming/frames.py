@@ -14,6 +14,7 @@ from msgspec import Struct
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
+from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import Refusal
@@ -348,6 +349,7 @@ class NodeStatus:
     pacing: Pacing | None = None  # None from older versions
     traffic: Sequence[LogTraffic] = ()  # of each log that is not idle; none from older versions
     held_producers: Sequence[HeldProducer] = ()
+    health: HealthReport | None = None  # None from older versions and from a single server
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -361,6 +363,7 @@ class WatchStatus:
     others: Sequence[Use] = ()
     agreed_us: int = 0
     bill: Bill | None = None  # of all other nodes together
+    health: HealthOrders | None = None  # None from older versions
 
 
 # -------------------------------------------------------- AssignmentService.Discover, a stream

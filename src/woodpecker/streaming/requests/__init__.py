@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
+from woodpecker.streaming.core.cluster.health import BrokenLink
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus
@@ -414,6 +415,8 @@ class NodeInfo:
     pacing: Pacing | None = None  # None until the node has reported it
     streaming_is_drained: bool = False
     held_producers: Sequence[HeldProducer] = ()
+    sick: str = ""  # why its member gets no logs, if it is sick
+    store_fault: str = ""  # why its probes of the store fail, if they do
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -468,6 +471,8 @@ class ClusterState:
     is_rebalancing: bool = False
     rebalance_fault: str = ""  # why the last rebalance left something undone
     hot_partitions: Sequence[HotPartition] = ()  # why a rebalance would not help an uneven load
+    broken_links: Sequence[BrokenLink] = ()
+    store_fault: str = ""  # the store's answer, if the probes of all members fail
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -26,6 +26,7 @@ from msgspec import Struct, structs
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.core import refusals, values
+from woodpecker.streaming.core.cluster import health
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
@@ -140,6 +141,7 @@ def _named() -> dict[str, type[Any]]:
         for module in (
             values,
             refusals,
+            health,
             frames,
             requests,
             retention_requests,

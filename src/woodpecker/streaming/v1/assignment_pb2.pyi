@@ -328,7 +328,7 @@ class DescribeClusterRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class NodeInfo(_message.Message):
-    __slots__ = ("node", "incarnation", "address", "zone", "is_alive", "draining", "frozen", "pchannels", "version", "safe_to_terminate", "waits_for", "pacing", "streaming_is_drained", "held_producers")
+    __slots__ = ("node", "incarnation", "address", "zone", "is_alive", "draining", "frozen", "pchannels", "version", "safe_to_terminate", "waits_for", "pacing", "streaming_is_drained", "held_producers", "sick", "store_fault")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
@@ -343,6 +343,8 @@ class NodeInfo(_message.Message):
     PACING_FIELD_NUMBER: _ClassVar[int]
     STREAMING_IS_DRAINED_FIELD_NUMBER: _ClassVar[int]
     HELD_PRODUCERS_FIELD_NUMBER: _ClassVar[int]
+    SICK_FIELD_NUMBER: _ClassVar[int]
+    STORE_FAULT_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     address: str
@@ -357,7 +359,9 @@ class NodeInfo(_message.Message):
     pacing: _manager_pb2.Pacing
     streaming_is_drained: bool
     held_producers: _containers.RepeatedCompositeFieldContainer[_manager_pb2.HeldProducer]
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., is_alive: bool = ..., draining: bool = ..., frozen: bool = ..., pchannels: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., safe_to_terminate: bool = ..., waits_for: _Optional[str] = ..., pacing: _Optional[_Union[_manager_pb2.Pacing, _Mapping]] = ..., streaming_is_drained: bool = ..., held_producers: _Optional[_Iterable[_Union[_manager_pb2.HeldProducer, _Mapping]]] = ...) -> None: ...
+    sick: str
+    store_fault: str
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., address: _Optional[str] = ..., zone: _Optional[str] = ..., is_alive: bool = ..., draining: bool = ..., frozen: bool = ..., pchannels: _Optional[_Iterable[str]] = ..., version: _Optional[str] = ..., safe_to_terminate: bool = ..., waits_for: _Optional[str] = ..., pacing: _Optional[_Union[_manager_pb2.Pacing, _Mapping]] = ..., streaming_is_drained: bool = ..., held_producers: _Optional[_Iterable[_Union[_manager_pb2.HeldProducer, _Mapping]]] = ..., sick: _Optional[str] = ..., store_fault: _Optional[str] = ...) -> None: ...
 
 class PchannelInfo(_message.Message):
     __slots__ = ("pchannel", "log", "term", "state", "node", "reason", "waits_for", "status", "mode")
@@ -382,7 +386,7 @@ class PchannelInfo(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ..., mode: _Optional[str] = ...) -> None: ...
 
 class ClusterState(_message.Message):
-    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions")
+    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions", "broken_links", "store_fault")
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -393,6 +397,8 @@ class ClusterState(_message.Message):
     IS_REBALANCING_FIELD_NUMBER: _ClassVar[int]
     REBALANCE_FAULT_FIELD_NUMBER: _ClassVar[int]
     HOT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    BROKEN_LINKS_FIELD_NUMBER: _ClassVar[int]
+    STORE_FAULT_FIELD_NUMBER: _ClassVar[int]
     coordinator: str
     epoch: int
     features: int
@@ -403,7 +409,17 @@ class ClusterState(_message.Message):
     is_rebalancing: bool
     rebalance_fault: str
     hot_partitions: _containers.RepeatedCompositeFieldContainer[HotPartition]
-    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ...) -> None: ...
+    broken_links: _containers.RepeatedCompositeFieldContainer[BrokenLink]
+    store_fault: str
+    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., store_fault: _Optional[str] = ...) -> None: ...
+
+class BrokenLink(_message.Message):
+    __slots__ = ("source", "target")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    source: str
+    target: str
+    def __init__(self, source: _Optional[str] = ..., target: _Optional[str] = ...) -> None: ...
 
 class HotPartition(_message.Message):
     __slots__ = ("channel", "partition", "node", "bytes_s")

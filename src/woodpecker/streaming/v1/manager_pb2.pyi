@@ -23,16 +23,18 @@ class StatusDown(_message.Message):
     def __init__(self, node_status: _Optional[_Union[NodeStatus, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class WatchStatus(_message.Message):
-    __slots__ = ("epoch", "others", "agreed_us", "bill")
+    __slots__ = ("epoch", "others", "agreed_us", "bill", "health")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
     AGREED_US_FIELD_NUMBER: _ClassVar[int]
     BILL_FIELD_NUMBER: _ClassVar[int]
+    HEALTH_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     others: _containers.RepeatedCompositeFieldContainer[Use]
     agreed_us: int
     bill: Bill
-    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., agreed_us: _Optional[int] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ...) -> None: ...
+    health: HealthOrders
+    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., agreed_us: _Optional[int] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., health: _Optional[_Union[HealthOrders, _Mapping]] = ...) -> None: ...
 
 class Bill(_message.Message):
     __slots__ = ("blocks", "other", "limit")
@@ -75,7 +77,7 @@ class Use(_message.Message):
     def __init__(self, names: _Optional[str] = ..., writers: _Optional[int] = ..., waiting: _Optional[int] = ..., bytes_s: _Optional[int] = ..., consumers: _Optional[int] = ..., kept_bytes: _Optional[int] = ..., readers: _Optional[int] = ..., readers_waiting: _Optional[int] = ..., read_bytes_s: _Optional[int] = ...) -> None: ...
 
 class NodeStatus(_message.Message):
-    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers")
+    __slots__ = ("node", "incarnation", "is_full", "pchannels", "clock_us", "memory_bytes", "quotas", "bill", "pacing", "traffic", "held_producers", "health")
     NODE_FIELD_NUMBER: _ClassVar[int]
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     IS_FULL_FIELD_NUMBER: _ClassVar[int]
@@ -87,6 +89,7 @@ class NodeStatus(_message.Message):
     PACING_FIELD_NUMBER: _ClassVar[int]
     TRAFFIC_FIELD_NUMBER: _ClassVar[int]
     HELD_PRODUCERS_FIELD_NUMBER: _ClassVar[int]
+    HEALTH_FIELD_NUMBER: _ClassVar[int]
     node: str
     incarnation: str
     is_full: bool
@@ -98,7 +101,50 @@ class NodeStatus(_message.Message):
     pacing: Pacing
     traffic: _containers.RepeatedCompositeFieldContainer[LogTraffic]
     held_producers: _containers.RepeatedCompositeFieldContainer[HeldProducer]
-    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ...) -> None: ...
+    health: HealthReport
+    def __init__(self, node: _Optional[str] = ..., incarnation: _Optional[str] = ..., is_full: bool = ..., pchannels: _Optional[_Iterable[_Union[PchannelStatus, _Mapping]]] = ..., clock_us: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., pacing: _Optional[_Union[Pacing, _Mapping]] = ..., traffic: _Optional[_Iterable[_Union[LogTraffic, _Mapping]]] = ..., held_producers: _Optional[_Iterable[_Union[HeldProducer, _Mapping]]] = ..., health: _Optional[_Union[HealthReport, _Mapping]] = ...) -> None: ...
+
+class HealthReport(_message.Message):
+    __slots__ = ("store_fault", "failing_ms", "passing_ms", "is_flooded", "unreached", "epoch", "diagnoses")
+    STORE_FAULT_FIELD_NUMBER: _ClassVar[int]
+    FAILING_MS_FIELD_NUMBER: _ClassVar[int]
+    PASSING_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_FLOODED_FIELD_NUMBER: _ClassVar[int]
+    UNREACHED_FIELD_NUMBER: _ClassVar[int]
+    EPOCH_FIELD_NUMBER: _ClassVar[int]
+    DIAGNOSES_FIELD_NUMBER: _ClassVar[int]
+    store_fault: str
+    failing_ms: int
+    passing_ms: int
+    is_flooded: bool
+    unreached: _containers.RepeatedScalarFieldContainer[str]
+    epoch: int
+    diagnoses: _containers.RepeatedCompositeFieldContainer[Diagnosis]
+    def __init__(self, store_fault: _Optional[str] = ..., failing_ms: _Optional[int] = ..., passing_ms: _Optional[int] = ..., is_flooded: bool = ..., unreached: _Optional[_Iterable[str]] = ..., epoch: _Optional[int] = ..., diagnoses: _Optional[_Iterable[_Union[Diagnosis, _Mapping]]] = ...) -> None: ...
+
+class HealthOrders(_message.Message):
+    __slots__ = ("diagnoses", "probe_store", "addresses", "take_over")
+    DIAGNOSES_FIELD_NUMBER: _ClassVar[int]
+    PROBE_STORE_FIELD_NUMBER: _ClassVar[int]
+    ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    TAKE_OVER_FIELD_NUMBER: _ClassVar[int]
+    diagnoses: _containers.RepeatedCompositeFieldContainer[Diagnosis]
+    probe_store: bool
+    addresses: _containers.RepeatedScalarFieldContainer[str]
+    take_over: bool
+    def __init__(self, diagnoses: _Optional[_Iterable[_Union[Diagnosis, _Mapping]]] = ..., probe_store: bool = ..., addresses: _Optional[_Iterable[str]] = ..., take_over: bool = ...) -> None: ...
+
+class Diagnosis(_message.Message):
+    __slots__ = ("member", "incarnation", "reason", "relapses")
+    MEMBER_FIELD_NUMBER: _ClassVar[int]
+    INCARNATION_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    RELAPSES_FIELD_NUMBER: _ClassVar[int]
+    member: str
+    incarnation: str
+    reason: str
+    relapses: int
+    def __init__(self, member: _Optional[str] = ..., incarnation: _Optional[str] = ..., reason: _Optional[str] = ..., relapses: _Optional[int] = ...) -> None: ...
 
 class HeldProducer(_message.Message):
     __slots__ = ("client", "host", "topic", "cause", "requests", "batch_bytes")
