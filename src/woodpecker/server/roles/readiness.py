@@ -61,7 +61,7 @@ def _unopened(assigner: Assigner, node: StreamingNode) -> str:
     """Return what a log still waits for, or "". One damaged log does not stop all the others."""
     records = assigner.records()
     failing = {name: assigner.reason(name) for name in records if assigner.keeps_failing(name)}
-    # A log that opens but takes no write, as on a full disk, is no failure to the coordinator.
+    # A log that opens but takes no write, as on a full disk, fails several times in one term.
     for name, owner in node.owners.items():
         if len(owner.write_faults) == owner.write_faults.maxlen:
             failing[name] = owner.write_faults[-1]

@@ -103,6 +103,8 @@ class PchannelOwner:
         self.write_faults: deque[str] = deque(maxlen=KEPT_WRITE_FAULTS)
         # Why the store or a disk has failed the opening, until one succeeds. Damage does not count.
         self.fault = ""
+        # What has ended the writer or holds up the opening, in this term.
+        self._cause = ""
         self._context = context
         self._on_change = on_change
         self._progress = Progress()
@@ -183,7 +185,7 @@ class PchannelOwner:
             state=now.state,
             done_bytes=self._progress.done,
             total_bytes=self._progress.total,
-            reason=now.reason or ("" if leader is None else leader.sequencer.refused),
+            reason=self._reason,
             bytes_s=0.0 if self._upkeep is None else float(self._upkeep.bytes_s),
             lag_ms=0 if leader is None else (leader.sequencer.oldest_unacked_us or 0) // 1000,
             memory_bytes=0 if leader is None else leader.memory_bytes,
@@ -209,6 +211,14 @@ class PchannelOwner:
         )
 
     @property
+    def _reason(self) -> str:
+        """Why the log takes no writes, in the store's own words if there are any."""
+        reason = self.machine.reason
+        if self._cause and reason in ("", machine.WRITER_ENDED):
+            return self._cause
+        return reason or ("" if self.leader is None else self.leader.sequencer.refused)
+
+    @property
     def traffic(self) -> LogTraffic | None:
         """What the log has received and served in the last second, or None if it was idle."""
         if self.leader is None or self._upkeep is None:
@@ -228,7 +238,10 @@ class PchannelOwner:
     # --- the state machine ---
 
     def _tell(self, event: Event) -> None:
+        term = self.machine.term
         self.machine, effect = machine.step(self.machine, event)
+        if self.machine.term != term or isinstance(effect, machine.Serve):
+            self._cause = ""
         if isinstance(effect, machine.ReadRecord):
             self._opening_ms = self._context.runtime.monotonic_ms()
         reason = _REASONS.get(type(event))
@@ -295,7 +308,7 @@ class PchannelOwner:
             try:
                 return await work()
             except Unavailable as error:
-                self.fault = str(error)
+                self.fault = self._cause = str(error)
                 if runtime.monotonic_ms() >= until_ms:
                     raise CannotOpen(str(error)) from error
             except WoodpeckerError as error:
@@ -467,6 +480,8 @@ class PchannelOwner:
                 if runtime.monotonic_ms() >= until_ms:
                     break
             await runtime.sleep_ms(RETRY_MS)
+        if ended := self.fault or (self.leader and self.leader.sequencer.ended):
+            self._cause = f"{machine.WRITER_ENDED}: {ended}"
         return machine.WriterEnded(is_mine=is_mine, monotonic_ms=int(runtime.monotonic_ms()))
 
     # --- stopping ---

@@ -211,3 +211,24 @@ def test_the_map_says_serving_as_soon_as_the_owner_does() -> None:
     assert shown(RECORD, Memory(), view(0.0, sight())).serving
     unassigned = replace(RECORD, owner=None, state=Assignment.UNASSIGNED)
     assert shown(unassigned, Memory(), view()).node == ""
+
+
+@pytest.mark.parametrize("state", assignment.ENDED)
+@pytest.mark.parametrize(("has_served", "reason"), [(False, ""), (False, "403"), (True, "403")])
+def test_a_failure_counts_in_whichever_state_it_is_first_seen(
+    state: str, has_served: bool, reason: str
+) -> None:
+    memory, record = Memory(), RECORD if has_served else ASSIGNING
+    for now_ms in range(0, 29_000, 100):
+        ended = view(now_ms, sight(state, record.term, reason=reason))
+        memory, act = step(record, memory, ended, TIMING)
+        if isinstance(act, Write):
+            record = replace(record, term=act.record.term)
+    assert record.term - RECORD.term == 5
+    assert reason in memory.reason
+
+
+def test_a_leader_that_shuts_down_is_followed_at_once_and_is_no_failure() -> None:
+    earlier = Memory(failures=5, retry_ms=9_000.0)
+    memory, act = step(RECORD, earlier, view(0.0, sight("closing")), TIMING)
+    assert isinstance(act, Write) and memory.failures == 5

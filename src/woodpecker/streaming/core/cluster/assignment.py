@@ -24,7 +24,7 @@ from dataclasses import replace
 
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
-from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, SplitState
+from woodpecker.streaming.core.cluster.owner import STOPPED_FOR_SPLIT, WRITER_ENDED, SplitState
 from woodpecker.streaming.core.records import Assignment, Owner, PchannelRecord
 from woodpecker.streaming.frames import MapEntry, PchannelStatus
 
@@ -268,10 +268,8 @@ def _observed(record: PchannelRecord, memory: Memory, view: View) -> Memory:
     progress = (status.state, status.done_bytes, status.total_bytes, status.reason)
     if progress != memory.progress:
         memory = replace(memory, progress=progress, moved_ms=now_ms)
-    if status.state == "failed":
-        return _failed(memory, view, status.reason)
-    if status.state == "closed" and record.state is Assignment.ASSIGNED and not view.leave:
-        return _failed(memory, view, status.reason or "its writer ended")
+    if _is_failure(record, status, view):
+        return _failed(replace(memory, served_ms=None), view, status.reason or WRITER_ENDED)
     if status.state != SERVING:
         return replace(memory, served_ms=None)
     if memory.served_ms is None:
@@ -279,6 +277,14 @@ def _observed(record: PchannelRecord, memory: Memory, view: View) -> Memory:
     if memory.failures and now_ms - memory.served_ms >= STEADY_MS:
         return replace(memory, failures=0, retry_ms=0.0, reason="")
     return memory
+
+
+def _is_failure(record: PchannelRecord, status: PchannelStatus, view: View) -> bool:
+    """Return whether the leader has ended its term, or is ending it, without being asked to."""
+    if status.state == "closing" and not view.leave:
+        # A serving leader that closes without a reason is shutting down.
+        return bool(status.reason) or record.state is Assignment.ASSIGNING
+    return status.state == "failed" or (status.state == "closed" and not view.leave)
 
 
 def _failed(memory: Memory, view: View, reason: str) -> Memory:
@@ -344,7 +350,7 @@ def _elsewhere(record: PchannelRecord, memory: Memory, view: View) -> Act:
 def _after_end(record: PchannelRecord, memory: Memory, status: PchannelStatus, view: View) -> Act:
     """The owner has ended this term, or is about to."""
     assert record.owner is not None
-    if status.state != "closing":
+    if status.state != "closing" or (memory.has_failed and view.now_ms < memory.retry_ms):
         return _elsewhere(record, memory, view)
     return _assign_anew(record, view, avoid=(record.owner.node,), whom="another node")
 
