@@ -5,8 +5,8 @@ from __future__ import annotations
 from grpc import StatusCode
 from grpc.aio import AioRpcError
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
-    InvalidRequest,
     NotFound,
     OutcomeUnknown,
     Unavailable,
@@ -42,7 +42,7 @@ def map_error(error: AioRpcError, endpoint: str, *, repeatable: bool) -> Woodpec
     code, details = error.code(), _details(error)
     what = f"etcd at {endpoint}: {code.name}: {details}"
     if code in NEVER_AS_MADE:
-        return InvalidRequest(f"{what}; check the user, password, permissions, prefix and address")
+        return StoreRefused(f"{what}; check the user, password, permissions, prefix and address")
     if code is StatusCode.NOT_FOUND:  # only leases are ever not found
         return NotFound(f"{what}; acquire the lease again")
     refused = any(code is known and text in details for known, text in NOT_PROPOSED)

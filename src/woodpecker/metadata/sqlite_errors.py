@@ -10,6 +10,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from urllib.parse import quote
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Corrupt,
     InvalidRequest,
@@ -119,8 +120,8 @@ def _disk_full(path: Path) -> Unavailable:
     )
 
 
-def _no_rights(path: Path, error: Exception) -> InvalidRequest:
-    return InvalidRequest(
+def _no_rights(path: Path, error: Exception) -> StoreRefused:
+    return StoreRefused(
         f"the metadata database {path} cannot be opened or written ({error}); the file and its "
         "directory must be writable for this user (or open the store with read_only=True)"
     )

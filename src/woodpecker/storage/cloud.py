@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import obstore
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Closed,
     InvalidRequest,
@@ -199,7 +200,7 @@ class CloudObjectStore:
                 await backoff.pause()
         except InvalidRequest as error:
             if cloud_errors.lacks_bulk_delete(error, self._settings):
-                raise InvalidRequest(f"{error}; {cloud_errors.NO_BULK_DELETE}") from error
+                raise StoreRefused(f"{error}; {cloud_errors.NO_BULK_DELETE}") from error
             raise
 
     async def probe(self, feature: Feature) -> str | None:

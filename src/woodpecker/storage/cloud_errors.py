@@ -20,6 +20,7 @@ from obstore.exceptions import (
     UnauthenticatedError,
 )
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
@@ -257,7 +258,7 @@ def _map_credentials(
     advice = _CREDENTIALS_HELP[settings.scheme]
     if failure.kind == "Timeout":
         advice += f", or {_ROLE_HELP[settings.scheme]}"
-    return InvalidRequest(f"{settings.url}: no credentials found{answer}; {advice}")
+    return StoreRefused(f"{settings.url}: no credentials found{answer}; {advice}")
 
 
 def _advice_after_timeout(error: BaseException, settings: StoreSettings, login: Login) -> str:
@@ -274,12 +275,13 @@ def _map_refusal(
     where = settings.url
     if any(mark in failure.text for mark in _BUCKET_MISSING):
         create = _CREATE_BUCKET[settings.scheme].format(settings.bucket)
-        return BucketNotFound(
+        # If a bucket in use vanishes, callers must not conclude that a log or topic was deleted.
+        return (StoreRefused if is_let_in else BucketNotFound)(
             f"{where}: the bucket {settings.bucket} does not exist; create it: {create}"
         )
     if failure.code in _BY_CODE:
         passes, advice = _BY_CODE[failure.code]
-        kind = Unavailable if passes else InvalidRequest
+        kind = Unavailable if passes else StoreRefused
         return kind(f"{where}: {failure.reason}; {advice}")
     denied = isinstance(error, PermissionDeniedError | UnauthenticatedError)
     if denied or failure.status in (401, 403) or failure.code in (*_BAD_CREDENTIALS, *_DENIED):
@@ -288,7 +290,7 @@ def _map_refusal(
             "check the permissions on the bucket"
         )
         has_run_out = is_let_in and failure.code in _BAD_CREDENTIALS
-        return Unavailable(text) if has_run_out else InvalidRequest(text)
+        return Unavailable(text) if has_run_out else StoreRefused(text)
     return _map_status(error, failure, where, is_let_in=is_let_in)
 
 
@@ -296,11 +298,11 @@ def _map_status(
     error: BaseException, failure: Failure, where: str, *, is_let_in: bool
 ) -> WoodpeckerError | None:
     if isinstance(error, NotSupportedError) or failure.status == 501:
-        return InvalidRequest(f"{where}: this store lacks a required feature: {failure.reason}")
+        return StoreRefused(f"{where}: this store lacks a required feature: {failure.reason}")
     is_bare_redirect = _BARE_REDIRECT in failure.text
     if is_bare_redirect or (300 <= failure.status < 400 and failure.status != 304):
         reason = "the request was redirected" if is_bare_redirect else failure.reason
-        return InvalidRequest(
+        return StoreRefused(
             f"{where}: the bucket is in another region or at another endpoint ({reason}); set "
             "region or endpoint, for example by adding ?region=eu-west-1 to the URL"
         )
@@ -311,7 +313,7 @@ def _map_status(
             f"{where}: HTTP 400, which may mean that the credentials have expired; try again later"
         )
     if failure.status in (400, 405, 411, 413) and not failure.may_pass:
-        return InvalidRequest(f"{where}: the request is refused: {failure.reason}")
+        return StoreRefused(f"{where}: the request is refused: {failure.reason}")
     return None
 
 

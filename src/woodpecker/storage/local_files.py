@@ -18,6 +18,7 @@ import threading
 from collections.abc import Iterator
 from typing import Self
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import InvalidRequest, OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.file_names import unmark_case
@@ -73,7 +74,7 @@ def translate(error: OSError, what: str) -> WoodpeckerError:
     if error.errno in _DISK_FULL:
         return Unavailable(f"{reason}; nothing was written: free space and try again")
     if error.errno in _NOT_ALLOWED:
-        return InvalidRequest(
+        return StoreRefused(
             f"{reason}; check the owner and mode, or open with read_only=True to read"
         )
     if error.errno in _BAD_NAME:

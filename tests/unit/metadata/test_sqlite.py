@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 from tests.processes import spawn
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -390,7 +391,7 @@ async def test_a_file_that_cannot_grow(path):
         (sqlite3.SQLITE_FULL, True, Unavailable),
         (sqlite3.SQLITE_IOERR_FSYNC, True, OutcomeUnknown),
         (sqlite3.SQLITE_IOERR_READ, False, Unavailable),
-        (sqlite3.SQLITE_READONLY_DIRECTORY, True, InvalidRequest),
+        (sqlite3.SQLITE_READONLY_DIRECTORY, True, StoreRefused),
         (sqlite3.SQLITE_NOTADB, False, InvalidRequest),
         (sqlite3.SQLITE_CORRUPT_VTAB, False, Corrupt),
     ],

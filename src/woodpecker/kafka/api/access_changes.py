@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.core.store_errors import is_callers_fault
+from woodpecker.errors import WoodpeckerError
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
@@ -17,9 +18,9 @@ async def change_rules(context: RequestContext, decide: Callable[[Rules], Rules]
         raise KafkaRefusal(Error.UNSUPPORTED_VERSION, "this broker stores no users")
     try:
         return await context.access.change(decide)
-    except InvalidRequest as error:
-        raise KafkaRefusal(Error.INVALID_REQUEST, str(error)) from error
     except WoodpeckerError as error:
+        if is_callers_fault(error):
+            raise KafkaRefusal(Error.INVALID_REQUEST, str(error)) from error
         text = f"the change may not have been stored, so repeat it: {error}"
         raise KafkaRefusal(Error.REQUEST_TIMED_OUT, text) from error
 

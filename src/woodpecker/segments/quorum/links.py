@@ -13,6 +13,7 @@ from typing import Protocol
 from woodpecker.codec.compression import Buffer
 from woodpecker.codec.messages import RefusedReply, Request, Tell
 from woodpecker.core.manifest import Member
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     ALL_ERRORS,
     Closed,
@@ -321,7 +322,7 @@ class Peer:
         if self._links.is_closed:
             return Closed("this client is closed; connect again")
         if self.is_refused:
-            return InvalidRequest(f"{self}: {self.trouble}")
+            return StoreRefused(f"{self}: {self.trouble}")
         error = Unavailable(f"{self}: {self.trouble}")
         error.retryable = not self.is_gone
         return error

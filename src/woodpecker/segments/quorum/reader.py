@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator
 from woodpecker.codec.block import Block
 from woodpecker.codec.messages import Blocks, Find, Found, Read
 from woodpecker.core.ids import NO_BLOCK
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Closed,
     Corrupt,
@@ -348,7 +349,7 @@ class QuorumSource:
                 self._demote(index)
         text = f"{self._copies}: {'; '.join(map(str, failed))}"
         if all(isinstance(error, InvalidRequest) for error in failed):
-            raise InvalidRequest(text)  # they reject this client, so a retry would not help
+            raise StoreRefused(text)  # they reject this client, so a retry would not help
         raise Unavailable(text)
 
     async def _poll(self, seq: int, wait_ms: int) -> bool:

@@ -14,6 +14,7 @@ from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Conflict,
     InvalidRequest,
@@ -60,6 +61,7 @@ HEADERS = {
 # nginx would otherwise hold events back until its buffer is full.
 STREAM_HEADERS = {**HEADERS, "X-Accel-Buffering": "no"}
 STATUS: tuple[tuple[type[WoodpeckerError], int], ...] = (
+    (StoreRefused, 503),
     (InvalidRequest, 400),
     (NotFound, 404),
     (Conflict, 409),

@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import InvalidRequest, WoodpeckerError
 from woodpecker.runtime.waves import together
 from woodpecker.streaming.codec.records import CUT
@@ -97,6 +98,8 @@ class Cuts:
         done = replace(made, state=CutState.DONE)
         try:
             await self._reply(seen, replace(done, earlier=dict(self._records.earlier or {})))
+        except StoreRefused:
+            raise
         except InvalidRequest:
             await self._reply(seen, replace(done, problem="too many channels were being changed"))
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import TypeVar, cast
 
 from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -388,7 +389,7 @@ class _Overtaken(Exception):
 
 def _class_of(error: WoodpeckerError) -> ErrorCode:
     match error:
-        case Unavailable():
+        case Unavailable() | StoreRefused():
             return ErrorCode.UNAVAILABLE
         case InvalidRequest():
             return ErrorCode.INVALID

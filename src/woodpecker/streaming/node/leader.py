@@ -12,7 +12,8 @@ from typing import Protocol
 from woodpecker import Client, Log, LogWriter
 from woodpecker.client.batch_queue import BatchQueue
 from woodpecker.client.writer import growth_of
-from woodpecker.errors import InvalidRequest, NotWritten, OutOfRange, WoodpeckerError
+from woodpecker.core.store_errors import is_callers_fault
+from woodpecker.errors import NotWritten, OutOfRange, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import Observer
 from woodpecker.observability.names import Counter
@@ -383,7 +384,7 @@ class PchannelLeader:
 
     def refusal_of_write(self, error: WoodpeckerError, after_ms: int = RETRY_FULL_MS) -> Refusal:
         """Return the refusal for batches that the sequencer did not accept."""
-        if isinstance(error, InvalidRequest):
+        if is_callers_fault(error):
             return Refusal(kind=ErrorCode.INVALID, message=str(error))
         # A log that has no space refuses the record and stays open.
         if isinstance(error, NotWritten) and self.sequencer.ended is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -18,6 +19,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 _CLASSES: tuple[tuple[type[WoodpeckerError], ErrorCode], ...] = (
     (Corrupt, ErrorCode.CORRUPT),
     (OutOfRange, ErrorCode.OUT_OF_RANGE),
+    (StoreRefused, ErrorCode.UNAVAILABLE),
     (InvalidRequest, ErrorCode.INVALID),
     (NotFound, ErrorCode.NOT_FOUND),
     (Conflict, ErrorCode.LATER),

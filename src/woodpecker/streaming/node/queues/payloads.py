@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet
 from woodpecker.runtime.work_budget import WorkBudget
@@ -163,14 +164,12 @@ class Payloads:
         leader, refusal = self._leader, None
         try:
             stretch = await read_stretch(leader, self._vcid, self._state.settings, wanted, place)
-        except (Corrupt, InvalidRequest) as error:
-            refusal = refusal_from(error)
         except (Refused, WoodpeckerError) as error:
-            # If the channel was deleted or the leader replaced, the queue is ended meanwhile.
-            if not self._retry_ms:
-                _log.warning("%s: a queue cannot read offset %d: %s", leader.name, wanted[0], error)
-            self._retry_ms = min(max(RETRY_MS[0], 2 * self._retry_ms), RETRY_MS[1])
-            await leader.runtime.sleep_ms(self._retry_ms)
+            if isinstance(error, Corrupt | InvalidRequest) and not isinstance(error, StoreRefused):
+                refusal = refusal_from(error)
+            else:
+                # If the channel was deleted or the leader replaced, the queue is ended meanwhile.
+                await self._pause_after(error, wanted[0])
         else:
             self._retry_ms = 0
             if lane == _AHEAD:
@@ -178,6 +177,12 @@ class Payloads:
             self._add(stretch)
         del self._reads[lane]
         self._on_read(refusal)
+
+    async def _pause_after(self, error: Exception, offset: int) -> None:
+        if not self._retry_ms:
+            _log.warning("%s: a queue cannot read offset %d: %s", self._leader.name, offset, error)
+        self._retry_ms = min(max(RETRY_MS[0], 2 * self._retry_ms), RETRY_MS[1])
+        await self._leader.runtime.sleep_ms(self._retry_ms)
 
     # --- memory ---
 

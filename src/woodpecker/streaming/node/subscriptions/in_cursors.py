@@ -11,6 +11,7 @@ subscription stands, and the cursor's position never moves back, since that plac
 from __future__ import annotations
 
 from woodpecker import Cursor
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import Conflict, InvalidRequest, NotFound
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.core.archive.rules import is_archived
@@ -48,6 +49,8 @@ class SubscriptionsInCursors:
     async def has(self, key: Key) -> bool:
         try:
             cursor = await self._cursor(key)
+        except StoreRefused:
+            raise
         except InvalidRequest:
             # The name of a share group need not be a valid name of a cursor.
             return False
