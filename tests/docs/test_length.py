@@ -1,0 +1,40 @@
+"""The manual stays short. Make room by removing repetition, never by squeezing sentences."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from tests.docs.pages import ROOT
+
+MANUAL = sorted(ROOT.glob("docs/**/*.md"))
+GUIDES = sorted(ROOT.glob("docs/guides/*.md"))
+# These must cover every public name, rule and stored byte, however many there are.
+UNLIMITED = {"python", "protocol", "formats"}
+
+
+def words(*pages: Path) -> int:
+    """Count as ``wc -w`` does, which includes code and the bars of tables."""
+    return sum(len(page.read_text(encoding="utf-8").split()) for page in pages)
+
+
+def test_the_readme():
+    assert words(ROOT / "README.md") <= 1_000
+
+
+@pytest.mark.parametrize("guide", GUIDES, ids=lambda guide: guide.stem)
+def test_a_guide(guide):
+    assert words(guide) <= 1_200
+
+
+def test_all_guides():
+    assert 0 < words(*GUIDES) <= 15_000
+
+
+def test_the_whole_manual():
+    assert words(*(page for page in MANUAL if page.stem not in UNLIMITED)) <= 55_000
+
+
+def test_every_page_is_a_guide_or_reference_with_a_name_of_its_own():
+    assert {page.parent for page in MANUAL} == {ROOT / "docs/guides", ROOT / "docs/reference"}
+    assert len({page.stem for page in MANUAL}) == len(MANUAL)
