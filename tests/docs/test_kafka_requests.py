@@ -8,7 +8,8 @@ from pathlib import Path
 from woodpecker.kafka.wire.apis import APIS
 
 PAGE = Path(__file__).parents[2] / "docs/reference/from-kafka.md"
-HEAD = "| For | Requests and their versions | Below feature level 3 |\n|---|---|---|\n"
+HEAD = "| For | Requests and their versions |\n|---|---|\n"
+ABSENT_BELOW_3 = {"The consumer protocol", "Transactions", "Share groups"}
 REFUSED_BELOW_3 = {"ConsumerGroupHeartbeat", "ShareGroupHeartbeat"}
 
 
@@ -22,10 +23,11 @@ def versions_in(cell):
 
 def test_the_table_of_requests_is_that_of_the_code():
     listed = []
+    older = PAGE.with_name("versions.md").read_text().split("some others: ")[1].splitlines()[0]
     for row in PAGE.read_text().split(HEAD)[1].split("\n\n")[0].splitlines():
-        _, newest, older = row.strip("| ").split(" | ")
+        purpose, newest = row.strip("| ").split(" | ")
         for name, versions in versions_in(newest).items():
-            usual = "none" if older == "None of these" else versions
+            usual = "none" if purpose in ABSENT_BELOW_3 else versions
             listed.append((name, versions, versions_in(older).get(name, usual)))
     assert sorted(listed) == sorted(
         (
