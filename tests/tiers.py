@@ -38,6 +38,7 @@ FOLDERS = {
     "iceberg": "integration",
     "integration": "integration",
     "kafka": "integration",
+    "nfs": "integration",
     "portable": "integration",
     "power": "integration",
     "stores": "integration",
@@ -47,7 +48,7 @@ FOLDERS = {
 }
 
 # The longest files are here. Started last, they would keep one worker busy after the others.
-LONGEST = {"day", "kafka", "kill", "power"}
+LONGEST = {"day", "kafka", "kill", "nfs", "power"}
 
 
 def is_full_size() -> bool:
