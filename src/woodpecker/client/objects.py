@@ -18,6 +18,7 @@ from woodpecker.core.manifest import Manifest
 from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, NotWritten, OutcomeUnknown
 from woodpecker.host.headroom import free_and_headroom
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.retry import with_retries
 from woodpecker.storage.base import Buffer, ObjectStore
 
@@ -173,7 +174,7 @@ class LogObjects:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
 
 
-def check_headroom(objects: LogObjects, storage: int, size_bytes: int) -> None:
+async def check_headroom(objects: LogObjects, storage: int, size_bytes: int) -> None:
     """Raise NotWritten if a copy of a log's data would take too much of a local disk's headroom.
 
     Copies may use half of it, because the log is freed behind them. A small one may go further, so
@@ -187,6 +188,6 @@ def check_headroom(objects: LogObjects, storage: int, size_bytes: int) -> None:
         return
     # If the disk cannot be measured, the write itself reports what is wrong.
     with suppress(OSError):
-        free, headroom = free_and_headroom(path)
+        free, headroom = await run_limited(store.url, partial(free_and_headroom, path))
         if headroom and free - size_bytes < min(headroom // 2, 8 * size_bytes):
             raise NotWritten(f"no room for {size_bytes} bytes in {path.parent}: free space there")

@@ -11,6 +11,7 @@ import errno
 import os
 import signal
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from mmap import ACCESS_COPY, mmap
 from pathlib import Path
@@ -188,30 +189,32 @@ class DataFile:
         os.close(fd)
 
 
-def delete_in_steps(path: Path) -> None:
+def delete_in_steps(path: Path, before_step: Callable[[], None] = lambda: None) -> None:
     """Delete a file, and free the space of a large one a little at a time. Raises: OSError.
 
     A disk that discards a whole segment at once holds up every sync for a tenth of a second. A
-    file that anybody may still read is only unlinked [L31].
+    file that anybody may still read is only unlinked [L31]. ``before_step`` may raise to stop it.
     """
     file = None
     with suppress(OSError):
         if sys.platform == "linux" and path.lstat().st_size > FREE_AT_ONCE_BYTES:
             file = DataFile(os.open(path, os.O_RDWR | os.O_NOFOLLOW), path, is_direct=False)
     try:
+        before_step()
         path.unlink()
         if file is not None:
-            _shrink_if_unused(file)
+            _shrink_if_unused(file, before_step)
     finally:
         if file is not None:
             file.close()
 
 
-def _shrink_if_unused(file: DataFile) -> None:
+def _shrink_if_unused(file: DataFile, before_step: Callable[[], None]) -> None:
     # A crash must not bring the name back with half of the contents.
     sync_directory(file.path.parent)
     # Closing the file frees whatever is left.
     with suppress(OSError):
         if os.fstat(file.fd).st_nlink == 0 and not file.is_open_elsewhere():
             for size_bytes in range(file.size - FREE_STEP_BYTES, 0, -FREE_STEP_BYTES):
+                before_step()
                 os.ftruncate(file.fd, size_bytes)

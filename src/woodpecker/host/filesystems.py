@@ -19,6 +19,10 @@ SHARED_FILE_SYSTEMS = frozenset(
     | {"ocfs2", "smb3", "smbfs", "virtiofs"}
     | {"fuse.gcsfuse", "fuse.glusterfs", "fuse.rclone", "fuse.s3fs", "fuse.sshfs"}
 )
+NFS3_ADVICE = (
+    "this NFS 3 mount can hide the files that other machines create, which would lose data; "
+    "mount it with NFS 4, or with lookupcache=positive"
+)
 _MOUNTS = Path("/proc/self/mountinfo")  # Exists on Linux only.
 
 
@@ -32,11 +36,16 @@ def file_system_of(path: Path) -> str:
     return _mount_of(path)[0]
 
 
-def caches_missing_files(path: Path) -> bool:
-    """Return whether ``path`` is on an NFS mount that remembers for a while that a file is absent."""
+def is_nfs3(path: Path) -> bool:
+    """Return whether ``path`` is on a mount of NFS 3 or older."""
     kind, options = _mount_of(path)
-    is_off = {"lookupcache=pos", "lookupcache=positive", "lookupcache=none", "noac"} & set(options)
-    return kind in ("nfs", "nfs4") and not is_off
+    return kind == "nfs" and not any(option.startswith("vers=4") for option in options)
+
+
+def hides_new_files(path: Path) -> bool:
+    """Return whether ``path`` is on a mount that cannot be made to show other machines' new files."""
+    safe = {"lookupcache=pos", "lookupcache=positive", "lookupcache=none"}
+    return is_nfs3(path) and safe.isdisjoint(_mount_of(path)[1])
 
 
 def _mount_of(path: Path) -> tuple[str, list[str]]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import threading
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 
@@ -15,10 +16,26 @@ from woodpecker.observability.prometheus import PREFIX
 from woodpecker.storage.url import parse_store_url
 
 USED, FREE = "disk_used_bytes", "disk_free_bytes"
+WAIT_S = 1.0
+
+
+class _Measurement(threading.Thread):
+    """Measures one place in a thread of its own, because a mount may hang."""
+
+    def __init__(self, place: str) -> None:
+        super().__init__(name="woodpecker-disk-usage", daemon=True)
+        self._place = place
+        self.used_and_free: tuple[int, int] | None = None
+
+    def run(self) -> None:
+        with suppress(InvalidRequest, OSError):
+            if (url := as_url(self._place)).lower().startswith("file:"):
+                usage = shutil.disk_usage(parse_store_url(url.partition("?")[0]).path)
+                self.used_and_free = usage.used, usage.free
 
 
 class DiskCollector(Collector):
-    """Asks the file systems at each scrape, in the thread of the scrape.
+    """Asks the file systems at each scrape, and leaves out those that do not answer.
 
     Args:
         places: the URLs or paths by their use, such as "store". Only directories are measured.
@@ -26,16 +43,25 @@ class DiskCollector(Collector):
 
     def __init__(self, places: Mapping[str, str | None]) -> None:
         self._places = places
+        self._lock = threading.Lock()
+        self._latest: dict[str, _Measurement] = {}
 
     def collect(self) -> Iterator[GaugeMetricFamily]:
         """Yield the used and the free space of each directory that exists."""
         used = GaugeMetricFamily(PREFIX + USED, "used space of the file system", labels=("use",))
         free = GaugeMetricFamily(PREFIX + FREE, "space that can still be used", labels=("use",))
         for use, place in self._places.items():
-            with suppress(InvalidRequest, OSError):
-                if place and (url := as_url(place)).lower().startswith("file:"):
-                    usage = shutil.disk_usage(parse_store_url(url.partition("?")[0]).path)
-                    used.add_metric([use], usage.used)
-                    free.add_metric([use], usage.free)
+            if place and (found := self._measure(place)):
+                used.add_metric([use], found[0])
+                free.add_metric([use], found[1])
         yield used
         yield free
+
+    def _measure(self, place: str) -> tuple[int, int] | None:
+        with self._lock:
+            latest = self._latest.get(place)
+            if latest is None or not latest.is_alive():
+                latest = self._latest[place] = _Measurement(place)
+                latest.start()
+                latest.join(WAIT_S)
+            return latest.used_and_free

@@ -5,6 +5,7 @@ Layout below the root: an object is the plain file at its key; a record (key und
 
 Durability: what a call returned is on disk, data and directory entry; what a read shows is, too.
 Directories are made as needed, and removed only when nothing below the first part of a key is left.
+Every call has a time limit (``runtime/file_pool.py``), and sees what other machines wrote (``local_mount.py``).
 """
 
 from __future__ import annotations
@@ -29,16 +30,18 @@ from woodpecker.errors import (
 from woodpecker.host.direct_file import delete_in_steps
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
+from woodpecker.runtime.file_pool import ThreadPool, begin_step, run_limited
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import local_files as files
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
+from woodpecker.storage.local_mount import Mount
 from woodpecker.storage.local_paths import KeyPaths
-from woodpecker.storage.local_pool import ThreadPool
 from woodpecker.storage.local_records import RECORD_SUFFIX, RecordFiles, Version
 from woodpecker.storage.names import byte_range, is_record
 
 PAGE_OBJECTS = 1000
-THREADS_MAX = 8
+# A local disk that keeps a call waiting is more likely busy than gone, so its limit is longer.
+LOCAL_PATIENCE = 6
 # A sync of a log waits for all that the same disk was given before. So objects that are larger than
 # a block, which background work writes, are synced in steps.
 LARGE_BYTES, STEP_BYTES = 5 << 20, 256 << 10
@@ -65,9 +68,10 @@ class LocalObjectStore:
         self._runtime = runtime
         self._read_only = read_only
         self._directories = files.Directories(self._root)
-        self._records = RecordFiles(self._directories)
-        self._paths = KeyPaths(self._root)
-        self._pool = ThreadPool(self.url, THREADS_MAX)
+        self._mount = mount = Mount(self._root)
+        self._records = RecordFiles(self._directories, mount)
+        self._paths = KeyPaths(self._root, mount)
+        self._pool = ThreadPool(self.url, lambda: LOCAL_PATIENCE if mount.is_local else 1)
 
     @property
     def url(self) -> str:
@@ -105,7 +109,7 @@ class LocalObjectStore:
         return version.value[first:end], _record_info(key, version)
 
     async def head(self, key: str) -> ObjectInfo | None:
-        return await self._read(key, lambda: self._info(key, self._paths.of(key)))
+        return await self._read(key, lambda: self._info(key, self._paths.of(key), self._mount.stat))
 
     async def list(
         self, prefix: str, *, start_after: str = ""
@@ -116,7 +120,7 @@ class LocalObjectStore:
             yield page
         if not self._read_only:
             _, now_ms = self._stamp()
-            for directory in {self._paths.directory_of(prefix), *with_temps}:
+            for directory in with_temps:
                 await self._read(prefix, partial(files.sweep_temps, directory, now_ms))
 
     async def write_stream(self, key: str, parts: AsyncIterable[Buffer]) -> int:
@@ -125,35 +129,40 @@ class LocalObjectStore:
             raise InvalidRequest(f"{self.url}: {key} is a record; write it with create or replace")
         token, _ = self._stamp()
         size = 0
-        temp = await self._write(key, lambda: self._temp_file(path, token))
+        temp = await self._write(key, lambda: self._begin_stream(path, token))
         try:
             async for part in parts:
                 size += memoryview(part).nbytes
                 await self._write(key, partial(temp.write, part))
-            await self._write(key, lambda: _finish_stream(temp, path, token))
+            await self._write(key, lambda: _finish_stream(temp, path, token, size))
         finally:
-            try:
-                await self._pool.run(temp.close)
-            except Closed:
-                temp.close()
+            with contextlib.suppress(OutcomeUnknown, Unavailable):
+                try:
+                    await self._pool.run(temp.close, is_cleanup=True)
+                except Closed:
+                    await run_limited(self.url, temp.close)
         return size
 
     async def delete(self, keys: Sequence[str]) -> None:
-        paths = await self._read("delete", lambda: {key: self._paths.of(key) for key in keys})
+        paths = await self._read("delete", lambda: self._paths_of(keys))
         plain = [path for key, path in paths.items() if not is_record(key)]
         if plain:
-            await self._write(plain[0], lambda: _delete_plain(self._root, plain))
+            await self._write_repeatable(
+                plain[0], lambda: _delete_plain(self._mount, self._root, plain)
+            )
         for key, path in paths.items():
             if is_record(key):
                 token, now_ms = self._stamp()
-                await self._write(key, partial(self._records.delete, path, token, now_ms))
+                await self._write_repeatable(
+                    key, partial(self._records.delete, path, token, now_ms)
+                )
 
     async def probe(self, feature: Feature) -> str | None:
         # both features rest on exclusive hard links, which some file systems lack or fake
         if self._read_only:
             return f"{self.url} is opened read-only"
         first, second = self._runtime.token(), self._runtime.token()
-        return await self._write("probe", lambda: self._probe_links(first, second))
+        return await self._write_repeatable("probe", lambda: self._probe_links(first, second))
 
     def local_path(self, key: str) -> Path | None:
         self._paths.check(key)
@@ -164,7 +173,7 @@ class LocalObjectStore:
         if self._read_only:
             return None
         token, _ = self._stamp()  # a network file system's server stamps its files by its own clock
-        return await self._write("clock", lambda: self._file_time_ms(token))
+        return await self._write_repeatable("clock", lambda: self._file_time_ms(token))
 
     async def close(self) -> None:
         await self._pool.close()
@@ -176,8 +185,7 @@ class LocalObjectStore:
             self._write_and_sync(temp, memoryview(data).cast("B"))
             if not temp.link_to(path):
                 raise AlreadyExists(f"{self.url}: object {path} already exists")
-            files.settle(path)
-            return files.facts_of(os.fstat(temp.fd)).etag
+            return temp.settle_at(path).etag
 
     def _write_and_sync(self, temp: files.TempFile, rest: memoryview) -> None:
         if len(rest) <= LARGE_BYTES:
@@ -186,12 +194,30 @@ class LocalObjectStore:
             return
         step_bytes, fastest_ms = STEP_BYTES, float("inf")
         while rest:
+            begin_step()
             begun_ms = self._runtime.monotonic_ms()
             temp.write(rest[:step_bytes])
             sync_file(temp.fd, data_only=True)
             rest = rest[step_bytes:]
             fastest_ms = min(fastest_ms, self._runtime.monotonic_ms() - begun_ms)
             step_bytes = 2 * step_bytes if fastest_ms > SLOW_STEP_MS else STEP_BYTES
+
+    def _paths_of(self, keys: Sequence[str]) -> dict[str, str]:
+        paths = {}
+        for key in keys:
+            begin_step()
+            paths[key] = self._paths.of(key)
+        return paths
+
+    def _begin_stream(self, path: str, token: str) -> files.TempFile:
+        temp = self._temp_file(path, token)
+        try:
+            begin_step()
+        except OutcomeUnknown:
+            # The caller has given up, so nobody else would close the file.
+            temp.close()
+            raise
+        return temp
 
     def _temp_file(self, path: str, token: str) -> files.TempFile:
         directory = os.path.dirname(path)
@@ -206,9 +232,14 @@ class LocalObjectStore:
 
     def _get(self, key: str, path: str, start: int, length: int | None) -> tuple[bytes, ObjectInfo]:
         try:
-            fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            return self._mount.look_up(partial(self._read_file, key, start, length), path)
         except (FileNotFoundError, NotADirectoryError):
             raise NotFound(f"{self.url}: no object {key}") from None
+
+    def _read_file(
+        self, key: str, start: int, length: int | None, path: str
+    ) -> tuple[bytes, ObjectInfo]:
+        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             status = os.fstat(fd)
             if not stat.S_ISREG(status.st_mode):
@@ -221,13 +252,15 @@ class LocalObjectStore:
         finally:
             os.close(fd)
 
-    def _info(self, key: str, path: str) -> ObjectInfo | None:
+    def _info(
+        self, key: str, path: str, status_of: Callable[[str], os.stat_result]
+    ) -> ObjectInfo | None:
         if is_record(key):
             version = self._records.current(path)
             deleted = version is None or version.value is None
             return None if version is None or deleted else _record_info(key, version)
         try:
-            status = os.stat(path)
+            status = status_of(path)
         except (FileNotFoundError, NotADirectoryError):
             return None
         if not stat.S_ISREG(status.st_mode):
@@ -242,8 +275,13 @@ class LocalObjectStore:
     ) -> Iterator[Sequence[ObjectInfo]]:
         page: builtins.list[ObjectInfo] = []
         start = self._paths.directory_of(prefix)
-        for key, path in files.walk(start, prefix, start_after, RECORD_SUFFIX, with_temps):
-            info = self._info(key, path)
+        # The walk has just refreshed each directory.
+        status_of = partial(self._mount.look_up, os.stat)
+        for key, path in files.walk(
+            self._mount, start, prefix, start_after, RECORD_SUFFIX, with_temps
+        ):
+            begin_step()
+            info = self._info(key, path, status_of)
             if info is not None:
                 page.append(info)
             if len(page) == PAGE_OBJECTS:
@@ -272,8 +310,8 @@ class LocalObjectStore:
 
     async def _read(self, what: str, work: Callable[[], T]) -> T:
         try:
-            return await self._pool.run(work)
-        except OutcomeUnknown as error:  # it came from settling what was read
+            return await self._pool.run(partial(self._mount.run, work, writes=False))
+        except OutcomeUnknown as error:  # from the time limit, or from settling what was read
             raise Unavailable(str(error)) from error
         except OSError as error:
             raise files.translate(error, f"{self.url}: {what}") from error
@@ -282,29 +320,44 @@ class LocalObjectStore:
         if self._read_only:
             raise InvalidRequest(f"{self.url} is opened read-only; {key} was not written")
         try:
-            return await self._pool.run(work)
+            return await self._pool.run(partial(self._mount.run, work, writes=True))
         except OSError as error:
             raise files.translate(error, f"{self.url}: {key}") from error
+
+    async def _write_repeatable(self, key: str, work: Callable[[], T]) -> T:
+        """Make a change that the caller can simply repeat, whatever became of it."""
+        try:
+            return await self._write(key, work)
+        except OutcomeUnknown as error:
+            raise Unavailable(str(error)) from error
 
     def _stamp(self) -> tuple[str, int]:
         return self._runtime.token(), self._runtime.now_us() // 1000
 
 
-def _finish_stream(temp: files.TempFile, path: str, token: str) -> None:
+def _finish_stream(temp: files.TempFile, path: str, token: str, size_bytes: int) -> None:
+    begin_step(size_bytes)
     sync_file(temp.fd, data_only=True)
     temp.rename_to(path, token + "-2")
 
 
-def _delete_plain(root: str, paths: Sequence[str]) -> None:
+def _delete_file(path: str) -> None:
+    delete_in_steps(Path(path), begin_step)
+
+
+def _delete_plain(mount: Mount, root: str, paths: Sequence[str]) -> None:
     directories: dict[str, None] = {}
     for path in paths:
         try:
-            delete_in_steps(Path(path))
+            mount.look_up(_delete_file, path)
         except (FileNotFoundError, NotADirectoryError):
             continue
         directories[os.path.dirname(path)] = None
     for directory in directories:
-        sync_directory(directory)
+        begin_step()
+        # Another process may have pruned it.
+        with contextlib.suppress(FileNotFoundError):
+            mount.look_up(sync_directory, directory)
     _prune(root, directories)
 
 
@@ -312,11 +365,20 @@ def _prune(root: str, directories: Iterable[str]) -> None:
     """Remove what holds no file any more: all below the first part of a key, as a deleted log leaves it."""
     parts = (os.path.relpath(directory, root).split(os.sep) for directory in directories)
     for top in {os.path.join(root, part[0]): None for part in parts if len(part) > 1}:
-        if any(names for _, _, names in os.walk(top)):
+        if _holds_files(top):
             continue
         for directory, _, _ in os.walk(top, topdown=False):
+            begin_step()
             with contextlib.suppress(OSError):  # somebody has begun to write there
                 os.rmdir(directory)
+
+
+def _holds_files(top: str) -> bool:
+    for _, _, names in os.walk(top):
+        if names:
+            return True
+        begin_step()
+    return False
 
 
 def _info(key: str, facts: files.FileFacts) -> ObjectInfo:

@@ -25,7 +25,9 @@ from woodpecker.host.file_names import unmark_case
 from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.host.syncs import NoFullSync
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.file_pool import BYTES_PER_TICK, begin_step
 from woodpecker.storage.base import Buffer
+from woodpecker.storage.local_mount import Mount, look_up
 from woodpecker.storage.names import is_record
 
 TEMP_PREFIX = ".wp-tmp-"
@@ -85,12 +87,16 @@ def translate(error: OSError, what: str) -> WoodpeckerError:
 def write_all(fd: int, data: Buffer) -> None:
     """Write all of ``data``; one call may write less than it was given."""
     rest = memoryview(data).cast("B")
+    if len(rest) >= BYTES_PER_TICK:
+        begin_step(len(rest))
     while len(rest) > 0:
         rest = rest[os.write(fd, rest) :]
 
 
 def read_range(fd: int, first: int, end: int) -> bytes:
     """Bytes [first, end); less if the file is shorter."""
+    if end - first >= BYTES_PER_TICK:
+        begin_step(end - first)
     data = os.pread(fd, end - first, first)
     if len(data) == end - first or not data:
         return data
@@ -178,9 +184,20 @@ class TempFile:
             if self._closed:
                 return
             self._closed = True
-            os.close(self.fd)
+        # NFS reports a failed write again on closing. Whatever got a name was synced before.
         with contextlib.suppress(OSError):
-            os.unlink(self.path)
+            try:
+                os.close(self.fd)
+            finally:
+                os.unlink(self.path)
+
+    def settle_at(self, target: str) -> FileFacts:
+        """Make the name that the file was given durable. Raises: OutcomeUnknown."""
+        settle(target)
+        try:
+            return facts_of(os.fstat(self.fd))
+        except OSError as error:
+            raise _unclear(target, error) from error
 
     def write(self, data: Buffer) -> None:
         """Append all of ``data``. Raises: OSError, also after ``close``."""
@@ -196,6 +213,7 @@ class TempFile:
             OutcomeUnknown: no telling whether it got the name.
             OSError: it certainly did not.
         """
+        begin_step()
         try:
             os.link(self.path, target)
         except OSError as error:
@@ -221,6 +239,7 @@ class TempFile:
             OSError: it certainly is not.
         """
         mover = os.path.join(os.path.dirname(target), TEMP_PREFIX + token)
+        begin_step()
         os.link(self.path, mover)
         try:
             os.rename(mover, target)
@@ -235,12 +254,11 @@ class TempFile:
 
     def _is_at(self, target: str, error: OSError) -> bool:
         try:
-            found = os.stat(target)
+            found, mine = look_up(os.stat, target), os.fstat(self.fd)
         except FileNotFoundError:
             return False
         except OSError as second:
             raise _unclear(target, error) from second
-        mine = os.fstat(self.fd)
         return (found.st_ino, found.st_dev) == (mine.st_ino, mine.st_dev)
 
 
@@ -261,7 +279,12 @@ def settle(path: str) -> None:
 
 
 def walk(
-    start: str, prefix: str, start_after: str, record_suffix: str, with_temps: set[str]
+    mount: Mount,
+    start: str,
+    prefix: str,
+    start_after: str,
+    record_suffix: str,
+    with_temps: set[str],
 ) -> Iterator[tuple[str, str]]:
     """(key, path) of files under ``prefix`` with keys after ``start_after``, sorted by key.
 
@@ -270,7 +293,9 @@ def walk(
     """
 
     def below(path: str, base: str) -> Iterator[tuple[str, str]]:
-        for key, child, is_directory in _sorted_children(path, base, record_suffix, with_temps):
+        for key, child, is_directory in _sorted_children(
+            mount, path, base, record_suffix, with_temps
+        ):
             if is_directory:
                 inside = key.startswith(prefix) or prefix.startswith(key)
                 if inside and (key > start_after or start_after.startswith(key)):
@@ -283,29 +308,28 @@ def walk(
 
 
 def _sorted_children(
-    path: str, base: str, record_suffix: str, with_temps: set[str]
+    mount: Mount, path: str, base: str, record_suffix: str, with_temps: set[str]
 ) -> list[tuple[str, str, bool]]:
     """(key, path, is a directory of keys) of each child; a directory's key ends with ``/``."""
-    children = set()
+    begin_step()
     try:
-        with os.scandir(path) as entries:
-            for entry in entries:
-                if entry.name.startswith(NOT_KEYS):
-                    if entry.name.startswith(TEMP_PREFIX):
-                        with_temps.add(path)
-                    continue
-                key = base + unmark_case(entry.name.removesuffix(record_suffix))
-                if entry.name.endswith(record_suffix):
-                    children.add((key, entry.path, False))
-                elif entry.is_dir():
-                    children.add((f"{key}/", entry.path, True))
-                else:
-                    # The plain file of a record is its version 0.
-                    children.add(
-                        (key, entry.path + (record_suffix if is_record(key) else ""), False)
-                    )
+        entries = mount.entries(path)
     except (FileNotFoundError, NotADirectoryError):
         return []
+    children = set()
+    for entry in entries:
+        if entry.name.startswith(NOT_KEYS):
+            if entry.name.startswith(TEMP_PREFIX):
+                with_temps.add(path)
+            continue
+        key = base + unmark_case(entry.name.removesuffix(record_suffix))
+        if entry.name.endswith(record_suffix):
+            children.add((key, entry.path, False))
+        elif entry.is_dir():
+            children.add((f"{key}/", entry.path, True))
+        else:
+            # The plain file of a record is its version 0.
+            children.add((key, entry.path + (record_suffix if is_record(key) else ""), False))
     return sorted(children)  # with the slash in place this is the order of the keys
 
 
@@ -314,6 +338,7 @@ def sweep_temps(directory: str, now_ms: int) -> None:
     with contextlib.suppress(OSError), os.scandir(directory) as entries:
         for entry in entries:
             if entry.name.startswith(TEMP_PREFIX):
+                begin_step()
                 modified_ms = entry.stat().st_mtime_ns // 1_000_000
                 if modified_ms < now_ms - TEMP_MAX_AGE_MS:
                     os.unlink(entry.path)

@@ -12,6 +12,7 @@ import os
 from woodpecker.errors import InvalidRequest
 from woodpecker.host.file_names import SEPARATOR, ignores_case, mark_case
 from woodpecker.storage.local_files import NOT_KEYS
+from woodpecker.storage.local_mount import Mount
 from woodpecker.storage.local_records import RECORD_SUFFIX
 from woodpecker.storage.names import check_key, is_record
 
@@ -21,7 +22,8 @@ REMEMBERED_DIRECTORIES = 10_000
 class KeyPaths:
     """Finds the paths below one root. Its calls may block, and any thread may make them."""
 
-    def __init__(self, root: str) -> None:
+    def __init__(self, root: str, mount: Mount) -> None:
+        self._mount = mount
         self._root = root
         self._ignores_case: bool | None = None
         self._fully_marked: set[str] = set()
@@ -45,7 +47,7 @@ class KeyPaths:
         return self._find(prefix.rpartition("/")[0])
 
     def _find(self, key: str) -> str:
-        if self._ignores_case is None and os.path.isdir(self._root):
+        if self._ignores_case is None and self._mount.exists(self._root):
             self._ignores_case = ignores_case(self._root)
         if not self._ignores_case and key == key.lower():
             return os.path.join(self._root, key)
@@ -64,7 +66,7 @@ class KeyPaths:
             return name
         marked = mark_case(name)
         path = os.path.join(directory, marked)
-        if os.path.exists(path + RECORD_SUFFIX) or os.path.exists(path):
+        if self._mount.exists(path + RECORD_SUFFIX) or self._mount.exists(path):
             return marked
         # Before the root exists, nothing is known of its file system, and a mark is safe on any.
         is_plain = self._ignores_case is False or name in self._unmarked(directory).values()
@@ -75,7 +77,10 @@ class KeyPaths:
         if not self._ignores_case or directory in self._fully_marked:
             return {}
         try:
-            names = [name.removesuffix(RECORD_SUFFIX) for name in os.listdir(directory)]
+            names = [
+                name.removesuffix(RECORD_SUFFIX)
+                for name in self._mount.look_up(os.listdir, directory)
+            ]
         except (FileNotFoundError, NotADirectoryError):
             return {}
         found = {

@@ -20,13 +20,13 @@ from __future__ import annotations
 import contextlib
 import os
 import zlib
+from functools import partial
 
 from woodpecker.errors import AlreadyExists, Conflict, Corrupt, OutcomeUnknown, Unavailable
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.storage.base import Buffer
 from woodpecker.storage.local_files import (
-    TEMP_PREFIX,
     Directories,
     FileFacts,
     TempFile,
@@ -35,6 +35,7 @@ from woodpecker.storage.local_files import (
     settle,
     sweep_temps,
 )
+from woodpecker.storage.local_mount import Mount
 
 RECORD_SUFFIX = ".versions"
 KEPT_VERSIONS = 8
@@ -58,7 +59,8 @@ class Version:
 class RecordFiles:
     """The versioned records below one root. All calls block."""
 
-    def __init__(self, directories: Directories) -> None:
+    def __init__(self, directories: Directories, mount: Mount) -> None:
+        self._mount = mount
         self._directories = directories
 
     def current(self, path: str) -> Version | None:
@@ -69,10 +71,14 @@ class RecordFiles:
             OutcomeUnknown: it cannot be made durable.
         """
         for _ in range(TRIES):
-            numbers = _numbers(path)
-            if not numbers:
-                return _read_plain(path)
-            version = _read(path, numbers[-1])
+            numbers = _numbers(self._mount, path)
+            newest = numbers[-1] if numbers else 0
+            # NFS 3 keeps an outdated listing for as long as another thread is reading it.
+            while self._mount.is_nfs3 and self._mount.exists(_version_path(path, newest + 1)):
+                newest += 1
+            if newest == 0:
+                return _read_plain(self._mount, path)
+            version = _read(self._mount, path, newest)
             if version is not None:
                 return version
         raise Unavailable(f"{path}: the record changes faster than it can be read; try again")
@@ -122,8 +128,7 @@ class RecordFiles:
             target = _version_path(path, number)
             if not temp.link_to(target):
                 return None
-            settle(target)
-            facts = facts_of(os.fstat(temp.fd))
+            facts = temp.settle_at(target)
         self._check_successor(path, base, number)
         self._clean(path, number, now_ms)
         return Version(number=number, facts=facts, value=content[:-1] if content else None)
@@ -131,10 +136,10 @@ class RecordFiles:
     def _check_successor(self, path: str, base: Version | None, number: int) -> None:
         try:
             if base is None or base.number == 0:
-                numbers = _numbers(path)
+                numbers = _numbers(self._mount, path)
                 first = bool(numbers) and numbers[-1] == number
             else:
-                found = _read(path, base.number)
+                found = _read(self._mount, path, base.number)
                 first = (
                     found is not None
                     and found.facts.etag == base.facts.etag
@@ -149,7 +154,7 @@ class RecordFiles:
 
     def _clean(self, path: str, number: int, now_ms: int) -> None:
         with contextlib.suppress(OSError):
-            for old in _numbers(path):  # ascending: see the module's rules
+            for old in _numbers(self._mount, path):  # ascending: see the module's rules
                 if old <= number - KEPT_VERSIONS:
                     _remove(_version_path(path, old))
         if number % KEPT_VERSIONS == 0:
@@ -165,29 +170,34 @@ def _version_path(path: str, number: int) -> str:
     return os.path.join(path, f"{number:0{_DIGITS}}")
 
 
-def _numbers(path: str) -> list[int]:
+def _numbers(mount: Mount, path: str) -> list[int]:
     try:
-        with os.scandir(path) as entries:
-            names = [entry.name for entry in entries if not entry.name.startswith(TEMP_PREFIX)]
+        names = [entry.name for entry in mount.entries(path)]
     except FileNotFoundError:
         return []
     return sorted(int(name) for name in names if len(name) == _DIGITS and name.isdigit())
 
 
-def _read_plain(path: str) -> Version | None:
-    try:
-        with open(path.removesuffix(RECORD_SUFFIX), "rb") as file:
+def _read_plain(mount: Mount, path: str) -> Version | None:
+    def read(target: str) -> Version:
+        with open(target, "rb") as file:
             return Version(number=0, facts=facts_of(os.fstat(file.fileno())), value=file.read())
+
+    try:
+        return mount.look_up(read, path.removesuffix(RECORD_SUFFIX))
     except (FileNotFoundError, IsADirectoryError):
         return None
 
 
-def _read(path: str, number: int) -> Version | None:
-    target = _version_path(path, number)
+def _read(mount: Mount, path: str, number: int) -> Version | None:
     try:
-        fd = os.open(target, os.O_RDONLY | os.O_CLOEXEC)
+        return mount.look_up(partial(_read_version, number), _version_path(path, number))
     except FileNotFoundError:
         return None
+
+
+def _read_version(number: int, target: str) -> Version:
+    fd = os.open(target, os.O_RDONLY | os.O_CLOEXEC)
     try:
         facts = facts_of(os.fstat(fd))
         if not facts.settled:

@@ -11,10 +11,12 @@ from woodpecker.host import filesystems
 @pytest.mark.parametrize(
     ("kind", "options", "is_named"),
     [
-        ("nfs4", "rw,vers=4.2,hard", True),
+        ("nfs4", "rw,vers=4.2,hard", False),
         ("nfs", "rw,vers=3", True),
         ("nfs4", "rw,vers=4.2,lookupcache=pos", False),
         ("nfs4", "rw,lookupcache=none", False),
+        ("nfs", "rw,vers=3,noac", True),
+        ("nfs", "rw,vers=3,lookupcache=pos", False),
         ("ext4", "rw", False),
     ],
 )
@@ -25,4 +27,4 @@ def test_the_lookup_cache_is_named(tmp_path, monkeypatch, kind, options, is_name
     found = Findings()
     probe_directory(tmp_path, found)
     assert any("lookupcache=positive" in check.detail for check in found.checks) == is_named
-    assert found.is_usable
+    assert found.is_usable != is_named

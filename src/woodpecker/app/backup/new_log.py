@@ -143,7 +143,7 @@ class ArchiveWriter:
             return
         data, storage = b"".join(new.parts), await objects.current_storage()
         new.parts.clear()
-        check_headroom(objects, storage, len(data))
+        await check_headroom(objects, storage, len(data))
         stored = ArchiveObject(new.token, self._tick, storage, len(data))
         await objects.put(name_of(stored), data, storage=storage)
         if digest_of(await objects.get(name_of(stored))) != digest_of(data):

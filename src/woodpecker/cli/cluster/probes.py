@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
-from woodpecker.host.filesystems import caches_missing_files, file_system_of, is_local
+from woodpecker.host.filesystems import NFS3_ADVICE, file_system_of, hides_new_files, is_local
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import SystemRuntime
@@ -66,6 +66,9 @@ def probe_directory(path: Path, found: Findings) -> Path | None:
     if not base.is_dir():
         found.add("directory", ok=False, detail=f"{base} is not a directory")
         return None
+    if hides_new_files(base):
+        found.add("NFS", ok=False, detail=NFS3_ADVICE)
+        return None
     try:
         scratch = Path(tempfile.mkdtemp(prefix=".woodpecker-doctor-", dir=base))
     except OSError as error:
@@ -75,12 +78,6 @@ def probe_directory(path: Path, found: Findings) -> Path | None:
     found.add("directory", ok=True, detail=f"{path} {made}")
     kind = "local" if is_local(base) else "network or unknown"
     found.add("file system", ok=None, detail=f"{file_system_of(base)} ({kind})")
-    if caches_missing_files(base):
-        advice = (
-            "files created on other machines may stay hidden for a minute: mount with "
-            "lookupcache=positive"
-        )
-        found.add("NFS", ok=None, detail=advice)
     free = shutil.disk_usage(base).free
     found.figures["free_bytes"] = free
     is_enough = free >= FREE_LIMIT_BYTES

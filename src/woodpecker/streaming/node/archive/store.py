@@ -238,7 +238,7 @@ class ArchiveStore:
             return
         data, digests = await _joined(new, pace)
         storage = await self._objects.current_storage()
-        check_headroom(self._objects, storage, len(data))
+        await check_headroom(self._objects, storage, len(data))
         stored = ArchiveObject(new.token, self.leader_tick, storage, len(data))
         name = archive.name_of(stored)
         self.written.append(stored)
