@@ -19,6 +19,7 @@ Object store, relative to its root prefix:
 ==================================================  ===============================================
 ``woodpecker.json``                                 store marker
 ``stores/<store id>``                               marker of a store whose logs keep segments here, too
+``probe/health-<node>-<number>``                    short-lived object by which a member tests the store
 ``<log id>/<segment>/<number>``                     block or end mark of a segment of kind object
 ``<log id>/sealed/<segment>-<end seq>-<digest>``    sealed segment
 ``<log id>/pages/<level>-<first>-<last>-<digest>``  page of older segments
@@ -157,6 +158,11 @@ def proof(process: str) -> str:
 def place_marker(store_id: str) -> str:
     """Marker that a store leaves in the storages that its logs were given later."""
     return f"stores/{_hex(store_id)}"
+
+
+def health_probe(node: str, number: int) -> str:
+    """Return the key of an object that a node writes, and deletes, to test the store."""
+    return f"probe/health-{node}-{number}"
 
 
 def node_alive(name: str) -> str:

@@ -34,7 +34,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
 from woodpecker.streaming.node.service import StreamingNode
 from woodpecker.streaming.ports import AssignmentServer, Dialer
-from woodpecker.streaming.reachability import ReachabilityProbe
+from woodpecker.streaming.reachability import LinkProbe, ReachabilityProbe
 from woodpecker.streaming.requests import Proven
 from woodpecker.streaming.settings import StreamSettings
 from woodpecker.streaming.store_proof import ProvenDialer
@@ -106,8 +106,10 @@ class Member:
         spent: Spent | None = None,
     ) -> None:
         env, self._roles = client.environment, roles
-        dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
         records = self._records = StreamRecords(env.catalog.store, env.runtime)
+        unproven = ReachabilityProbe(records, dialer, address)
+        dialer = self._dialer = ProvenDialer(dialer, env.catalog.store, env.runtime, address)
+        links = LinkProbe(env.runtime, unproven, dialer.unanswered)
         self._probe = ReachabilityProbe(records, dialer, address, leads=self._leads)
         self._proofs = ProofDesk(env.catalog.store, env.runtime, _process_name(roles))
         keyring = keyring or Keyring(runtime=env.runtime)
@@ -118,20 +120,7 @@ class Member:
         self.coordinator: Coordinator | None = None
         self.node: StreamingNode | None = None
         if roles.coordinator:
-            logs = PchannelLogs(client, roles.mode, settings.append_timeout_ms)
-            self.coordinator = Coordinator(
-                env.catalog.store,
-                env.runtime,
-                dialer,
-                logs.make,
-                address=address,
-                settings=settings,
-                observer=observer,
-                refuses=refuses,
-                mode_problem=logs.mode_problem,
-                journals=logs.journals,
-                rules=lambda: self.authorizer.rules,
-            )
+            self.coordinator = self._new_coordinator(client, address, settings, observer, refuses)
         if roles.node:
             self.node = StreamingNode(
                 client,
@@ -149,8 +138,34 @@ class Member:
                 spent=spent,
                 outlet=DeadLetterOutlet(dialer, address, env.runtime, settings),
                 routing=Routing(env.runtime, dialer, [address], _process_name(roles)),
+                links=None if roles.is_standalone else links,
             )
         self._sole = self._new_sole_service(env.runtime, settings, address)
+
+    def _new_coordinator(
+        self,
+        client: Client,
+        address: str,
+        settings: StreamSettings,
+        observer: Observer,
+        refuses: Refuses,
+    ) -> Coordinator:
+        env = client.environment
+        logs = PchannelLogs(client, self._roles.mode, settings.append_timeout_ms)
+        return Coordinator(
+            env.catalog.store,
+            env.runtime,
+            self._dialer,
+            logs.make,
+            address=address,
+            settings=settings,
+            observer=observer,
+            refuses=refuses,
+            mode_problem=logs.mode_problem,
+            journals=logs.journals,
+            rules=lambda: self.authorizer.rules,
+            should_replace=self._should_replace,
+        )
 
     def _new_sole_service(
         self, runtime: Runtime, settings: StreamSettings, address: str
@@ -177,6 +192,10 @@ class Member:
 
     def _leads(self) -> bool:
         return self.coordinator is not None and self.coordinator.leadership is not None
+
+    def _should_replace(self, epoch: int) -> bool:
+        checkups = None if self.node is None else self.node.checkups
+        return checkups is not None and checkups.should_replace(epoch)
 
     async def _prove(self) -> Proven:
         try:

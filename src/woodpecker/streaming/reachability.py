@@ -7,12 +7,13 @@ second, so that one can tell which standbys are alive and too old, without any r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 
 from woodpecker.errors import Unavailable, WoodpeckerError
+from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -22,6 +23,7 @@ from woodpecker.streaming.requests import Reach, Reached
 
 ANSWER_MS = 2_000
 LISTEN_MS = 3_000  # a standby probes about three times in this period
+GIVE_UP_MS = 20_000  # an address that stays silent is probably that of a process that has ended
 WITNESSES = 100  # the most members that are asked
 # A process that refuses with any other code has responded, so it is reachable.
 NOT_THERE = (
@@ -153,3 +155,40 @@ class ReachabilityProbe:
     async def _on_record(self) -> Sequence[str]:
         stored = (await self._records.all(NODES)).values()
         return [each.record.address for each in stored if each.record.is_up]
+
+
+class LinkProbe:
+    """Probes the addresses at which requests of this process have got no response [C310].
+
+    Args:
+        probe: must not ask for proofs of the store, or a broken store would look like broken links.
+        unanswered: since when each address has owed a response. The dialer adds to it.
+
+    Attributes:
+        unreached: the addresses whose last probe failed.
+    """
+
+    def __init__(
+        self, runtime: Runtime, probe: ReachabilityProbe, unanswered: dict[str, float]
+    ) -> None:
+        self._runtime = runtime
+        self._probe = probe
+        self._unanswered = unanswered
+        self.unreached: Sequence[str] = ()
+
+    @property
+    def has_doubts(self) -> bool:
+        """Whether there may be something to probe."""
+        return bool(self._unanswered or self.unreached)
+
+    async def run(self, wanted: Collection[str]) -> None:
+        """Probe each doubtful address once. Give up on old ones, unless they are ``wanted``."""
+        now_ms, unanswered = self._runtime.monotonic_ms(), self._unanswered
+        due = [address for address, since in unanswered.items() if now_ms - since >= ANSWER_MS]
+        replies = await asyncio.gather(*map(self._probe.reach, due))
+        for address, reply in zip(due, replies, strict=True):
+            if reply.is_there or now_ms - unanswered.get(address, now_ms) >= GIVE_UP_MS:
+                unanswered.pop(address, None)
+            elif address in wanted and address in unanswered:
+                unanswered[address] = now_ms - ANSWER_MS
+        self.unreached = [address for address in due if address in unanswered]

@@ -80,6 +80,9 @@ class ProvenDialer:
         dialer: reaches them; closed with this one.
         store: of the metadata.
         here: the address of this process itself: nobody is asked there.
+
+    Attributes:
+        unanswered: for each address, when the first call since its last reply began.
     """
 
     def __init__(self, dialer: Dialer, store: MetadataStore, runtime: Runtime, here: str) -> None:
@@ -90,6 +93,7 @@ class ProvenDialer:
         self._proven: set[str] = set()
         self._asking: dict[str, asyncio.Task[Refused | None]] = {}
         self._has_ended = False
+        self.unanswered: dict[str, float] = {}
 
     def endpoint(self, address: str) -> Endpoint:
         """See the port."""
@@ -126,6 +130,11 @@ class ProvenDialer:
             raise _ended(address) from None
         if refused is not None:
             raise refused
+
+    def note_call(self, address: str) -> None:
+        """Expect a reply from that address."""
+        if address != self._here:
+            self.unanswered.setdefault(address, self._runtime.monotonic_ms())
 
     def forget(self, address: str) -> None:
         """Something failed there: who answers next is asked again."""
@@ -194,8 +203,11 @@ class _Endpoint:
         return self._stream(self._endpoint.status)
 
     async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
+        self._dialer.note_call(self.address)
         await self._dialer.check(self._endpoint)
-        return await self._watched(self._endpoint.call(request, timeout_ms=timeout_ms))
+        reply = await self._watched(self._endpoint.call(request, timeout_ms=timeout_ms))
+        self._dialer.unanswered.pop(self.address, None)
+        return reply
 
     def _stream(self, make: Callable[[], Stream[Out, In]]) -> Stream[Out, In]:
         check = self._dialer.check

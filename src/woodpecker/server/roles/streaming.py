@@ -322,7 +322,7 @@ class StreamingRole:
             return ""
         if self._settings.stream is None and (fault := node.storage_fault):
             return fault
-        return "" if node.is_known else "no coordinator knows this node yet"
+        return node.health_problem if node.is_known else "no coordinator knows this node yet"
 
     def status(self) -> dict[str, Any]:
         """Return the status of the coordinator and the node."""

@@ -222,9 +222,13 @@ class Assigner:
         self._holders = self._membership.holders()
 
     def _who_leaves(self, records: Mapping[str, PchannelRecord]) -> dict[str, str]:
-        """Pchannels of draining nodes, so many of each node that not too many are on their way at once."""
-        nodes = self._membership.fleet.nodes
-        draining = {name for name, node in nodes.items() if node.record.draining}
+        """Return the pchannels that should now leave draining or sick nodes, a few for each node."""
+        fleet = self._membership.fleet
+        draining = {
+            name
+            for name, node in fleet.nodes.items()
+            if node.record.draining or fleet.sickness(name)
+        }
         if not draining:
             return {}
         room = dict.fromkeys(draining, LEAVE_AT_ONCE)
@@ -275,6 +279,8 @@ class Assigner:
         record = self._stored[name].record
         sight = self._membership.sight
         ancestors = map(self._stored.get, self._pchannels.holders.ancestors(name))
+        # A sick owner that does not respond cannot be asked to release anything.
+        is_sick = record.owner is not None and self._membership.fleet.sickness(record.owner.node)
         return View(
             now_ms=self._runtime.monotonic_ms(),
             epoch=self._epoch,
@@ -284,7 +290,7 @@ class Assigner:
             others=self._holders.get(name, ()),
             leave=record.owner is not None and self._leaving.get(name) == record.owner.node,
             move_to=self._wished(record),
-            is_reported=self._reports.get(name) == record.term,
+            is_reported=bool(is_sick) or self._reports.get(name) == record.term,
             ancestors_term=max((one.record.term for one in ancestors if one), default=0),
         )
 

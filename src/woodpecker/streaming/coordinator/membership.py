@@ -6,8 +6,9 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.runtime.retry import Backoff
@@ -19,6 +20,7 @@ from woodpecker.streaming.core.cluster import fleet
 from woodpecker.streaming.core.cluster.assignment import HOLDING, NodeLife, OwnerObservation
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
 from woodpecker.streaming.core.cluster.fleet import HEARD_MS, Fleet, NodeHealth
+from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS, QuotaTotals
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
@@ -49,10 +51,14 @@ class Membership:
     Args:
         on_change: is called with the name of a pchannel when there is news about it, or with None
             when there is news about the nodes.
+        on_health: is called with each report of a node's health, before the node gets its orders.
     """
 
     def __init__(
-        self, context: CoordinatorContext, on_change: Callable[[str | None], None]
+        self,
+        context: CoordinatorContext,
+        on_change: Callable[[str | None], None],
+        on_health: Callable[[HealthReport], None],
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
@@ -62,6 +68,8 @@ class Membership:
         self._probe = context.probe
         self._refuses = context.refuses
         self._on_change = on_change
+        self._on_health = on_health
+        self._orders = HealthOrders()
         self._gone_ms: dict[str, float] = {}  # since when, by name
         self._lost: set[str] = set()  # nodes whose loss has been logged
         self._links = Jobs(context.runtime, at_once=MOST_NODES)
@@ -270,6 +278,13 @@ class Membership:
             statuses[status.pchannel] = status
             self._on_change(status.pchannel)
 
+    def set_health(self, sick: Mapping[str, str], orders: HealthOrders) -> None:
+        """Put verdicts into force, and send these orders to all nodes."""
+        self._orders = orders
+        if sick != self.fleet.sick:
+            self.fleet = replace(self.fleet, sick=sick)
+            self._on_change(None)
+
     # --- links ---
 
     async def _keep_link(self, record: NodeRecord) -> None:
@@ -324,7 +339,7 @@ class Membership:
         sent_ms = -math.inf
         try:
             async with asyncio.timeout(FIRST_WORD_S):
-                await stream.send(WatchStatus(epoch=self._epoch))
+                await stream.send(WatchStatus(epoch=self._epoch, health=HealthOrders()))
                 frame = await stream.receive()
             while frame is not None and self._is_current(record):
                 if (frame.node, frame.incarnation) != (record.node, record.incarnation):
@@ -350,6 +365,7 @@ class Membership:
             others=self._others(frame.node),
             agreed_us=self._agreed_us(frame.node),
             bill=self.bill(without=frame.node) if has_limit else None,
+            health=None if frame.health is None else self._orders,
         )
 
     def _agreed_us(self, node: str) -> int:
@@ -371,8 +387,15 @@ class Membership:
         node = self.fleet.nodes[frame.node]
         was_heard = node.is_heard(now_ms)
         self.fleet = fleet.heard(
-            self.fleet, frame.node, frame.incarnation, now_ms, clock_off_us=off_us
+            self.fleet,
+            frame.node,
+            frame.incarnation,
+            now_ms,
+            clock_off_us=off_us,
+            health=frame.health,
         )
+        if frame.health is not None:
+            self._on_health(frame.health)
         self._quotas.report(frame.node, frame.quotas)
         self._bills[frame.node] = frame.bill
         self._pacings[frame.node] = frame.pacing

@@ -13,6 +13,7 @@ from woodpecker.streaming.codec.records import NODES, POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.context import CoordinatorContext
+from woodpecker.streaming.coordinator.examining import Examiner
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
 from woodpecker.streaming.core.cluster import draining
@@ -51,6 +52,7 @@ class Operations:
         assigner: Assigner,
         balancer: Balancer,
         rebalancer: Rebalancer,
+        examiner: Examiner,
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
@@ -61,6 +63,7 @@ class Operations:
         self._assigner = assigner
         self._balancer = balancer
         self._rebalancer = rebalancer
+        self._examiner = examiner
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
@@ -79,6 +82,8 @@ class Operations:
             hot_partitions=hot_partitions,
             is_rebalancing=self._rebalancer.is_running,
             rebalance_fault=self._rebalancer.fault,
+            broken_links=self._examiner.broken_links,
+            store_fault=self._examiner.store_fault,
         )
 
     async def move(self, request: Move) -> Done:
@@ -198,6 +203,8 @@ class Operations:
             waits_for=waits_for,
             pacing=self._membership.pacing(name),
             held_producers=self._membership.held_producers(name),
+            sick=self._membership.fleet.sickness(name),
+            store_fault=node.health.store_fault if node.health and node.is_heard(now_ms) else "",
         )
 
     def _held(self, node: str) -> list[str]:

@@ -76,6 +76,7 @@ class Coordinator:
         mode_problem: says why the store cannot serve a mode.
         journals: reads the records of the LogStore nodes.
         rules: returns the current quotas, for broadcasts.
+        should_replace: returns whether the coordinator of that epoch has asked for a successor.
 
     Attributes:
         fault: why its last attempt to take part in an election failed, or None.
@@ -96,6 +97,7 @@ class Coordinator:
         mode_problem: ModeProblem = no_problem,
         journals: Journals = no_journals,
         rules: Callable[[], Rules | None] = Rules,
+        should_replace: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self._records = StreamRecords(store, runtime)
         self._runtime = runtime
@@ -113,6 +115,7 @@ class Coordinator:
         self._mode_problem = mode_problem
         self._journals = journals
         self._rules = rules
+        self._should_replace = should_replace
         self._refusals = 0  # of the leader's address, in a row
         self._missed_ms: float | None = None  # since when it is silent
         self._asked_ms = self._early_ms = -math.inf
@@ -214,7 +217,7 @@ class Coordinator:
         until_ms = self._runtime.monotonic_ms() + record.ttl_ms / LOOKS_PER_TTL
         while self._runtime.monotonic_ms() < until_ms:
             await self._pause(look_ms)
-            if not await self._ask_leader(record.address):
+            if self._should_replace(record.epoch) or not await self._ask_leader(record.address):
                 return
 
     async def _pause(self, look_ms: float) -> None:
@@ -252,10 +255,12 @@ class Coordinator:
         return await self._records.announced(COORDINATOR.path) != record.holder
 
     async def _may_stand_early(self) -> bool:
-        """Whether the leader has surely gone, though its record has not stood still for long."""
+        """Return whether the leader is sick or surely gone, although its record is still fresh."""
         record = self._seen.record
         if record is None:
             return False
+        if self._should_replace(record.epoch):
+            return True
         if self._runtime.monotonic_ms() - self._asked_ms >= AGAIN_MS / 2:
             await self._ask_leader(record.address)
         now_ms = self._runtime.monotonic_ms()

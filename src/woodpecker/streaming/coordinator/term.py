@@ -20,12 +20,14 @@ from woodpecker.streaming.coordinator.channels import ChannelManager
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.cutting import Cuts
 from woodpecker.streaming.coordinator.discovering import Publisher
+from woodpecker.streaming.coordinator.examining import Examiner
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.operating import Operations
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
+from woodpecker.streaming.core.cluster.health import HealthReport
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.frames import Report
@@ -62,8 +64,9 @@ class CoordinatorTerm:
         self.epoch = context.epoch
         self.may_decide = context.may_decide
         self.publisher = Publisher(context.runtime, context.epoch, self._report)
-        self.membership = Membership(context, self._look_at)
+        self.membership = Membership(context, self._look_at, self._hear_health)
         self.balancer = Balancer(context, self.membership)
+        self.examiner = Examiner(context, self.membership, lambda: self.balancer.level)
         self.pchannels = Pchannels(context, self._adopt, self._fit_nodes, self._note_splits)
         self.assigner = Assigner(
             context, self.membership, self.balancer, self.publisher, self.pchannels
@@ -92,7 +95,12 @@ class CoordinatorTerm:
 
     def _handlers(self) -> Mapping[type[Request[Any]], Handler]:
         operations = Operations(
-            self._context, self.membership, self.assigner, self.balancer, self._rebalancer
+            self._context,
+            self.membership,
+            self.assigner,
+            self.balancer,
+            self._rebalancer,
+            self.examiner,
         )
         return {
             requests.Locate: self.channels.locate,
@@ -128,6 +136,7 @@ class CoordinatorTerm:
             "settings": self._read_settings(),
             "pchannels": self.pchannels.run(),
             "nodes": self.membership.run(),
+            "health": self.examiner.run(),
             "map": self.publisher.run(),
             "assignment": self.assigner.run(),
             "channels": self.channels.run(),
@@ -210,6 +219,9 @@ class CoordinatorTerm:
 
     def _report(self, report: Report) -> None:
         self.assigner.report(report)
+
+    def _hear_health(self, report: HealthReport) -> None:
+        self.examiner.hear(report)
 
     def _look_at(self, pchannel: str | None) -> None:
         self.assigner.look_at(pchannel)

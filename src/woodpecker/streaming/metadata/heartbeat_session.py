@@ -20,6 +20,7 @@ from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import StreamRecords
 
 BEATS_PER_TTL = 3
+SLOW_BEAT_MS = 3_000
 
 R = TypeVar("R")
 
@@ -75,6 +76,11 @@ class HeartbeatSession(Heartbeat[R]):
     def proof_age_ms(self) -> float:
         """The time since the last successful heartbeat was sent. No watcher saw a longer gap."""
         return self.beat_age_ms
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether the next heartbeat is later than its jitter and a slow request explain."""
+        return self.beat_age_ms > 1.25 * self._interval_ms() + SLOW_BEAT_MS
 
     async def take(self, decide: Callable[[R | None], R]) -> R:
         """Take the record over with ``StreamRecords.change``, and start sending heartbeats.

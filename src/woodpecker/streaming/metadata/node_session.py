@@ -66,6 +66,11 @@ class StreamNodeSession:
         return self._hold.proof_age_ms
 
     @property
+    def is_overdue(self) -> bool:
+        """Whether a heartbeat should have succeeded by now. One that hangs has no ``fault`` yet."""
+        return self._hold.is_overdue
+
+    @property
     def fault(self) -> str:
         """Why the last few heartbeats have failed, or ""."""
         return self._hold.fault

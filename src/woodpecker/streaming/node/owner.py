@@ -219,6 +219,14 @@ class PchannelOwner:
         return reason or ("" if self.leader is None else self.leader.sequencer.refused)
 
     @property
+    def waited_ms(self) -> float:
+        """For how long the opening, or else the oldest unacknowledged write, has been waiting."""
+        if self.leader is not None:
+            return (self.leader.sequencer.oldest_unacked_us or 0) / 1000
+        is_opening = self.machine.state in (State.OPENING, State.REPLAYING)
+        return self._context.runtime.monotonic_ms() - self._opening_ms if is_opening else 0.0
+
+    @property
     def traffic(self) -> LogTraffic | None:
         """What the log has received and served in the last second, or None if it was idle."""
         if self.leader is None or self._upkeep is None:

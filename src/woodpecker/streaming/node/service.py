@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import count
 from typing import Any, TypeVar, cast
 
 from woodpecker import Client, __version__
@@ -30,6 +29,7 @@ from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
+from woodpecker.streaming.node.checkups import Checkups
 from woodpecker.streaming.node.forwarding.children import Children, Hello, MapFollower
 from woodpecker.streaming.node.forwarding.outcomes import find_outcome
 from woodpecker.streaming.node.forwarding.producers import ForwardingProduce
@@ -70,6 +70,7 @@ from woodpecker.streaming.node.unary_requests import (
 )
 from woodpecker.streaming.node.write.produce_stream import ProduceStream
 from woodpecker.streaming.ports import Dialer, Stream
+from woodpecker.streaming.reachability import LinkProbe
 from woodpecker.streaming.requests import QueueRequest, Request, TxnRequest
 from woodpecker.streaming.requests.backup import PauseLog, RestoreGroup, RestoreShareGroup
 from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
@@ -115,6 +116,7 @@ class StreamingNode:
         spent: returns what this process has spent on requests. None means that they are free.
         outlet: writes dead letters to their channels. With None, they stay in their queues.
         routing: finds the leaders of logs that were split off. With None, nothing is forwarded.
+        links: probes other members. With None, the node is alone and does not check its health.
     """
 
     def __init__(
@@ -135,6 +137,7 @@ class StreamingNode:
         spent: Spent | None = None,
         outlet: Outlet | None = None,
         routing: MapFollower | None = None,
+        links: LinkProbe | None = None,
     ) -> None:
         records = StreamRecords(store, runtime)
         self.node, self.address, self.zone = node, address, zone
@@ -156,7 +159,6 @@ class StreamingNode:
             on_lost=self._session_lost,
         )
         authorizer = authorizer or Authorizer(Keyring(runtime=runtime), runtime)
-        ephemeral_bytes = int(settings.tail_bytes * settings.ephemeral_share)
         self._context = NodeContext(
             runtime=runtime,
             client=client,
@@ -164,7 +166,7 @@ class StreamingNode:
             catalog=self.catalog,
             observer=observer,
             settings=settings,
-            budget=TailBudget(settings.tail_bytes, ephemeral_bytes, observer),
+            budget=_tail_budget(settings, observer),
             clock=ToldClock(runtime),
             node=node,
             incarnation=self._session.incarnation,
@@ -172,10 +174,10 @@ class StreamingNode:
             quotas=Quotas(authorizer, runtime, self.catalog, observer, settings.metrics_limit),
         )
         self._owners: dict[str, PchannelOwner] = {}
-        self._watchers: dict[int, Callable[[], None]] = {}
-        self._watched = count()
+        self._watchers: dict[object, Callable[[], None]] = {}
         self._billing = Billing(runtime, settings, self._owners, spent)
-        self._statuses = Statuses(self._context, self._owners, self._billing)
+        self.checkups = links and Checkups(self._context, self._owners, links, self._has_fault)
+        self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)
         self._is_stopping = False
 
     # --- process lifecycle ---
@@ -198,6 +200,15 @@ class StreamingNode:
             return self._session.fault
         failing = (one for one in self._owners.values() if one.fault and one.machine.is_wanted)
         return next((f"log {one.log_name} cannot be opened: {one.fault}" for one in failing), "")
+
+    def _has_fault(self) -> bool:
+        is_late = self._session.is_overdue and not self._context.records.store.can_announce
+        return is_late or bool(self.storage_fault)
+
+    @property
+    def health_problem(self) -> str:
+        """Why clients should prefer other members, or "": this one is sick or cut off."""
+        return "" if self.checkups is None else self.checkups.problem
 
     @property
     def owners(self) -> dict[str, PchannelOwner]:
@@ -240,9 +251,9 @@ class StreamingNode:
 
     def watch(self, on_change: Callable[[], None]) -> Callable[[], None]:
         """Call ``on_change`` when an owner changes state. Returns: a function that unsubscribes."""
-        number = next(self._watched)
-        self._watchers[number] = on_change
-        return lambda: self._watchers.pop(number, None) and None
+        key = object()
+        self._watchers[key] = on_change
+        return lambda: self._watchers.pop(key, None) and None
 
     def _owner_changed(self) -> None:
         self._billing.apply()
@@ -259,7 +270,7 @@ class StreamingNode:
     ) -> NodeRecord:
         """Announce this node to coordinators. Raises: the errors of ``StreamNodeSession.register``."""
         self._billing.start()
-        return await self._session.register(
+        record = await self._session.register(
             address=self.address,
             zone=self.zone,
             version=__version__,
@@ -269,6 +280,9 @@ class StreamingNode:
             claim=self._claim,
             check=check,
         )
+        if self.checkups is not None:
+            self.checkups.start()
+        return record
 
     def refuse_assignments(self) -> None:
         """Accept no further pchannels, because the process is about to stop."""
@@ -295,6 +309,8 @@ class StreamingNode:
         await self._close_owners()
 
     async def _close_owners(self) -> None:
+        if self.checkups is not None:
+            await self.checkups.stop()
         await self._dead_letters.close()
         await self._new_subscriptions.close()
         await self._billing.stop()
@@ -518,6 +534,11 @@ class StreamingNode:
             text = f"{pchannel} is served by node {self.node} under term {leader.term}, not {term}"
             raise Refused(moved(text, term=leader.term))
         return leader
+
+
+def _tail_budget(settings: StreamSettings, observer: Observer) -> TailBudget:
+    ephemeral_bytes = int(settings.tail_bytes * settings.ephemeral_share)
+    return TailBudget(settings.tail_bytes, ephemeral_bytes, observer)
 
 
 def _no_hello(frame: object) -> Refused:

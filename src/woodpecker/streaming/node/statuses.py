@@ -10,6 +10,7 @@ from woodpecker.streaming import frames
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.node.billing import Billing
+from woodpecker.streaming.node.checkups import Checkups
 from woodpecker.streaming.node.leader import NodeContext
 from woodpecker.streaming.node.outbox import Outbox
 from woodpecker.streaming.node.owner import PchannelOwner
@@ -27,8 +28,13 @@ class Statuses:
     """
 
     def __init__(
-        self, context: NodeContext, owners: Mapping[str, PchannelOwner], billing: Billing
+        self,
+        context: NodeContext,
+        owners: Mapping[str, PchannelOwner],
+        billing: Billing,
+        checkups: Checkups | None,
     ) -> None:
+        self._checkups = checkups
         self._billing = billing
         self._context = context
         self._owners = owners
@@ -44,8 +50,11 @@ class Statuses:
 
     async def serve(self, stream: Stream[frames.NodeStatus, frames.WatchStatus]) -> None:
         """Send the full status, then only changes, with a heartbeat every second."""
-        if await stream.receive() is None:
+        if (first := await stream.receive()) is None:
             return
+        # A coordinator that gives orders must first learn the diagnoses of its predecessor.
+        if self._checkups is not None and first.health is None:
+            self._checkups.hear(first)
         self.is_known = True
         outbox: Outbox[frames.NodeStatus] = Outbox(stream)
         self._streams += 1
@@ -95,6 +104,7 @@ class Statuses:
             pacing=self._billing.pacing,
             traffic=[traffic for owner in self._owners.values() if (traffic := owner.traffic)],
             held_producers=self.held_producers,
+            health=None if self._checkups is None else self._checkups.report,
         )
 
     async def _hear(
@@ -108,6 +118,8 @@ class Statuses:
                 self._context.quotas.hear(frame.others)
                 self._context.clock.hear(frame.agreed_us)
                 self._billing.others = frame.bill
+                if self._checkups is not None:
+                    self._checkups.hear(frame)
         except Refused:
             pass
         outbox.end()

@@ -50,6 +50,7 @@ class MemoryNetwork:
         self.dead_after_ms = DEAD_AFTER_MS
         self.on_frame: Callable[[Way, object], None] | None = None
         self._held: set[Way] = set()
+        self._blocked: set[Way] = set()
         self._servers: dict[str, MemoryServer] = {}
         self._lines: list[_Line] = []
 
@@ -81,9 +82,14 @@ class MemoryNetwork:
 
         asyncio.get_running_loop().call_later(self.dead_after_ms / 1000, give_up)
 
+    def block(self, source: str, target: str) -> None:
+        """Drop what ``source`` opens to ``target``, as a firewall does. The reverse still works."""
+        self._blocked.add((source, target))
+
     def release(self, source: str, target: str) -> None:
         """Unblock the traffic, and deliver what was held back."""
         self._held.discard((source, target))
+        self._blocked.discard((source, target))
         for line in list(self._lines):
             line.wake()
 
@@ -102,9 +108,9 @@ class MemoryNetwork:
 
     # --- for the classes below ---
 
-    def is_held(self, way: Way) -> bool:
-        """Return whether traffic in this direction is blocked."""
-        return way in self._held
+    def is_held(self, way: Way, opened: Way) -> bool:
+        """Return whether traffic in this direction is blocked, on a line opened that way."""
+        return way in self._held or opened in self._blocked
 
     def draw_delay_s(self) -> float:
         """Return a random delay for the next frame."""
@@ -310,8 +316,8 @@ class _Line:
         self.ways = (way, way[::-1])
         self.maker = maker
         self._network = network
-        self._there: _Way[Any] = _Way(network, way, lambda: ended(what))
-        self._back: _Way[Any] = _Way(network, way[::-1], lambda: ended(what))
+        self._there: _Way[Any] = _Way(network, way, way, lambda: ended(what))
+        self._back: _Way[Any] = _Way(network, way[::-1], way, lambda: ended(what))
         network.add(self)
 
     def ends(self) -> tuple[MemoryStream[Any, Any], MemoryStream[Any, Any]]:
@@ -341,10 +347,13 @@ class _Line:
 class _Way(Pipe[Frame]):
     """A pipe that delays its frames as the network dictates."""
 
-    def __init__(self, network: MemoryNetwork, way: Way, ended: Callable[[], Refused]) -> None:
+    def __init__(
+        self, network: MemoryNetwork, way: Way, opened: Way, ended: Callable[[], Refused]
+    ) -> None:
         super().__init__(CAPACITY, ended)
         self._network = network
         self._way = way
+        self._opened = opened
         self._dues: deque[float] = deque()  # the time from which each frame may be taken
         self._last_due = 0.0
 
@@ -369,7 +378,7 @@ class _Way(Pipe[Frame]):
         return super()._pop()
 
     def _wait_s(self) -> float | None:
-        if self._network.is_held(self._way):
+        if self._network.is_held(self._way, self._opened):
             return None
         if self._dues:
             return self._dues[0] - self._loop.time()

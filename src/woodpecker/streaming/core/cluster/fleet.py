@@ -21,6 +21,8 @@ from types import MappingProxyType
 
 from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.cluster.health import HealthReport
+from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import NodeRecord
 
 HEARD_MS = 3_000.0  # a Status stream sends a frame every second
@@ -50,6 +52,7 @@ class Node:
         missed_ms: since when the attempts to reach it have been failing.
         lapsed_ms: since when its session has counted as expired.
         buried: whether it was declared GONE and has not been seen alive since.
+        health: what its newest Status frame said about its probes.
     """
 
     record: NodeRecord
@@ -61,6 +64,13 @@ class Node:
     buried: bool = False
     deserted: bool = False  # its address refuses connections, or no member reaches it
     clock_off_us: int = 0
+    health: HealthReport | None = None
+
+    @property
+    def runs_unheard(self) -> bool:
+        """Whether it has sent a heartbeat well after the attempts to reach it began to fail."""
+        beat_ms = self.sighting.seen_ms - self.sighting.silent_ms
+        return self.missed_ms is not None and beat_ms - self.missed_ms >= LONG_UNHEARD_MS
 
     def is_heard(self, now_ms: float) -> bool:
         """Return whether its Status stream has delivered a frame recently."""
@@ -82,11 +92,17 @@ class Fleet:
     Attributes:
         mass_ms: since when too many nodes have been unresponsive, or None if that is not the case.
         is_read: whether the records have been read once. Until then, a missing node is not GONE.
+        sick: the reason for each member that ``sickness.py`` has judged sick.
     """
 
     nodes: Mapping[str, Node] = field(default_factory=dict)
     mass_ms: float | None = None
     is_read: bool = False
+    sick: Mapping[str, str] = field(default_factory=dict)
+
+    def sickness(self, node: str) -> str:
+        """Return why the node's member is sick, or ""."""
+        return self.sick.get(member_of(node), "") if self.sick else ""
 
     def standing(self, node: str, incarnation: str, now_ms: float, ttl_ms: float) -> NodeHealth:
         """Return the health of one incarnation of a node."""
@@ -111,6 +127,11 @@ class Fleet:
 
     def fit(self, now_ms: float, level: int) -> dict[str, NodeRecord]:
         """Return the nodes that may be given new pchannels at the feature level ``level``."""
+        eligible = self.eligible(now_ms, level)
+        return {name: record for name, record in eligible.items() if not self.sickness(name)}
+
+    def eligible(self, now_ms: float, level: int) -> dict[str, NodeRecord]:
+        """Return the nodes that are fit, or would be if they were not sick."""
         usual_us = self.usual_clock_off_us(now_ms)
         return {
             name: record
@@ -162,11 +183,17 @@ def looked_at(
             before.nodes.get(name), record, version, now_ms, ttl_ms, is_present=is_present
         )
     nodes = {name: nodes[name] for name in sorted(nodes)}
-    return _judged(Fleet(nodes=nodes, mass_ms=before.mass_ms, is_read=True), now_ms, ttl_ms)
+    return _judged(replace(before, nodes=nodes, is_read=True), now_ms, ttl_ms)
 
 
 def heard(
-    before: Fleet, node: str, incarnation: str, now_ms: float, *, clock_off_us: int = 0
+    before: Fleet,
+    node: str,
+    incarnation: str,
+    now_ms: float,
+    *,
+    clock_off_us: int = 0,
+    health: HealthReport | None = None,
 ) -> Fleet:
     """Return the fleet after a Status frame from that incarnation of the node."""
     seen = before.nodes.get(node)
@@ -179,6 +206,7 @@ def heard(
         buried=False,
         deserted=False,
         clock_off_us=clock_off_us,
+        health=health,
     )
     return replace(before, nodes={**before.nodes, node: seen})
 
