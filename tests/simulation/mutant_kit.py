@@ -54,6 +54,7 @@ THEMES = {
     "stream_ephemerals_overtake",
     "abandoned": "kafka_takes_abandoned_requests kafka_archive_passes_open_transactions",
     "tombstones": "kafka_tombstones_go_at_once kafka_compaction_keeps_the_oldest",
+    "ailing": "kafka_blames_everybody kafka_forgets_a_relapse kafka_gives_logs_to_the_sick",
     "heirs": "kafka_parent_deletes_shared_objects kafka_parent_trims_for_itself_alone",
     "deletions": "stream_writes_into_what_is_deleted stream_rights_are_for_ever "
     "stream_rights_are_not_asked_for",

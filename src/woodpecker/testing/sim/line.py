@@ -76,6 +76,10 @@ class Request:
         return Unavailable(f"{self.text}: no answer ({self.fault})")
 
 
+# A lasting fault of one line. It returns what befalls a request, or its delay in milliseconds.
+Harm = Callable[["Line", Request], Fault | float]
+
+
 class Line:
     """One process's connection to ``server``."""
 
@@ -85,6 +89,7 @@ class Line:
         self.server = server
         self.process = process
         self.weather = weather
+        self.harm: Harm | None = None
         self._loop = server.loop
         self.rng = rng
         self._out = f"{process.name} -> {server.name}"
@@ -112,13 +117,14 @@ class Line:
             if self.process.is_stopped:
                 await asyncio.sleep(0)  # until it is woken
         if not self.process.is_dead:
-            request.fault = self._fault(possible)
+            harm = 0 if self.harm is None else self.harm(self, request)
+            request.fault = harm if isinstance(harm, Fault) else self._fault(possible)
             if request.fault is not None:
                 self.server.injected[request.fault] += 1
             if self.server.trace is not None:
                 fate = "" if request.fault is None else f"   ({request.fault})"
                 self.server.trace.say(self._out, f"{text}{fate}")
-            self._send(request)
+            self._send(request, 0 if isinstance(harm, Fault) else harm)
         return await answer
 
     def _fault(self, possible: Sequence[Fault]) -> Fault | None:
@@ -129,10 +135,10 @@ class Line:
                 return cut
         return server.trouble or self.weather.draw(self.rng, possible)
 
-    def _send(self, request: Request) -> None:
+    def _send(self, request: Request, delay_ms: float) -> None:
         """Plan what happens when."""
         weather, rng = self.weather, self.rng
-        there, back = weather.delay_ms(rng), weather.delay_ms(rng)
+        there, back = delay_ms + weather.delay_ms(rng), weather.delay_ms(rng)
         match request.fault:
             case None:
                 self._arrive_in(there, request, back)

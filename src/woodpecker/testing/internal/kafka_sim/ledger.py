@@ -128,6 +128,7 @@ class Ledger:
         has_topics: set once the topics exist.
         has_level: set once the store has the newest feature level.
         is_deleting: whether somebody has asked to delete the doomed topic.
+        rounds_s: when each steady writer last completed a round of all partitions.
     """
 
     def __init__(self, topics: tuple[Topic, ...]) -> None:
@@ -142,6 +143,7 @@ class Ledger:
         # The highest leader epoch that any client has seen.
         self.epochs = Counter[Partition]()
         self.is_deleting = False
+        self.rounds_s: dict[str, float] = {}
 
     @property
     def alive(self) -> list[Partition]:

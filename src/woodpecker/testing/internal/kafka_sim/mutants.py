@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from woodpecker.kafka import connection_order
+from woodpecker.streaming.core.cluster import sickness
+from woodpecker.streaming.core.cluster.fleet import Fleet
 from woodpecker.streaming.core.txn import coordinator as txn_coordinator
 from woodpecker.streaming.core.txn.records import TxnDecision
 from woodpecker.streaming.node.archive import compaction, copying
@@ -69,3 +71,18 @@ def kafka_parent_deletes_shared_objects() -> Patches:
 @mutant("a parent keeps the entries that its descendants need", KAFKA)
 def kafka_parent_trims_for_itself_alone() -> Patches:
     return [(sharing, "trim_limit", lambda *_: None)]
+
+
+@mutant("a member is sick only if another one does better", KAFKA)
+def kafka_blames_everybody() -> Patches:
+    return [(sickness, "has_witness", lambda *_: True)]
+
+
+@mutant("a relapse makes the probation longer", KAFKA)
+def kafka_forgets_a_relapse() -> Patches:
+    return [(sickness, "probation_ms", lambda _: sickness.PROBATION_MS)]
+
+
+@mutant("a sick member gets no logs", KAFKA)
+def kafka_gives_logs_to_the_sick() -> Patches:
+    return [(Fleet, "fit", Fleet.eligible)]

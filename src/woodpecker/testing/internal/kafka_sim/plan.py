@@ -6,9 +6,10 @@ import random
 from dataclasses import dataclass, replace
 
 from woodpecker.streaming.settings import DEFAULTS, StreamSettings
+from woodpecker.testing.internal.kafka_sim.ailments import OF_LINKS, OF_STORE
 from woodpecker.testing.internal.kafka_sim.ledger import Topic
 from woodpecker.testing.internal.stream_sim import plan as stream_plan
-from woodpecker.testing.sim.weather import OBJECT_FAULTS, RECORD_FAULTS, Fault
+from woodpecker.testing.sim.weather import OBJECT_FAULTS, RECORD_FAULTS, Fault, Weather
 
 # The checks compare ages with the true time, so all clocks are right. ``stream_sim`` has wrong ones.
 STRIKES = tuple(one for one in stream_plan.STRIKES if one is not Fault.CLOCK_JUMP)
@@ -16,6 +17,7 @@ KEPT = "kept"
 TRANSACTION_TIMEOUT_MS = 3_000
 COMPACTION_LAG_MS = 2_000
 MIXED_SEEDS = (9, 15)  # of every twenty; the second also splits logs
+AILING_SEED = 16  # of every twenty
 
 
 @dataclass(slots=True, kw_only=True)
@@ -28,6 +30,9 @@ class KafkaPlan(stream_plan.Plan):
         late_share: the share of a transactional producer's requests that it gives up.
         upgrade_s: when the store goes from feature level 2 to 3, or None if it starts at 3.
         tombstone_ms: ``delete.retention.ms`` of the compacted topics.
+        ailment: a lasting fault of ``ailments.py``, which takes the place of all other faults.
+        victim: who has it: a "member", the "coordinator" or "everybody".
+        relapses: whether it comes back after its victim has recovered.
     """
 
     topics: tuple[Topic, ...] = ()
@@ -35,15 +40,48 @@ class KafkaPlan(stream_plan.Plan):
     late_share: float = 0.0
     upgrade_s: float | None = None
     tombstone_ms: int = 1_000
+    ailment: str = ""
+    victim: str = ""
+    relapses: bool = False
 
 
 def draw(seed: int) -> KafkaPlan:
     """Return the plan of a seed."""
+    if seed % 20 == AILING_SEED:
+        return _draw_ailing(seed)
     plan = draw_without_theme(seed)
     if theme := THEMES.get(seed % 10):
         plan.theme = theme.__name__.removeprefix("_")
         theme(plan)
     return plan
+
+
+def _draw_ailing(seed: int) -> KafkaPlan:
+    rng = random.Random(f"kafka ailment {seed}")
+    victim = ("member", "everybody", "coordinator")[seed // 20 % 3]
+    plan = ailing_plan(
+        rng.choice([*OF_STORE, *(() if victim == "everybody" else OF_LINKS)]), victim
+    )
+    # After a change of coordinator, the other end of a link may be the one that yields.
+    plan.relapses = plan.ailment in OF_STORE
+    return plan
+
+
+def ailing_plan(ailment: str, victim: str) -> KafkaPlan:
+    """Return the plan of three members with one log each, and the timeouts of a real bucket."""
+    return KafkaPlan(
+        theme="ailing",
+        ailment=ailment,
+        victim=victim,
+        combined=True,
+        topics=(Topic(name=KEPT, partitions=3),),
+        users="xxxy",
+        pace_ms=15_000.0,
+        active_s=65.0,
+        settings=replace(DEFAULTS, expected_nodes=3, session_ttl_ms=30_000, beat_ms=10_000),
+        on_objects=Weather(timeout_ms=10_000.0),
+        on_records=Weather(timeout_ms=10_000.0),
+    )
 
 
 def _calm(plan: KafkaPlan) -> None:

@@ -17,9 +17,12 @@ from woodpecker.testing.internal.kafka_sim.ledger import Ledger
 from woodpecker.testing.internal.kafka_sim.plan import KafkaPlan, draw
 from woodpecker.testing.internal.kafka_sim.readers import KafkaReader, NativeReader
 from woodpecker.testing.internal.kafka_sim.user import User
+from woodpecker.testing.internal.kafka_sim.ward import Ward
 from woodpecker.testing.internal.kafka_sim.writers import (
     KafkaWriter,
     NativeWriter,
+    SteadyTransactionalWriter,
+    SteadyWriter,
     TransactionalWriter,
 )
 from woodpecker.testing.internal.stream_sim.course import REST_S, Course, run_course
@@ -34,7 +37,7 @@ from woodpecker.testing.sim.world import Machine
 # By the first letter of a slot. The letter "o" is an operator who moves logs and drains nodes.
 USERS: dict[str, type[User]] = {
     "a": Admin, "t": TransactionalWriter, "k": KafkaWriter, "p": NativeWriter,
-    "g": KafkaReader, "r": NativeReader,
+    "g": KafkaReader, "r": NativeReader, "x": SteadyTransactionalWriter, "y": SteadyWriter,
 }  # fmt: skip
 AMBUSHED = (
     "create block", "create block", "create object", "create object", "get object",
@@ -59,6 +62,7 @@ class KafkaCourse(Course):
         super().__init__(town)
         self._kafka_plan = plan
         self._ledger = Ledger(plan.topics)
+        self.ward = Ward(town, plan, self._ledger)
         self._fleet = Fleet(town, random.Random(f"{town.seed} fleet"), plan.weathers)
 
     async def run(self) -> None:
@@ -76,7 +80,7 @@ class KafkaCourse(Course):
             self.start(f"{letter}{number}")
         async with asyncio.timeout(REST_S):
             await self._ledger.has_topics.wait()
-        await self._suffer_with_journals()
+        await (self.ward.run() if plan.ailment else self._suffer_with_journals())
         await self.heal()
         if not await self.rest("o", *USERS):
             return

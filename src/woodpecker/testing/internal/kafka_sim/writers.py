@@ -216,6 +216,34 @@ class TransactionalWriter(KafkaWriter):
         )
 
 
+class SteadyWriter(KafkaWriter):
+    """Writes to every partition in turn, so that a stall of any log stalls it."""
+
+    async def run(self) -> None:
+        await self.initialize()
+        while not self.machine.is_over:
+            for partition in self.ledger.partitions:
+                await self.produce(partition)
+            self.ledger.rounds_s[self.machine.name] = self.town.loop.time()
+            await self.pause(0.3)
+
+
+class SteadyTransactionalWriter(TransactionalWriter):
+    """Commits to all partitions at once, so that a broken link to its coordinator stalls it."""
+
+    async def _transact(self) -> None:
+        transaction = Transaction(transactional_id=self._name, number=next(self.town.numbers))
+        self.ledger.transactions[transaction.number] = transaction
+        for partition in self.ledger.partitions:
+            await self._add(partition)
+            await self.produce(partition, transaction)
+        transaction.may_commit = True
+        request = txn_api.EndTxnRequest(**self._holder(), committed=True)
+        await self.kafka.to_coordinator(TRANSACTION, self._name, request)
+        transaction.is_committed = True
+        self.ledger.rounds_s[self.machine.name] = self.town.loop.time()
+
+
 async def check_offset(user: User, name: str) -> None:
     """Check that a group's stable offset is that of its id's newest committed transaction."""
     known = user.ledger.last_offset(name)
