@@ -39,6 +39,7 @@ from woodpecker.metadata.sqlite import SqliteMetadata
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc import credentials as access_module
 from woodpecker.rpc.credentials import make_access
+from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.segments.base import SegmentStore
 from woodpecker.segments.file.store import FileSegments
@@ -46,11 +47,15 @@ from woodpecker.segments.object.store import ObjectSegments
 from woodpecker.storage import cloud_forbidding
 from woodpecker.storage.base import ObjectStore
 from woodpecker.storage.instrumented import InstrumentedStore
+from woodpecker.storage.local_files import translate
+from woodpecker.storage.local_mount import exists
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url, without_secrets
 
 # How long to try a bucket that the nodes named before reading through the nodes instead.
 REACH_TIMEOUT_S = 10.0
+# This allows for the recovery of a whole segment over the network.
+SHARED_BUFFER_TIMEOUT_S = 60.0
 
 _shared_memory: dict[str, tuple[MemoryBucket, MemoryRecords]] = {}
 
@@ -228,7 +233,9 @@ class _Parts:
         self._claims: Claims | None = None  # Set when the client opens.
         self._segments: dict[tuple[Kind, str], SegmentStore] = {}
         self._metadata: MetadataStore | None = None
-        self._is_network = settings.scheme == "file" and not is_local(Path(settings.path))
+        # These describe a store in a directory, and are set when the client opens.
+        self._may_be_shared = False
+        self._keeps_sqlite = False
 
     async def open(self) -> Environment:
         try:
@@ -257,10 +264,7 @@ class _Parts:
 
     async def _open_named(self) -> tuple[MetadataStore, StoreMarker]:
         """Open the store that the caller named, creating it if allowed."""
-        if self._settings.scheme == "file":
-            check_directory(
-                Path(self._settings.path), read_only=self._read_only, may_create=self._may_create
-            )
+        await self._examine_directory()
         objects = self.objects("")
         metadata = self._open_metadata(objects)
         if not self._read_only:
@@ -283,20 +287,21 @@ class _Parts:
             self._has_rights = False
             if "" in self._objects:
                 await self._objects.pop("").close()
-        metadata = self._open_metadata(self.objects(""))
         if refusal is not None and self._metadata_url is None:
             raise InvalidRequest(
                 f"this store keeps its metadata with its objects, and {self._settings.url} cannot be used from here: "
                 f"{refusal}. Give this client the same credentials or directory as the nodes have, or keep metadata "
                 "in etcd"
             ) from refusal
+        metadata = self._open_metadata(self.objects(""))
         return metadata, await check_metadata(metadata, store_id)
 
     async def _refusal(self, store_id: str) -> WoodpeckerError | None:
         """Return why this client cannot use the store that the nodes reported, or None."""
-        path = Path(self._settings.path)
-        if self._settings.scheme == "file" and not (path / OBJECTS_DIR).is_dir():
-            return NotFound(f"there is no store at {path} on this machine")
+        try:
+            await self._examine_directory()
+        except (InvalidRequest, NotFound, Unavailable) as error:
+            return error
         objects = self.objects("")
         try:
             async with asyncio.timeout(REACH_TIMEOUT_S):
@@ -310,6 +315,29 @@ class _Parts:
         except (InvalidRequest, NotFound, Unavailable) as error:
             return error
         return None
+
+    async def _examine_directory(self) -> None:
+        """Check a store's directory and find out its form, in a thread because a mount may hang."""
+        if self._settings.scheme != "file":
+            return
+        path, url = Path(self._settings.path), self._settings.url
+
+        def examine() -> None:
+            if self._store_id is None:
+                check_directory(path, read_only=self._read_only, may_create=self._may_create)
+            elif not exists(path / OBJECTS_DIR):
+                raise NotFound(f"there is no store at {path} on this machine")
+            is_on_disk = is_local(path)
+            self._keeps_sqlite = keeps_sqlite(path, is_local=is_on_disk)
+            # If the metadata is in objects, this machine may be exporting its disk to other writers.
+            self._may_be_shared = not (is_on_disk and self._keeps_sqlite)
+            if self._keeps_sqlite and self._metadata_url is None and not self._read_only:
+                check_sqlite_place(path, file_system_of(path))
+
+        try:
+            await run_limited(url, examine)
+        except OSError as error:
+            raise translate(error, url) from error
 
     async def _probe(self, objects: ObjectStore) -> None:
         """Check, before anything else, that the store honours the conditional writes we rely on."""
@@ -345,7 +373,7 @@ class _Parts:
         if self._store_id is not None:
             return Kind.QUORUM
         is_file = self._buffer is not None or (
-            self._settings.scheme == "file" and not self._is_network
+            self._settings.scheme == "file" and not self._may_be_shared
         )
         return Kind.FILE if is_file else Kind.OBJECT
 
@@ -363,7 +391,7 @@ class _Parts:
             )
 
     def next_kind(self, kind: Kind, storage: str) -> Kind:
-        is_moved = self._is_network and self._buffer_for(storage) is None
+        is_moved = self._may_be_shared and self._buffer_for(storage) is None
         return Kind.OBJECT if kind is Kind.FILE and is_moved else kind
 
     async def admit(self, storage: str) -> str:
@@ -415,8 +443,8 @@ class _Parts:
 
     def segments(self, kind: Kind, storage: str) -> SegmentStore:
         directory = self._buffer_for(storage)
-        if kind is Kind.FILE and directory is None and self._is_network:
-            # These segments were written before the store was moved to a network file system.
+        if kind is Kind.FILE and directory is None and self._may_be_shared:
+            # These segments were written before the store was moved, or by the exporting machine.
             directory = Path(self._settings.path) / BUFFER_DIR
         else:
             self.check_kind(kind, storage)
@@ -430,6 +458,7 @@ class _Parts:
                     self._runtime,
                     read_only=self._read_only,
                     has_metadata_beside=self._has_metadata_beside,
+                    timeout_s=SHARED_BUFFER_TIMEOUT_S if self._may_be_shared else None,
                 )
                 if kind is Kind.FILE and directory is not None
                 else ObjectSegments(self.objects(storage), self._runtime)
@@ -440,7 +469,7 @@ class _Parts:
         """Return the directory for open ``file`` segments. A ``buffer`` serves all storages."""
         if self._buffer is not None:
             return self._buffer
-        if self._settings.scheme == "file" and not self._is_network:
+        if self._settings.scheme == "file" and not self._may_be_shared:
             return Path(self._settings.path) / BUFFER_DIR
         settings = None if storage == "" else parse_store_url(storage)
         if settings is not None and settings.scheme == "file":
@@ -484,13 +513,8 @@ class _Parts:
         if self._settings.scheme == "memory":
             records = self._shared(self._settings.bucket)[1]
             return MemoryMetadata(self._runtime, records, name=self._settings.bucket)
-        directory = Path(self._settings.path)
-        if self._settings.scheme == "file" and keeps_sqlite(
-            directory, is_local=not self._is_network
-        ):
-            if not self._read_only:
-                check_sqlite_place(directory, file_system_of(directory))
-            path = directory / SQLITE_FILE
+        if self._keeps_sqlite:
+            path = Path(self._settings.path) / SQLITE_FILE
             return SqliteMetadata(path, self._runtime, read_only=self._read_only)
         if self._settings.scheme in cloud_forbidding.SERVICES:
             raise InvalidRequest(cloud_forbidding.explain_no_swap(self._settings))

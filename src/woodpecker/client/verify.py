@@ -267,6 +267,11 @@ class _Walk:
                     if scan.is_complete:
                         break
             await source.check_rest()
+        except Corrupt as error:
+            # Sealing and trimming delete blocks, which looks like a gap in an open segment.
+            if segment.end is None and (await self._manifest()).open_segment != segment:
+                raise NotFound(str(error)) from error
+            raise
         finally:
             await source.close()
         if segment.end is not None:

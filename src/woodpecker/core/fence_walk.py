@@ -139,6 +139,15 @@ def _looked(walk: Walk, seen: Seen) -> tuple[Walk, Effect]:
     return walk, Mark(number=walk.at + walk.ahead)  # retry a create with an unclear outcome
 
 
+def proves_loss(*, end_seq: int, later_lac: int) -> bool:
+    """Return whether a block beyond a gap shows that the entry at ``end_seq`` was acknowledged.
+
+    A gap alone proves nothing, because blocks are created concurrently. But each block carries the
+    last seq that had been acknowledged when it was packed.
+    """
+    return later_lac >= end_seq
+
+
 def _mark_exists(walk: Walk) -> tuple[Walk, Effect]:
     if walk.ahead:
         return replace(walk, ahead=0, is_ahead_done=True), List(number=walk.at)

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import TypeVar
 
 from woodpecker.errors import Closed, InvalidRequest, Unavailable
+from woodpecker.host.reserve import DiskReserve
 from woodpecker.metadata.base import Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.lease import LeasesAsRecords, RecordLeases
 from woodpecker.metadata.poller import ChangePoller
-from woodpecker.metadata.reserve import DiskReserve
 from woodpecker.metadata.sqlite_file import RecordDatabase
 from woodpecker.metadata.sqlite_readonly import ReadOnlyDatabase
 from woodpecker.metadata.worker import DatabaseThread, Job, Outcome

@@ -19,6 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
+from woodpecker.codec import endmark
 from woodpecker.errors import (
     AlreadyExists,
     Closed,
@@ -29,6 +30,7 @@ from woodpecker.errors import (
 )
 from woodpecker.host.direct_file import delete_in_steps
 from woodpecker.host.directories import sync_directory
+from woodpecker.host.reserve import DiskReserve
 from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.file_pool import ThreadPool, begin_step, run_limited
 from woodpecker.runtime.runtime import Runtime
@@ -58,12 +60,20 @@ class LocalObjectStore:
         root: the directory; made, durably, by the first write.
         runtime: names temporary files and tells the time for sweeping them.
         read_only: every write is InvalidRequest; nothing on disk is touched.
+        reserve: a file that keeps room for records and end marks, without which nothing could be
+            trimmed or deleted on a full disk.
     Concurrency: many tasks of one event loop; any number of processes and machines on one directory.
     """
 
     def __init__(
-        self, root: str | os.PathLike[str], runtime: Runtime, *, read_only: bool = False
+        self,
+        root: str | os.PathLike[str],
+        runtime: Runtime,
+        *,
+        read_only: bool = False,
+        reserve: Path | None = None,
     ) -> None:
+        self._reserve = None if reserve is None else DiskReserve(reserve)
         self._root = os.path.abspath(os.fspath(root))
         self._runtime = runtime
         self._read_only = read_only
@@ -81,10 +91,15 @@ class LocalObjectStore:
         token, now_ms = self._stamp()
         if is_record(key):
             version = await self._write(
-                key, lambda: self._records.create(self._paths.of(key), data, token, now_ms)
+                key,
+                self._with_reserve(
+                    lambda: self._records.create(self._paths.of(key), data, token, now_ms)
+                ),
             )
             return version.etag
-        return await self._write(key, lambda: self._create(self._paths.of(key), data, token))
+        create = partial(self._create, key, data, token)
+        is_mark = endmark.is_mark_size(len(data))
+        return await self._write(key, self._with_reserve(create) if is_mark else create)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         if not is_record(key):
@@ -93,7 +108,10 @@ class LocalObjectStore:
             )
         token, now_ms = self._stamp()
         version = await self._write(
-            key, lambda: self._records.replace(self._paths.of(key), data, etag, token, now_ms)
+            key,
+            self._with_reserve(
+                lambda: self._records.replace(self._paths.of(key), data, etag, token, now_ms)
+            ),
         )
         return version.etag
 
@@ -154,7 +172,7 @@ class LocalObjectStore:
             if is_record(key):
                 token, now_ms = self._stamp()
                 await self._write_repeatable(
-                    key, partial(self._records.delete, path, token, now_ms)
+                    key, self._with_reserve(partial(self._records.delete, path, token, now_ms))
                 )
 
     async def probe(self, feature: Feature) -> str | None:
@@ -180,7 +198,8 @@ class LocalObjectStore:
 
     # ------------------------------------------------------------------------ work in the threads
 
-    def _create(self, path: str, data: Buffer, token: str) -> str:
+    def _create(self, key: str, data: Buffer, token: str) -> str:
+        path = self._paths.of(key)
         with self._temp_file(path, token) as temp:
             self._write_and_sync(temp, memoryview(data).cast("B"))
             if not temp.link_to(path):
@@ -330,6 +349,9 @@ class LocalObjectStore:
             return await self._write(key, work)
         except OutcomeUnknown as error:
             raise Unavailable(str(error)) from error
+
+    def _with_reserve(self, work: Callable[[], T]) -> Callable[[], T]:
+        return work if self._reserve is None else partial(self._reserve.lend_to, work)
 
     def _stamp(self) -> tuple[str, int]:
         return self._runtime.token(), self._runtime.now_us() // 1000

@@ -303,5 +303,6 @@ class PchannelLogs:
         if "mode" not in self._options:
             with contextlib.suppress(NotFound):
                 first = await self._client.open_log(FIRST_LOG)
-                return {"mode": str((await first.describe()).options.mode)}
+                mode = Kind((await first.describe()).options.mode)
+                return {"mode": str(self._client.environment.places.next_kind(mode, ""))}
         return {}

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from woodpecker.metadata.reserve import RESERVE_BYTES, DiskReserve
+from woodpecker.host.reserve import RESERVE_BYTES, DiskReserve
 
 
 @pytest.fixture

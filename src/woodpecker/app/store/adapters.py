@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from woodpecker.app.store.directory import OBJECTS_DIR, refuse_directory_on_windows
+from woodpecker.app.store.directory import OBJECTS_DIR, RESERVE_FILE, refuse_directory_on_windows
 from woodpecker.errors import InvalidRequest
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.runtime.runtime import Runtime
@@ -20,7 +20,10 @@ def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bo
     """Create the adapter for a directory, a bucket or private memory."""
     if settings.scheme == "file":
         refuse_directory_on_windows()
-        return LocalObjectStore(Path(settings.path) / OBJECTS_DIR, runtime, read_only=read_only)
+        path = Path(settings.path)
+        return LocalObjectStore(
+            path / OBJECTS_DIR, runtime, read_only=read_only, reserve=path / RESERVE_FILE
+        )
     if settings.scheme == "memory":
         return MemoryObjectStore()
     from woodpecker.storage.cloud import CloudObjectStore

@@ -10,10 +10,12 @@ from woodpecker.codec.keys import STORE_MARKER
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.host.filesystems import SHARED_FILE_SYSTEMS
 from woodpecker.host.system import refuse_on_windows
+from woodpecker.storage.local_mount import exists
 from woodpecker.storage.local_records import RECORD_SUFFIX
 
 SQLITE_FILE, OBJECTS_DIR, BUFFER_DIR = "metadata.sqlite", "objects", "buffer"
-_OWN_ENTRIES = {OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
+RESERVE_FILE = "metadata-reserve"
+_OWN_ENTRIES = {RESERVE_FILE, OBJECTS_DIR, BUFFER_DIR, SQLITE_FILE}
 _OWN_ENTRIES |= {SQLITE_FILE + suffix for suffix in ("-wal", "-shm", "-reserve")}
 _MARKS = (SQLITE_FILE, f"{OBJECTS_DIR}/{STORE_MARKER}")  # A store has at least one of these.
 # A fresh file system has the first, and the Finder of macOS leaves the second.
@@ -28,7 +30,7 @@ def keeps_sqlite(path: Path, *, is_local: bool) -> bool:
     Args:
         is_local: the file system is one on which a new store would use SQLite.
     """
-    if (path / SQLITE_FILE).exists():
+    if exists(path / SQLITE_FILE):
         return True
     return is_local and not (path / OBJECTS_DIR / (METADATA_KEY + RECORD_SUFFIX)).exists()
 
@@ -43,7 +45,7 @@ def refuse_directory_on_windows() -> None:
 
 def check_sqlite_place(path: Path, file_system: str) -> None:
     """Refuse to write SQLite metadata that other machines may share. Raises: InvalidRequest."""
-    if file_system in SHARED_FILE_SYSTEMS and (path / SQLITE_FILE).exists():
+    if file_system in SHARED_FILE_SYSTEMS and exists(path / SQLITE_FILE):
         raise InvalidRequest(
             f"the store at {path} was made on a local disk, and is now on a file system ({file_system}) that other "
             "machines may share, where its metadata.sqlite can be damaged: copy the directory to a local disk, or "
@@ -57,14 +59,14 @@ def check_directory(path: Path, *, read_only: bool, may_create: bool) -> None:
     A directory that holds anything else is never turned into a store.
     """
     refuse_directory_on_windows()
-    exists = path.exists()
-    if exists and not path.is_dir():
+    is_there = exists(path)
+    if is_there and not path.is_dir():
         raise InvalidRequest(f"{path} is not a directory")
     try:
-        entries = {entry.name for entry in path.iterdir()} if exists else set()
+        entries = {entry.name for entry in path.iterdir()} if is_there else set()
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be read: {error.strerror}") from error
-    is_store = any((path / mark).exists() for mark in _MARKS)
+    is_store = any(exists(path / mark) for mark in _MARKS)
     strangers = entries - _OWN_ENTRIES - _OF_THE_SYSTEM
     if strangers and not is_store:
         raise InvalidRequest(
@@ -76,7 +78,7 @@ def check_directory(path: Path, *, read_only: bool, may_create: bool) -> None:
             f"there is no Woodpecker store at {path}: select your store with --store or WOODPECKER_STORE, or create "
             "one by running `woodpecker up` or creating a log"
         )
-    if exists and not read_only and not os.access(path, os.W_OK | os.X_OK):
+    if is_there and not read_only and not os.access(path, os.W_OK | os.X_OK):
         raise InvalidRequest(
             f"{path} cannot be written: check its owner and mode, or pass read_only=True"
         )

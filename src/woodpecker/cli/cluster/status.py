@@ -542,7 +542,8 @@ def _kind(client: Client, wanted: Mode) -> Kind:
     """A directory has no objects to append to: there ``object`` means its files."""
     if wanted is Mode.QUORUM:
         return Kind.QUORUM
-    return Kind.FILE if client.environment.url.startswith("file:") else Kind.OBJECT
+    env = client.environment
+    return env.places.next_kind(Kind.FILE, "") if env.url.startswith("file:") else Kind.OBJECT
 
 
 async def release_empty_logs(

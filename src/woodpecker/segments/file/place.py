@@ -19,7 +19,7 @@ from pathlib import Path
 from woodpecker.core.manifest import FilePlace, Segment
 from woodpecker.errors import InvalidRequest, NotFound, Unavailable
 from woodpecker.host.directories import make_directory, sync_directory
-from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS, file_system_of
+from woodpecker.host.filesystems import LOCAL_FILE_SYSTEMS, SHARED_FILE_SYSTEMS, file_system_of
 from woodpecker.host.machine import boot_id
 from woodpecker.host.permissions import fit_in
 from woodpecker.host.syncs import sync_file
@@ -99,6 +99,16 @@ class BufferDirectory:
                 "--accept-loss` takes the log over with all that is in the file"
             )
         return path
+
+    def check_can_fence(self) -> None:
+        """Raise Unavailable if a writer on the file server would not notice a takeover from here."""
+        if (kind := file_system_of(self.path)) in SHARED_FILE_SYSTEMS:
+            raise Unavailable(
+                f"the log has an open segment of mode 'file' in {self.path}, whose writer cannot be fenced "
+                f"through a network file system ({kind}): run `woodpecker log recover NAME` on the machine "
+                "that has this directory on its own disk. If that writer has certainly stopped, "
+                "`woodpecker log recover NAME --accept-loss` takes the log over here with all that is in the file"
+            )
 
     def check_file_system(self) -> str:
         """Return the file system's type.

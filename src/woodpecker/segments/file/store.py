@@ -49,7 +49,11 @@ NOTHING_FOUND = Recovered(end=None, bytes=0, first_timestamp_us=0, last_timestam
 
 
 class FileSegments:
-    """The ``SegmentStore`` for one buffer directory. Use it on one event loop."""
+    """The ``SegmentStore`` for one buffer directory. Use it on one event loop.
+
+    Args:
+        timeout_s: the time limit for recovery and upkeep, for a directory on a mount that may hang.
+    """
 
     kind = Kind.FILE
     finds_leftovers = True
@@ -62,7 +66,9 @@ class FileSegments:
         read_only: bool = False,
         has_metadata_beside: bool = False,
         open_writers: int | None = None,
+        timeout_s: float | None = None,
     ) -> None:
+        self._timeout_s = timeout_s
         self._directory = BufferDirectory(
             directory, runtime, read_only=read_only, has_metadata_beside=has_metadata_beside
         )
@@ -198,6 +204,7 @@ class FileSegments:
         return appender
 
     def _recover(self, ref: SegmentRef) -> Recovered:
+        self._directory.check_can_fence()
         try:
             return self._take_over(ref, accept_loss=False)
         except FileNotFoundError as error:
@@ -282,7 +289,12 @@ class FileSegments:
 
     async def _run(self, work: Callable[[], T], discard: Callable[[T], object] | None = None) -> T:
         try:
-            return await self._others.run(work, discard)
+            async with asyncio.timeout(self._timeout_s):
+                return await self._others.run(work, discard)
+        except TimeoutError:
+            raise Unavailable(
+                f"{self._directory.path} has not answered in time; check the disk or mount"
+            ) from None
         except OSError as error:
             what = f"{error.filename or self._directory.path}: {error.strerror}"
             if error.errno in NO_ROOM:

@@ -17,6 +17,7 @@ from woodpecker.errors import Corrupt, NotFound
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.segments.base import Next, SegmentRef
+from woodpecker.segments.object.gaps import check_gap
 from woodpecker.segments.object.tail import ObjectTail
 from woodpecker.segments.prefetch import PrefetchLoad, closing, in_order
 from woodpecker.segments.read_ahead import ReadsAhead
@@ -96,8 +97,12 @@ class ObjectSource(ReadsAhead):
         return in_order(self._runtime, loads, max_loads=SMALL_BLOCKS_AT_ONCE, max_bytes=0)
 
     async def check_rest(self) -> None:
-        """Check that the end E is followed by a mark or, after a salvage, by any other object."""
+        """Check that the end E is followed by a mark or, after a salvage, by any other object.
+
+        In an open segment, check that reading has not stopped at a block that was lost.
+        """
         if self._end is None:
+            await self._check_gap()
             return
         key = self._key(self._end.block + 1)
         where = f"{self._objects.url}/{key}"
@@ -112,6 +117,16 @@ class ObjectSource(ReadsAhead):
             mark = endmark.parse(data, where=where)
             if (mark.log_id, mark.segment_id) != (self._ref.log_id, self._ref.segment.id):
                 raise Corrupt(f"{where}: the end mark of another segment is here", where=where)
+
+    async def _check_gap(self) -> None:
+        prefix, last = keys.segment_prefix(self._ref.log_id, self._ref.segment.id), -1
+        async for page in self._objects.list(prefix, start_after=self._key(self._next)):
+            for info in page:
+                if not endmark.is_mark_size(info.size):
+                    last = keys.parse_block(info.key)[2]
+        await check_gap(
+            self._objects, self._ref, count=self._next, end_seq=self._next_seq, last_listed=last
+        )
 
     async def visible_end(self) -> int:
         """Return the seq after the last visible entry."""

@@ -33,6 +33,7 @@ from woodpecker.segments.base import (
     Recovered,
     SegmentRef,
 )
+from woodpecker.segments.object.gaps import check_gap
 from woodpecker.segments.object.link import BucketLink
 from woodpecker.segments.object.reader import ObjectSource
 from woodpecker.segments.object.tail import Tails
@@ -94,9 +95,12 @@ class ObjectSegments:
         """Walk to the end of the segment and mark it (see ``core/fence_walk.py``)."""
         walker = _Walker(self._objects, self._runtime, ref, token)
         count = await walker.run()
-        if count == 0:
-            return NOTHING
-        return await self._describe(ref, count)
+        found = await self._describe(ref, count) if count else NOTHING
+        end_seq = ref.segment.base_seq if found.end is None else found.end.seq
+        await check_gap(
+            self._objects, ref, count=count, end_seq=end_seq, last_listed=walker.last_listed
+        )
+        return found
 
     async def salvage(self, ref: SegmentRef, *, token: str) -> Recovered:
         """Fence the writer with a mark, and keep the blocks before the first invalid one."""
@@ -224,6 +228,7 @@ class _Walker:
             log_id=ref.log_id, segment_id=ref.segment.id, epoch=ref.segment.epoch, token=token
         )
         self._backoff = Backoff(runtime)
+        self.last_listed = -1
 
     async def run(self) -> int:
         """Return the segment's block count, which is also the number of its end mark."""
@@ -252,6 +257,7 @@ class _Walker:
             for info in page:
                 number = keys.parse_block(info.key)[2]
                 (marks if endmark.is_mark_size(info.size) else blocks).add(number)
+        self.last_listed = max([self.last_listed, *blocks])
         return fence_walk.Listed(blocks=frozenset(blocks), marks=frozenset(marks))
 
     async def _put_mark(self, number: int) -> fence_walk.Event:

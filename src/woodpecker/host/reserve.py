@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import os
+import threading
+from collections.abc import Callable
 from pathlib import Path
+from typing import TypeVar
 
-from woodpecker.host.direct_file import DataFile
+from woodpecker.host.direct_file import NO_ROOM, DataFile
 from woodpecker.host.permissions import fit_in
 
 RESERVE_BYTES = 1 << 20
 ROOMY = 8  # a disk that has less than so many times as much free is left alone
 BLOCK_BYTES = 4096
+
+T = TypeVar("T")
 
 
 class DiskReserve:
@@ -19,6 +24,28 @@ class DiskReserve:
     def __init__(self, path: Path) -> None:
         self._path = path
         self.is_kept = False  # all of it, as far as this process knows
+        self._lock = threading.Lock()
+
+    def lend_to(self, write: Callable[[], T]) -> T:
+        """Call ``write``, and once more with the reserve's room if the disk is full.
+
+        What remains is taken back at once, before bulk data can use it. Any thread may call this.
+        """
+        try:
+            written = write()
+        except OSError as error:
+            if error.errno not in NO_ROOM:
+                raise
+            with self._lock:
+                self.spend()
+                try:
+                    return write()
+                finally:
+                    self.keep()
+        if not self.is_kept:
+            with self._lock:
+                self.keep()
+        return written
 
     def keep(self) -> None:
         """Have it if the disk has room enough; once it was spent, whatever is left of it. Never raises."""
@@ -41,7 +68,11 @@ class DiskReserve:
         except OSError:
             return
         finally:
-            os.close(fd)
+            # NFS may report only now that there was no room.
+            try:
+                os.close(fd)
+            except OSError:
+                self.is_kept = False
 
     def spend(self) -> bool:
         """Give the room back to the disk. False: the disk is not full, or nothing was kept."""
