@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from contextlib import contextmanager, suppress
 
 import pytest
@@ -129,3 +130,23 @@ def test_a_long_refusal_is_quoted_uses_few_terms_and_ends_without_an_operator(po
             assert not (await stage.wire.create("later")).error_code
 
     run(main())
+
+
+def test_a_change_that_is_refused_halfway_is_not_reported_as_undone(monkeypatch):
+    async def attempt(allowed):
+        writes = itertools.count()
+        monkeypatch.setitem(
+            POLICIES, "late", lambda _, op: op in WRITES and next(writes) >= allowed
+        )
+        async with a_distant_service() as service:
+            set_trip_ms(service, 0)
+            await service.native.create_channel("t")
+            with refusing(service.site, "late"):
+                deleting = service.native.delete_channel("t")
+                (result,) = await asyncio.gather(deleting, return_exceptions=True)
+            await asyncio.sleep(90)
+            if isinstance(result, Unavailable):
+                assert await service.native.list_channels()
+            return type(result)
+
+    assert {run(attempt(allowed)) for allowed in range(3)} == {Unavailable, OutcomeUnknown}

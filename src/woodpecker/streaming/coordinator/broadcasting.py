@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from woodpecker.core.ids import check_name
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
@@ -302,7 +303,7 @@ class BroadcastManager:
         except OutcomeUnknown:
             backoff = Backoff(self._runtime, limit_ms=5_000.0)
         while True:
-            with suppress(Unavailable, OutcomeUnknown):
+            with suppress(Unavailable, StoreRefused, OutcomeUnknown):
                 return await self._of_id(record.id)
             await backoff.pause()
 

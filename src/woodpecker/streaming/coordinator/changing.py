@@ -14,6 +14,7 @@ from dataclasses import replace
 from weakref import WeakValueDictionary
 
 from woodpecker.core.ids import check_name
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
@@ -281,7 +282,7 @@ class Changes:
             for shown, retention in reconciling.steps_of(record, wanted):
                 record = await self._mark(record, shown)
                 await self._settle(record, retention.with_version(record.policy_version))
-        except Unavailable as error:
+        except (Unavailable, StoreRefused) as error:
             raise OutcomeUnknown(
                 f"channel {record.name!r} may have been changed: {error}"
             ) from error

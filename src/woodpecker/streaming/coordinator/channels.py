@@ -12,6 +12,7 @@ from functools import partial
 from itertools import islice
 from typing import TypeVar
 
+from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.runtime.waves import in_waves, together
 from woodpecker.streaming.codec.records import COUNTERS
@@ -280,7 +281,7 @@ class ChannelManager:
         self._unfinished[request.name] = None
         try:
             stored = await self.catalog.change(request.name, decide, seen=seen)
-        except Unavailable:  # nothing was written
+        except (Unavailable, StoreRefused):  # nothing was written
             self._placing.counts[pchannel] -= 1
             raise
         if stored.record.vcid != new.vcid:
@@ -404,7 +405,7 @@ class ChannelManager:
         """
         try:
             return await self._finish_once(name, seen)
-        except Unavailable as error:
+        except (Unavailable, StoreRefused) as error:
             raise OutcomeUnknown(
                 f"channel {name!r}: the change has begun and will be finished later: {error}"
             ) from error
