@@ -52,6 +52,7 @@ class Load:
     unsealed_bytes: int = 0
     is_safe: bool = False
     synced: int = 0
+    is_stalled: bool = False  # its disk hangs or crawls
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,8 +107,8 @@ def is_news(before: NodeRecord, after: NodeRecord) -> bool:
     moved_bytes = abs(new.unsealed_bytes - old.unsealed_bytes)
     return (
         (before.state, before.is_up) != (after.state, after.is_up)
-        or (old.pressure, old.unsealed_segments, old.is_safe)
-        != (new.pressure, new.unsealed_segments, new.is_safe)
+        or (old.pressure, old.unsealed_segments, old.is_safe, old.is_stalled)
+        != (new.pressure, new.unsealed_segments, new.is_safe, new.is_stalled)
         or moved_bytes > max(NEWS_BYTES, old.unsealed_bytes // 4)
     )
 

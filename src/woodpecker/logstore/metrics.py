@@ -35,6 +35,7 @@ class Metric:
 
 NODE = (
     Metric(name="ready", path="ready", meaning="1 while the node can be used"),
+    Metric(name="disk_stalled", path="disk_stalled", meaning="1 while its disk hangs or crawls"),
     Metric(name="boot", path="boot", meaning="number of this start"),
     Metric(
         name="pressure", path="pressure",

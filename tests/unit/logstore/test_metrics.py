@@ -13,7 +13,13 @@ from woodpecker.logstore.node import Node
 from woodpecker.logstore.settings import NodeSettings
 from woodpecker.runtime.runtime import SystemRuntime
 
-PROCESS = {"ready": True, "beat_age_ms": 5, "connections": 1, "unanswered_bytes": 0}
+PROCESS = {
+    "ready": True,
+    "disk_stalled": False,
+    "beat_age_ms": 5,
+    "connections": 1,
+    "unanswered_bytes": 0,
+}
 
 
 def _samples(status: dict[str, object]) -> dict[tuple[str, str], float]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import json
+import threading
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
@@ -23,7 +24,10 @@ from woodpecker.logstore import disk_writes
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.node_session import NodeSession
 from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.server.console.attention import needs_of
+from woodpecker.server.roles import journal_child, logstore
 from woodpecker.server.roles.logstore import Service, ServiceSettings, make_settings
+from woodpecker.streaming.requests import ClusterState
 
 FLAGS = {"listen": "127.0.0.1:0", "http": "127.0.0.1:0", "journal_file_bytes": "1048576"}
 
@@ -177,6 +181,35 @@ async def test_a_failed_sync_ends_it_loudly(services, tmp_path, monkeypatch, cap
     assert code == 503 and "journal could not be written" in text
     assert (await ask(ready, "/readyz")) == (503, "failed\n")
     await service.close()
+
+
+@pytest.mark.integration
+async def test_a_hanging_disk_is_reported_until_it_works(services, tmp_path, monkeypatch, caplog):
+    monkeypatch.setattr(logstore, "SAMPLE_MS", 20.0)
+    service, ready = await start(services, tmp_path)
+    repaired, write = threading.Event(), disk_writes.Write.run
+    monkeypatch.setattr(disk_writes.Writer, "_may_block", lambda *_: False)
+    monkeypatch.setattr(disk_writes.Write, "run", lambda one: (repaired.wait(40), write(one)))
+    records = NodeRecords((await service.store()).environment.catalog.store, SystemRuntime())
+
+    async def is_named():
+        state = ClusterState(coordinator="", epoch=1, features=1, nodes=[], pchannels=[])
+        await asyncio.sleep(0.05)
+        return "journal n1 hangs" in str(needs_of(state, [(await records.load("n1")).record]))
+
+    writing = asyncio.ensure_future(service._roles[0]._node.set_floor("ab" * 16, 5))
+    async with asyncio.timeout(40):
+        while not await is_named():
+            pass
+        assert await asyncio.to_thread(journal_child._why_not_ready, ready.http) == logstore.STALLED
+        assert logstore.STALLED in caplog.text
+        assert "woodpecker_logstore_disk_stalled 1" in (await ask(ready, "/metrics"))[1]
+        assert (await ask(ready, "/healthz"))[0] == 200
+        repaired.set()
+        await writing
+        while await is_named():
+            pass
+    assert (await ask(ready, "/readyz"))[0] == 200
 
 
 async def test_a_record_that_another_process_took_ends_it(services, tmp_path, caplog) -> None:

@@ -98,8 +98,8 @@ def status(ctx: typer.Context) -> None:
     print_table(
         ("node", "state", "pchannels", "address", "zone", "version", "waits for"),
         [
-            (n.node, node_state(is_alive=n.is_alive, draining=n.draining, frozen=n.frozen), len(n.pchannels), n.address,
-             n.zone, n.version, n.waits_for)
+            (n.node, node_state(is_alive=n.is_alive, draining=n.draining, frozen=n.frozen, is_sick=bool(n.sick)),
+             len(n.pchannels), n.address, n.zone, n.version, n.waits_for)
             for n in state.nodes
         ],
     )  # fmt: skip

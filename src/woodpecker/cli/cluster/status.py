@@ -286,10 +286,14 @@ def _facts(
     state: ClusterState | None,
     more_needs: Sequence[Need],
 ) -> dict[str, Any]:
-    from woodpecker.server.console.attention import by_level, mode_needs, needs_of
+    from woodpecker.server.console.attention import PROBLEM, by_level, mode_needs, needs_of
+    from woodpecker.server.console.health_notices import silent_journals
 
     journals = {record.node: record for record in cluster.journals}
     needs = [] if state is None else needs_of(state, cluster.journals)
+    unreachable = [one for one in cluster.journals if one.node not in cluster.answering]
+    needs += silent_journals(unreachable, client.environment.runtime.now_us() // 1000, PROBLEM)
+    sick = {node.node: node.sick for node in state.nodes if node.sick} if state else {}
     needs = by_level([*needs, *more_needs, *mode_needs(parts), *_shared_machine(cluster, parts)])
     statuses = [one.status for one in state.pchannels if one.status] if state else []
     bill = None if state is None else state.bill
@@ -300,6 +304,7 @@ def _facts(
             "zone": member["zone"],
             "answers": member["answers"],
             "refusal": member["refusal"],
+            "sick": sick.get(member["node"]),
             "leads": state is not None and state.coordinator == member["address"],
             "pchannels": None
             if member["pchannels"] is None
@@ -332,6 +337,8 @@ def _journal(record: JournalRecord | None, cluster: Cluster) -> str | None:
         return None
     if record.node not in cluster.answering:
         return "does not answer"
+    if record.load.is_stalled:
+        return "disk stalled"
     full = ("", ", fills up", ", is full")[min(record.load.pressure, 2)]
     return f"{bytes_text(record.load.unsealed_bytes)}{full}"
 
@@ -423,6 +430,8 @@ def _does(member: dict[str, Any]) -> str:
             if member_of(member["name"]) == member["name"]
             else "unreachable"
         )
+    if member["sick"]:
+        return "sick"
     return "leads" if member["leads"] else "serves"
 
 

@@ -8,6 +8,7 @@ from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
 from woodpecker.server.console.cost_notices import cost_notices
+from woodpecker.server.console.health_notices import health_notices
 from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.cluster.draining import with_journals
@@ -24,7 +25,8 @@ def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
     """Return all findings, with problems before notices."""
     state = with_journals(state, journals)
     nodes = {node.node: node for node in state.nodes}
-    found = [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
+    found = health_notices(state, PROBLEM)
+    found += [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
     found += _of_clocks(state.pchannels)
     found += _of_full_disks(state.pchannels)
@@ -94,6 +96,9 @@ def _of_node_or_worker(node: NodeInfo, nodes: Mapping[str, NodeInfo]) -> Iterato
 
 def _of_node(node: NodeInfo) -> Iterator[Need]:
     name = node.node
+    if node.sick and not node.is_alive:
+        # It cannot write its heartbeats, and a restart would not repair that.
+        return
     if not node.is_alive:
         yield Need(
             level=PROBLEM if node.pchannels else NOTICE,
@@ -191,7 +196,8 @@ def why_not(info: PchannelInfo) -> str:
     """Describe why a pchannel is not served."""
     status = "" if info.status is None else info.status.reason
     waiting = info.waits_for and f"waiting for {info.waits_for}"
-    return "; ".join(text for text in (info.reason, waiting, status) if text)
+    news = "" if status in info.reason else status
+    return "; ".join(text for text in (info.reason, waiting, news) if text)
 
 
 def _of_journal(record: NodeRecord) -> Iterator[Need]:
@@ -201,6 +207,13 @@ def _of_journal(record: NodeRecord) -> Iterator[Need]:
         yield Need(
             level=PROBLEM,
             text=f"Journal {record.node} is stopped. In mode quorum, another failure may block writes.",
+            command=f"woodpecker node show {record.node} --role logstore",
+        )
+    elif record.load.is_stalled:
+        yield Need(
+            level=PROBLEM,
+            text=f"The disk of journal {record.node} hangs, or takes seconds for each write. In mode "
+            "quorum, another failure may block writes.",
             command=f"woodpecker node show {record.node} --role logstore",
         )
     elif record.load.pressure:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 
 from prometheus_client import CollectorRegistry
 
@@ -19,6 +20,8 @@ from woodpecker.observability.prometheus import PREFIX
 from woodpecker.server.console import answers
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import (
+    NOTICE,
+    PROBLEM,
     by_level,
     is_served,
     mode_needs,
@@ -27,6 +30,7 @@ from woodpecker.server.console.attention import (
     why_not,
 )
 from woodpecker.server.console.backend import Backend
+from woodpecker.server.console.health_notices import silent_journals
 from woodpecker.server.console.history import SAMPLE_MS, History
 from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
@@ -43,6 +47,7 @@ from woodpecker.streaming.requests import (
 RECORDS_MS = 10_000.0
 COUNT_MS = 10_000.0
 BACKUP_MS = 60_000.0
+OUTAGE_S = 3.0
 MOST_LOGS = 16  # A sample is enough to find the mode, because logs with the same pin are alike.
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 
@@ -50,16 +55,21 @@ _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 async def overview(backend: Backend, _: Asked) -> answers.Overview:
     """Summarize the service: throughput, durability, cost and what needs attention"""
     store = await backend.store()
-    metadata = store.environment.catalog.store
-    backup = await backend.shared("backup", BACKUP_MS, lambda: load_last_backup(metadata))
-    backup_ms = None if backup is None else backup.started_ms
     if not backend.view.has_service:
-        return _of_store(store, backup_ms)
-    state, journals = await _look(backend, store)
+        return _of_store(store, await _backup_ms(backend, store))
+    state = await backend.cluster()
     serving = [each.status for each in state.pchannels if each.status is not None]
-    channels, of_mirrors = await backend.shared("channels", COUNT_MS, lambda: _channels(backend))
-    kinds = await backend.shared("modes", RECORDS_MS, lambda: _kinds(store, state.pchannels))
+    backup_ms, channels, kinds = None, 0, dict[str, Kind]()
+    journals, of_mirrors = list[NodeRecord](), list[answers.Need]()
+    async with _despite_outage(state) as missing:
+        journals = await _journals(backend, store)
+        backup_ms = await _backup_ms(backend, store)
+        channels, of_mirrors = await backend.shared(
+            "channels", COUNT_MS, lambda: _channels(backend)
+        )
+        kinds = await backend.shared("modes", RECORDS_MS, lambda: _kinds(store, state.pchannels))
     parts = parts_of(state.pchannels, kinds)
+    silent = silent_journals(journals, backend.runtime.now_us() // 1000, PROBLEM)
     in_bucket = not store.environment.url.startswith("file:")
     return answers.Overview(
         version=__version__,
@@ -75,7 +85,9 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         lag_ms=max((status.lag_ms for status in serving), default=0),
         memory_bytes=sum(status.memory_bytes for status in serving),
         survives=survival_of(kinds.values(), in_bucket=in_bucket),
-        needs=by_level([*needs_of(state, journals), *of_mirrors, *mode_needs(parts)]),
+        needs=by_level(
+            [*needs_of(state, journals), *silent, *missing, *of_mirrors, *mode_needs(parts)]
+        ),
         counters=_counters(backend),
         messages_s=sum(status.messages_s for status in serving),
         delivered_s=sum(status.delivered_s for status in serving),
@@ -85,6 +97,27 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         by_mode=_by_mode(parts, in_bucket=in_bucket),
         transfer_per_month=None if state.bill is None else transfer_per_month(parts),
     )
+
+
+@asynccontextmanager
+async def _despite_outage(state: ClusterState) -> AsyncIterator[list[answers.Need]]:
+    """Give up on the store if the coordinator knows of a problem, so that the page can name it."""
+    missing: list[answers.Need] = []
+    has_problem = any(need.level == PROBLEM for need in needs_of(state, ()))
+    try:
+        async with asyncio.timeout(OUTAGE_S if has_problem else None):
+            yield missing
+    except (WoodpeckerError, TimeoutError):
+        if not has_problem:
+            raise
+        text = "The store cannot be read, so this page may lack channels, journals and backups."
+        missing.append(answers.Need(level=NOTICE, text=text, command="woodpecker doctor"))
+
+
+async def _backup_ms(backend: Backend, store: Client) -> int | None:
+    metadata = store.environment.catalog.store
+    backup = await backend.shared("backup", BACKUP_MS, lambda: load_last_backup(metadata))
+    return None if backup is None else backup.started_ms
 
 
 def _by_mode(parts: Sequence[Part], *, in_bucket: bool) -> tuple[answers.ModePart, ...]:
@@ -156,7 +189,9 @@ def _of_store(store: Client, backup_ms: int | None) -> answers.Overview:
 
 async def members(backend: Backend, _: Asked) -> answers.Members:
     """List the members, the journals, and the logs with their leaders"""
-    state, journals = await _look(backend, await backend.store())
+    state, journals = await backend.cluster(), list[NodeRecord]()
+    async with _despite_outage(state):
+        journals = await _journals(backend, await backend.store())
     state = with_journals(state, journals)
     return answers.Members(
         coordinator=state.coordinator,
@@ -167,8 +202,8 @@ async def members(backend: Backend, _: Asked) -> answers.Members:
     )
 
 
-async def _look(backend: Backend, store: Client) -> tuple[ClusterState, list[NodeRecord]]:
-    """Return the service's state and its journals, which are cached because reading them costs money."""
+async def _journals(backend: Backend, store: Client) -> list[NodeRecord]:
+    """Return the service's journals, which are cached because reading them costs money."""
     env = store.environment
 
     async def read() -> list[NodeRecord]:
@@ -176,7 +211,7 @@ async def _look(backend: Backend, store: Client) -> tuple[ClusterState, list[Nod
         known = [stored.record for stored in found]
         return [record for record in known if record.state is not NodeState.FORGOTTEN]
 
-    return await backend.cluster(), await backend.shared("journals", RECORDS_MS, read)
+    return await backend.shared("journals", RECORDS_MS, read)
 
 
 async def _kinds(store: Client, pchannels: Sequence[PchannelInfo]) -> dict[str, Kind]:
@@ -194,7 +229,12 @@ def _member(node: NodeInfo, pchannels: Sequence[PchannelInfo]) -> answers.Member
     mine = [each.status for each in pchannels if each.node == node.node and each.status is not None]
     return answers.Member(
         name=node.node,
-        state=node_state(is_alive=node.is_alive, draining=node.draining, frozen=node.frozen),
+        state=node_state(
+            is_alive=node.is_alive,
+            draining=node.draining,
+            frozen=node.frozen,
+            is_sick=bool(node.sick),
+        ),
         address=node.address,
         zone=node.zone,
         version=node.version,
@@ -210,7 +250,9 @@ def _member(node: NodeInfo, pchannels: Sequence[PchannelInfo]) -> answers.Member
 def _journal(record: NodeRecord) -> answers.Journal:
     return answers.Journal(
         name=record.node,
-        state=str(record.state) if record.is_up else "stopped",
+        state=str(record.state) + ", disk stalled" * record.load.is_stalled
+        if record.is_up
+        else "stopped",
         address=record.address,
         zone=record.zone,
         version=record.version,

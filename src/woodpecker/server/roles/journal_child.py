@@ -7,17 +7,30 @@ records. After a failed sync it is not restarted, because nobody knows what its 
 
 from __future__ import annotations
 
+import asyncio
+import logging
 from collections.abc import Mapping
+from http.client import HTTPException
 from typing import Any
+from urllib.error import HTTPError
 
 import msgspec
 
+from woodpecker.host.direct_http import open_directly
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.server.child import Child
 
 PROGRAM = "woodpecker.cli.journal"
 # The journal of a killed member may still be syncing in the same directory.
 START_MS = 30_000.0
+CHECK_MS = 2_000.0
+# This is less than the time after which the journal's HTTP thread answers for a blocked loop.
+ANSWER_S = 1.5
+SILENT_CHECKS = 4
+SILENT = "it does not respond, so its disk may hang: check the disk"
+
+_log = logging.getLogger("woodpecker.server")
 
 
 class JournalChild(Child):
@@ -30,7 +43,45 @@ class JournalChild(Child):
     def __init__(self, values: Mapping[str, Any], runtime: Runtime) -> None:
         title = f"the journal in {values.get('dir')}"
         super().__init__(title, PROGRAM, msgspec.json.encode(values), runtime)
+        self._trouble = ""
+        self._checking: asyncio.Task[None] | None = None
+
+    @property
+    def waits_for(self) -> str:
+        """The reason why the journal is not running or cannot write, or ""."""
+        return super().waits_for or self._trouble
 
     async def start(self, *, patience_ms: float = START_MS) -> None:
         """Start the journal. Raises: Unavailable with its error."""
         await super().start(patience_ms=patience_ms)
+        self._checking = self._runtime.spawn(self._check(), f"check {self.title}")
+
+    async def ask_to_stop(self) -> None:
+        await cancel_and_wait(self._checking)
+        await super().ask_to_stop()
+
+    async def _check(self) -> None:
+        """Follow the journal's readiness from outside, as a hanging sync can block its loop."""
+        silent = 0
+        while True:
+            await self._runtime.sleep_ms(CHECK_MS)
+            address = self._word.http
+            why_not = await asyncio.to_thread(_why_not_ready, address) if address else ""
+            silent = silent + 1 if why_not == SILENT else 0
+            if 0 < silent < SILENT_CHECKS:
+                continue
+            if silent == SILENT_CHECKS:
+                _log.error("%s: %s", self.title, SILENT)
+            self._trouble = why_not and f"{self.title} is not ready: {why_not}"
+
+
+def _why_not_ready(address: str) -> str:
+    try:
+        try:
+            open_directly(f"http://{address}/readyz", timeout_s=ANSWER_S).close()
+        except HTTPError as refusal:
+            with refusal:
+                return refusal.read().decode(errors="replace").strip()
+    except (OSError, HTTPException):
+        return SILENT
+    return ""

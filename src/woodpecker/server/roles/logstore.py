@@ -18,6 +18,7 @@ from woodpecker.app.store.marker import store_at
 from woodpecker.app.store.urls import public_metadata_url, public_store_url
 from woodpecker.client.environment import Environment
 from woodpecker.core.costs import is_billed
+from woodpecker.core.disk_stalls import DiskProgress, sampled
 from woodpecker.core.ids import check_name
 from woodpecker.core.membership import Load, NodeState
 from woodpecker.core.node_disk import Progress
@@ -44,6 +45,8 @@ from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import ANNOUNCED
 from woodpecker.streaming.metadata.store import StreamRecords
 
+SAMPLE_MS = 1_000.0
+STALLED = "its disk hangs, or takes seconds for each write: repair or replace the disk"
 MAX_FENCES = 100  # The most fences that ``/status`` lists.
 
 _NEEDED = {
@@ -171,6 +174,7 @@ class LogStoreRole:
         self._keeper: NodeMaintenance | None = None
         self._session: NodeSession | None = None
         self._server: TcpServer | None = None
+        self._progress = DiskProgress()
 
     async def start(self, process: Process[Any]) -> None:
         """Start the node, and return once it can be used.
@@ -234,7 +238,8 @@ class LogStoreRole:
 
     def _new_session(self, env: Environment, process: Process[Any]) -> NodeSession:
         def report() -> Load:
-            return Load() if self._keeper is None else self._keeper.report()
+            load = Load() if self._keeper is None else self._keeper.report()
+            return replace(load, is_stalled=self._progress.is_stalled)
 
         def on_state(state: NodeState) -> None:
             assert self._keeper is not None, "registered after it was made"
@@ -290,7 +295,22 @@ class LogStoreRole:
         process.parts.push_async_callback(close)
         watching = process.runtime.spawn(watch(), "watch the node")
         process.parts.callback(watching.cancel)
+        sampling = process.runtime.spawn(self._watch_disk(node, process.runtime), "watch the disk")
+        process.parts.callback(sampling.cancel)
         return node
+
+    async def _watch_disk(self, node: Node, runtime: Runtime) -> None:
+        """Report a stalled disk. The node keeps running, because its writes may still succeed."""
+        journal = node.journal
+        while True:
+            await runtime.sleep_ms(SAMPLE_MS)
+            before = self._progress
+            now = sampled(before, syncs=journal.syncs, has_queue=journal.queued_records > 0)
+            self._progress = now
+            if now.is_stalled and not before.is_stalled:
+                _log.error("node %s: %s", node.identity.node, STALLED)
+            elif before.is_stalled and not now.is_stalled:
+                _log.info("node %s: its disk works again", node.identity.node)
 
     async def _bind(self, node: Node, process: Process[Any]) -> TcpServer:
         """Bind the server. It refuses blocks too large for a journal file before reading them."""
@@ -313,8 +333,8 @@ class LogStoreRole:
 
     @property
     def waits_for(self) -> str:
-        """Always "", because the node is ready as soon as it serves."""
-        return ""
+        """The reason why a node that serves is not ready, or ""."""
+        return STALLED if self._progress.is_stalled else ""
 
     def status(self) -> dict[str, Any]:
         """Return the node's status, together with that of its session and its server."""
@@ -326,6 +346,7 @@ class LogStoreRole:
             "address": None if session is None else session.record.address,
             "state": None if session is None else session.record.state,
             "beat_age_ms": None if session is None else round(session.beat_age_ms),
+            "disk_stalled": self._progress.is_stalled,
             "connections": 0 if server is None else server.connections,
             "unanswered_bytes": 0 if server is None else server.unanswered_bytes,
             **({} if self._node is None else _with_lag(self._node)),
