@@ -33,6 +33,24 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is running but not ready"
+      - alert: WoodpeckerMemberSick
+        expr: max by (job, name, reason) (woodpecker_stream_trouble{kind="member"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.name }} is sick: {{ $labels.reason }}"
+      - alert: WoodpeckerLinkBroken
+        expr: max by (job, name) (woodpecker_stream_trouble{kind="link"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The link {{ $labels.name }} is broken"
+      - alert: WoodpeckerStoreFails
+        expr: max by (job, reason) (woodpecker_stream_trouble{kind="store"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No member can use the store: {{ $labels.reason }}"
       - alert: WoodpeckerIssuerUnreachable
         expr: min by (job, instance) (woodpecker_stream_issuer_up) == 0
         for: 5m
@@ -80,6 +98,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The journal of {{ $labels.instance }} is running out of space"
+      - alert: WoodpeckerJournalFails
+        expr: |
+          max by (job, instance) (woodpecker_stream_trouble{kind="journal"} or woodpecker_logstore_disk_stalled) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The journal of {{ $labels.instance }} has failed, or its disk hangs"
       - alert: WoodpeckerJournalOutOfTouch
         expr: woodpecker_logstore_beat_age_ms > 30000
         for: 1m

@@ -15,6 +15,7 @@ from woodpecker.observability.names import Counter, Gauge, Histogram
 from woodpecker.server import named_metrics
 from woodpecker.server.backup_metrics import AGE
 from woodpecker.server.disk_metrics import FREE, USED
+from woodpecker.server.roles import troubles
 from woodpecker.server.roles.streaming_pages import (
     BLOCKED,
     DOWN,
@@ -33,6 +34,7 @@ RULES = "deploy/monitoring/alerts.yaml"
 def known_metrics() -> set[str]:
     gauges = (*Gauge, *named_metrics.GAUGES, named_metrics.MISSING_LOGS, USED, FREE, AGE)
     return {
+        troubles.METRIC,
         *(f"woodpecker_{name}_total" for name in (*Counter, *named_metrics.COUNTERS, "events")),
         *(f"woodpecker_{name}" for name in (*gauges, *Histogram, "kafka_connections")),
         *(f"woodpecker_{name}_bucket" for name in Histogram),

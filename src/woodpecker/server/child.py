@@ -75,6 +75,12 @@ class Child:
         return self._why_not
 
     @property
+    def fault(self) -> str:
+        """The same reason, but "" before the child's first start and after its shutdown."""
+        is_started = self._watching is not None and not self._watching.cancelled()
+        return self.waits_for if is_started else ""
+
+    @property
     def address(self) -> str:
         """The address at which the child serves, or "" if it does not."""
         return self._word.address

@@ -50,8 +50,9 @@ async def test_a_journal_whose_loop_is_blocked_is_not_ready(tmp_path, monkeypatc
         for sent, is_reported in ((signal.SIGSTOP, True), (signal.SIGCONT, False)):
             os.kill(journal.pid, sent)
             async with asyncio.timeout(30):
-                while bool(journal.waits_for) != is_reported:
+                while bool(journal.fault) != is_reported:
                     await asyncio.sleep(0.05)
         assert "its disk may hang" in caplog.text
     finally:
         await journal.close()
+    assert not journal.fault

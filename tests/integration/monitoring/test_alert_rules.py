@@ -15,7 +15,7 @@ MONITORING = ROOT / "deploy" / "monitoring"
 pytestmark = pytest.mark.skipif(not shutil.which("promtool"), reason="apt install prometheus")
 
 
-def on(instance, name, **labels):
+def on(instance, name, /, **labels):
     pairs = {"job": "woodpecker", "instance": instance, **labels}
     prefix = "" if name == "up" else "woodpecker_"
     return prefix + name + "{" + ",".join(f'{k}="{v}"' for k, v in pairs.items()) + "}"
@@ -48,6 +48,10 @@ USED = on("a", "disk_used_bytes", use="store")
 FREE = on("a", "disk_free_bytes", use="store")
 ERRORS = on("a", "background_errors_total", exported_job="seal")
 MIRROR_STOPPED = on("a", "mirror_stopped", topic="t")
+
+
+def trouble(kind):
+    return {on("a", "stream_trouble", kind=kind, name="b", reason="403"): away(60, 121, 1)}
 
 
 def mirror_age(instance):
@@ -109,6 +113,11 @@ FIRING = [
     ("NobodyLeads", {on("a", "stream_leader"): between(20, 60, 0, 1)}),
     ("NobodyLeads", NOBODY),
     ("MemberNotReady", {on("b", "stream_ready"): between(20, 60, 0, 1)}),
+    ("MemberSick", trouble("member")),
+    ("LinkBroken", trouble("link")),
+    ("StoreFails", trouble("store")),
+    ("JournalFails", trouble("journal")),
+    ("JournalFails", {on("a", "logstore_disk_stalled"): between(20, 60, 1)}),
     ("IssuerUnreachable", {on("b", "stream_issuer_up"): between(20, 60, 0, 1)}),
     ("LogsNotServed", {on("a", "stream_unassigned_pchannels"): between(20, 60, 1)}),
     ("ProducersWait", {on("a", "stream_rate_state", pchannel="p0"): between(20, 60, 2)}),

@@ -80,7 +80,7 @@ def line(event: Event) -> str:
     where = f" at {event.host}" if event.host else ""
     times = f" ({event.count} times)" if event.count > 1 else ""
     refused = f": refused{times}: {event.refused}" if event.refused else times
-    what = f"{event.what} {event.name}".strip()
+    what = f"{event.what} {event.name}".strip() + (event.reason and f": {event.reason}")
     return one_line(f"{time_text(event.at_us // 1000)}  {event.who}{where}: {what}{refused}")
 
 

@@ -39,6 +39,7 @@ from woodpecker.server.roles.streaming_settings import (
     alone_with,
     with_test_settings,
 )
+from woodpecker.server.roles.troubles import Troubles
 from woodpecker.streaming.auth.verifier import TokenVerifier
 from woodpecker.streaming.client.client import TIMEOUT_S, StreamingClient
 from woodpecker.streaming.client.connection.routing import Routing
@@ -103,6 +104,7 @@ class StreamingRole:
         self._metadata: MetadataStore | None = None
         self._far: NearbyDialer | None = None
         self._meters: Meters | None = None
+        self._troubles: Troubles | None = None
         self.member: Member | None = None
 
     async def start(self, process: process.Process[Any]) -> None:
@@ -150,6 +152,7 @@ class StreamingRole:
             await self.withdraw_from_kafka(process)
         if member.node is not None:
             self._attend(member.node, self._stream, process)
+        self._follow_troubles(member, settings.roles.node or address, process)
         self.member = member
         url = store.environment.url
         _log.info("%s serves %s at %s", process.base.title, url, address)
@@ -191,6 +194,12 @@ class StreamingRole:
             process.parts.push_async_callback(env.dialer.close)
             self._meters = Meters(node, env, stream)
             process.parts.push_async_callback(self._meters.close)
+
+    def _follow_troubles(self, member: Member, name: str, process: process.Process[Any]) -> None:
+        journal = process.journal
+        self._troubles = Troubles(member, name, lambda: "" if journal is None else journal.fault)
+        following = process.runtime.spawn(self._troubles.run(process.runtime), "follow troubles")
+        process.parts.callback(following.cancel)
 
     async def _stream_settings(self, process: process.Process[Any]) -> StreamSettings:
         """Return the settings that suit the store, with this worker's part of the memory."""
@@ -334,6 +343,8 @@ class StreamingRole:
         both.register(StreamCollector(status, self.member))
         if self._meters is not None:
             both.register(NamedCollector(self._meters))
+        if self._troubles is not None:
+            both.register(self._troubles)
         return both
 
 

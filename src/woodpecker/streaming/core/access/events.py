@@ -19,6 +19,7 @@ class Event:
         name: of what: a channel, a node, a user.
         refused: why it was not done; "": it was.
         count: how often since the last such line.
+        reason: the cause of a trouble that a member has found.
     """
 
     who: str
@@ -28,6 +29,7 @@ class Event:
     refused: str = ""
     at_us: int = 0
     count: int = 1
+    reason: str = ""
 
 
 def written(event: Event) -> bytes:

@@ -1,0 +1,161 @@
+"""What an operator is told of three members that are partly broken, on virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
+
+import pytest
+from tests.golden.samples import NODE
+from tests.unit.streaming.node import kit
+
+from woodpecker.rpc.credentials import Access
+from woodpecker.rpc.keyring import Keyring
+from woodpecker.server.console import overview
+from woodpecker.server.console.asked import Asked
+from woodpecker.server.console.attention import PROBLEM
+from woodpecker.server.console.backend import Backend, View
+from woodpecker.server.console.health_notices import silent_journals
+from woodpecker.server.roles.troubles import Troubles
+from woodpecker.streaming.auth.audit import PREFIX
+from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.core.access import events
+from woodpecker.streaming.member import Member, Roles
+from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.streaming.transport.memory import MemoryNetwork
+from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
+
+pytestmark = pytest.mark.deep
+
+SETTINGS = replace(DEFAULTS, pchannels=3, expected_nodes=3)
+ACCESS = Access(secret=b"the secret of this cluster")
+ANSWER = "refused, nothing happened"
+
+
+class Cluster:
+    """Members a, b and c. The first is the coordinator, and serves the console."""
+
+    def __init__(self):
+        store, self.runtime = kit.Cluster(1), VirtualRuntime()
+        self.network = MemoryNetwork(self.runtime)
+        self.sites = {name: kit.Site(store, number) for number, name in enumerate("abc", 1)}
+        self.journal_fault = ""
+
+    async def start(self, name, stack):
+        client = await stack.enter_async_context(self.sites[name].client)
+        member = Member(
+            client, self.network.dialer(name), Roles(coordinator=name == "a", node=name),
+            address=name, settings=SETTINGS, keyring=Keyring(ACCESS, self.runtime),
+        )  # fmt: skip
+        stack.push_async_callback(self.network.serve(name, member.services).close)
+        await member.start()
+        stack.push_async_callback(member.stop)
+        return member
+
+    async def store(self):
+        return self.sites["a"].client
+
+    async def connect(self):
+        return StreamingClient(
+            self.network.dialer(), ["a"], runtime=self.runtime, settings=SETTINGS
+        )
+
+    async def lose_store(self, names):
+        for name, site in self.sites.items():
+            site.on_objects.is_away = site.on_metadata.is_away = name in names
+        await asyncio.sleep(100)
+
+    async def problems(self):
+        page = await overview.overview(self.backend, Asked())
+        return [need.text for need in page.needs if need.level == PROBLEM]
+
+    def series(self):
+        return [one.labels for family in self.troubles.collect() for one in family.samples]
+
+    async def audit(self):
+        log = await self.sites["a"].client.open_log(PREFIX + "a")
+        found = [events.read(entry.payload) async for entry in log.read()]
+        return [event for event in found if event.who == "a"]
+
+
+async def keep_writing(partition):
+    async with partition.producer(timeout_ms=600_000) as producer:
+        while True:
+            await producer.send(b"x")
+            await asyncio.sleep(5)
+
+
+@asynccontextmanager
+async def a_cluster():
+    cluster = Cluster()
+    async with AsyncExitStack() as stack:
+        first, *_ = [await cluster.start(name, stack) for name in "abc"]
+        cluster.troubles = Troubles(first, "a", lambda: cluster.journal_fault)
+        stack.callback(asyncio.create_task(cluster.troubles.run(cluster.runtime)).cancel)
+        view = View(
+            store=cluster.store, connect=cluster.connect, has_service=True, registry=None,
+            gate=lambda: first.authorizer, options=(), access=ACCESS,
+        )  # fmt: skip
+        cluster.backend = Backend(view, cluster.runtime)
+        stack.push_async_callback(cluster.backend.close)
+        client = await stack.enter_async_context(await cluster.connect())
+        channel = await client.create_channel("t", partitions=3)
+        for number in range(3):
+            stack.callback(asyncio.create_task(keep_writing(channel.partition(number))).cancel)
+        await asyncio.sleep(5)
+        yield cluster
+        assert await cluster.problems() == cluster.series() == []
+
+
+@on_virtual_time
+async def test_a_sick_member_is_named_with_the_answer_of_the_store():
+    async with a_cluster() as cluster:
+        await cluster.lose_store("b")
+        (problem,), (series,) = await cluster.problems(), cluster.series()
+        assert problem.startswith("Member b is sick") and ANSWER in problem
+        assert (series["kind"], series["name"]) == ("member", "b") and ANSWER in series["reason"]
+        page = await overview.members(cluster.backend, Asked())
+        assert [one.state for one in page.members] == ["active", "sick", "active"]
+        await cluster.lose_store("")
+        began, ended = await cluster.audit()
+        assert (began.name, ended.name) == ("b", "b") and ANSWER in began.reason
+
+
+@on_virtual_time
+async def test_a_store_that_fails_everybody_is_quoted_and_nobody_is_blamed():
+    async with a_cluster() as cluster:
+        await cluster.lose_store("abc")
+        first, *_ = await cluster.problems()
+        assert first.startswith("No member can use the store") and ANSWER in first
+        assert [one["kind"] for one in cluster.series()] == ["store"]
+        await cluster.lose_store("")
+        began, ended = await cluster.audit()
+        assert ANSWER in began.reason and "works again" in ended.what
+
+
+@on_virtual_time
+async def test_a_broken_link_is_named():
+    async with a_cluster() as cluster:
+        cluster.network.hold("a", "c")
+        await asyncio.sleep(60)
+        assert "a cannot reach c" in (await cluster.problems())[-1]
+        assert {"kind": "link", "name": "from a to c", "reason": ""} in cluster.series()
+        assert "from a to c" in [event.name for event in await cluster.audit()]
+        cluster.network.release("a", "c")
+        await asyncio.sleep(100)
+
+
+@on_virtual_time
+async def test_a_failing_journal_is_recorded_once():
+    async with a_cluster() as cluster:
+        for fault in ("its disk hangs", "it does not respond", ""):
+            cluster.journal_fault = fault
+            await asyncio.sleep(3)
+        assert [event.reason for event in await cluster.audit()] == ["its disk hangs", ""]
+
+
+def test_only_a_running_journal_without_heartbeats_is_silent():
+    running = replace(NODE, is_up=True)
+    assert not silent_journals([running], NODE.beat_at_ms + 15_000, PROBLEM)
+    assert len(silent_journals([running, NODE], NODE.beat_at_ms + 60_000, PROBLEM)) == 1
