@@ -329,7 +329,7 @@ class LocalObjectStore:
 
     async def _read(self, what: str, work: Callable[[], T]) -> T:
         try:
-            return await self._pool.run(partial(self._mount.run, work, writes=False))
+            return await self._pool.run(self._mount.checked(work, writes=False))
         except OutcomeUnknown as error:  # from the time limit, or from settling what was read
             raise Unavailable(str(error)) from error
         except OSError as error:
@@ -339,7 +339,7 @@ class LocalObjectStore:
         if self._read_only:
             raise InvalidRequest(f"{self.url} is opened read-only; {key} was not written")
         try:
-            return await self._pool.run(partial(self._mount.run, work, writes=True))
+            return await self._pool.run(self._mount.checked(work, writes=True))
         except OSError as error:
             raise files.translate(error, f"{self.url}: {key}") from error
 
@@ -385,7 +385,7 @@ def _delete_plain(mount: Mount, root: str, paths: Sequence[str]) -> None:
 
 def _prune(root: str, directories: Iterable[str]) -> None:
     """Remove what holds no file any more: all below the first part of a key, as a deleted log leaves it."""
-    parts = (os.path.relpath(directory, root).split(os.sep) for directory in directories)
+    parts = (directory.removeprefix(root).strip(os.sep).split(os.sep) for directory in directories)
     for top in {os.path.join(root, part[0]): None for part in parts if len(part) > 1}:
         if _holds_files(top):
             continue

@@ -1,4 +1,4 @@
-"""Looks up names without trusting what a network file system has cached. All calls block.
+"""Looks up names without trusting what a network file system has cached. Its calls block.
 
 An NFS client remembers for up to a minute that a name was absent. It forgets that once it sees that
 the directory has changed, and opening the directory makes it ask. A ``stat`` does not.
@@ -15,6 +15,7 @@ import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import TypeVar
@@ -80,8 +81,11 @@ class Mount:
         self.is_local = False
         self.is_nfs3 = False
 
-    def run(self, work: Callable[[], T], *, writes: bool) -> T:
-        """Do some work of the store. Raises: InvalidRequest: it is not safe to write here."""
+    def checked(self, work: Callable[[], T], *, writes: bool) -> Callable[[], T]:
+        """Wrap work so that it raises InvalidRequest where it is unsafe. Wrapping never blocks."""
+        return work if self.is_local else partial(self._run, work, writes=writes)
+
+    def _run(self, work: Callable[[], T], *, writes: bool) -> T:
         if not self._is_known:
             self._examine()
         if writes and self._hides_files:

@@ -25,6 +25,7 @@ class KeyPaths:
     def __init__(self, root: str, mount: Mount) -> None:
         self._mount = mount
         self._root = root
+        self._prefix = os.path.join(root, "")
         self._ignores_case: bool | None = None
         self._fully_marked: set[str] = set()
 
@@ -50,7 +51,7 @@ class KeyPaths:
         if self._ignores_case is None and self._mount.exists(self._root):
             self._ignores_case = ignores_case(self._root)
         if not self._ignores_case and key == key.lower():
-            return os.path.join(self._root, key)
+            return self._prefix + key
         path = self._root
         for name in key.split("/"):
             path = os.path.join(path, self._file_name(path, name))

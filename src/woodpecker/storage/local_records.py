@@ -167,7 +167,7 @@ def _remove(path: str) -> None:
 
 
 def _version_path(path: str, number: int) -> str:
-    return os.path.join(path, f"{number:0{_DIGITS}}")
+    return f"{path}/{number:0{_DIGITS}}"
 
 
 def _numbers(mount: Mount, path: str) -> list[int]:
