@@ -36,7 +36,7 @@ async def test_directory_on_a_network_file_system(tmp_path, monkeypatch):
     monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: False)
     store = tmp_path / "store"
     await live(partial(wp.connect, store), "object")
-    assert [path.name for path in store.iterdir()] == ["objects"]
+    assert {path.name for path in store.iterdir()} == {"objects", "metadata-reserve"}
     async with wp.connect(store) as client:
         with pytest.raises(wp.InvalidRequest, match="buffer="):
             await client.create_log("other", mode="file")
