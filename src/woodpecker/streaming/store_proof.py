@@ -24,7 +24,7 @@ from woodpecker.streaming.codec.records import COORDINATOR, NODES
 from woodpecker.streaming.core.refusals import NOBODY, ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer, Endpoint, Stream
-from woodpecker.streaming.requests import Prove, Request
+from woodpecker.streaming.requests import Prove, Release, Request
 
 PROOF_TIMEOUT_MS = 5_000
 COMMAND_TIMEOUT_MS = 2_000  # a person waits
@@ -204,7 +204,10 @@ class _Endpoint:
 
     async def call(self, request: Request[Reply], *, timeout_ms: int = 10_000) -> Reply:
         self._dialer.note_call(self.address)
-        await self._dialer.check(self._endpoint)
+        # A member that has lost the store can prove nothing, but must still release its logs. That
+        # is asked only of an incarnation whose Status stream, which was proven, is delivering.
+        if not isinstance(request, Release):
+            await self._dialer.check(self._endpoint)
         reply = await self._watched(self._endpoint.call(request, timeout_ms=timeout_ms))
         self._dialer.unanswered.pop(self.address, None)
         return reply

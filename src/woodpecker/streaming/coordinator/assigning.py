@@ -279,8 +279,6 @@ class Assigner:
         record = self._stored[name].record
         sight = self._membership.sight
         ancestors = map(self._stored.get, self._pchannels.holders.ancestors(name))
-        # A sick owner that does not respond cannot be asked to release anything.
-        is_sick = record.owner is not None and self._membership.fleet.sickness(record.owner.node)
         return View(
             now_ms=self._runtime.monotonic_ms(),
             epoch=self._epoch,
@@ -290,7 +288,7 @@ class Assigner:
             others=self._holders.get(name, ()),
             leave=record.owner is not None and self._leaving.get(name) == record.owner.node,
             move_to=self._wished(record),
-            is_reported=bool(is_sick) or self._reports.get(name) == record.term,
+            is_reported=self._reports.get(name) == record.term,
             ancestors_term=max((one.record.term for one in ancestors if one), default=0),
         )
 

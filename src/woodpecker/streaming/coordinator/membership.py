@@ -208,6 +208,7 @@ class Membership:
             standing=standing,
             is_heard=node.is_heard(self._runtime.monotonic_ms()),
             status=self._statuses.get(owner.node, {}).get(pchannel),
+            is_sick=bool(self.fleet.sickness(owner.node)),
         )
 
     def statuses(self, node: str) -> dict[str, PchannelStatus]:

@@ -1,4 +1,4 @@
-"""Gathers a node's evidence for ``core/cluster/sickness.py``, and learns the verdicts [C310]."""
+"""Gathers a node's evidence for ``core/cluster/sickness.py``, and learns the verdicts [C370]."""
 
 from __future__ import annotations
 

@@ -31,6 +31,7 @@ from woodpecker.streaming.frames import MapEntry, PchannelStatus
 FORMER_COUNT = 4
 ASK_AGAIN_MS = 1_000.0
 RELEASE_AGAIN_MS = 1_000.0
+SICK_RELEASE_MS = 1_000.0  # a sick leader closes its log at once, or not at all
 STEADY_MS = 60_000.0  # served for so long: the failures before are forgotten
 FREE_FAILURES = 2  # in a row, before a pause
 PAUSE_FIRST_MS = 2_000.0
@@ -67,11 +68,13 @@ class OwnerObservation:
     Attributes:
         status: that incarnation's newest report on the pchannel. It is None if the node does not
             have the pchannel or has never reported.
+        is_sick: whether its member has been judged sick.
     """
 
     standing: NodeHealth
     is_heard: bool
     status: PchannelStatus | None = None
+    is_sick: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,7 +86,7 @@ class View:
             least load, or None if there is none.
         others: the responding nodes that hold the pchannel, with the terms that they report. The
             leader may be among them.
-        leave: whether the pchannel should leave its node, which is draining.
+        leave: whether the pchannel should leave its node, which is draining or sick.
         move_to: the node to which a move was requested.
         is_reported: whether a client could not use the leader at the record's term.
         ancestors_term: the highest term of the logs that this one was split from.
@@ -188,7 +191,7 @@ def _if_lost(record: PchannelRecord, owner: OwnerObservation, view: View) -> Act
     assert record.owner is not None
     if owner.standing is NodeHealth.GONE:
         return _assign_anew(record, view, avoid=(), whom=A_FIT_NODE)
-    if view.is_reported and not owner.is_heard:
+    if (view.is_reported or owner.is_sick) and not owner.is_heard:
         return _assign_anew(record, view, avoid=(record.owner.node,), whom="another node")
     if owner.standing is NodeHealth.UNSURE:
         return Wait(whom=f"a report from node {record.owner.node}")
@@ -339,7 +342,9 @@ def _assign_anew(
 def _elsewhere(record: PchannelRecord, memory: Memory, view: View) -> Act:
     """After a failure: the next term, rather on another node, and not before the pause is over."""
     assert record.owner is not None
-    if view.now_ms < memory.retry_ms:
+    # The failures of a sick owner say nothing about the log.
+    is_rescued = view.owner is not None and view.owner.is_sick and view.leave
+    if view.now_ms < memory.retry_ms and not is_rescued:
         return Wait(whom=f"a pause after {memory.failures} failures", until_ms=memory.retry_ms)
     target = view.choose((record.owner.node,)) or view.choose(())
     if target is None:
@@ -412,6 +417,8 @@ def _formers_first(
         return memory, None
     since_ms = now_ms if memory.released_ms is None else memory.released_ms
     until_ms = since_ms + timing.release_timeout_ms
+    if any(one.is_sick for one in view.formers):
+        until_ms = min(until_ms, since_ms + SICK_RELEASE_MS)
     if now_ms >= until_ms and memory.released_ms is not None:
         return memory, None
     again_ms = memory.released_again_ms + RELEASE_AGAIN_MS

@@ -1,4 +1,4 @@
-"""The pure rule by which the coordinator judges a member sick [C311 to C313].
+"""The pure rule by which the coordinator judges a member sick [C371 to C373].
 
 A member is sick if it cannot do its work in time while another member can. Its work is to write to
 the store and to reach the other members. Only probes count as evidence, because a log that stalls

@@ -1,4 +1,4 @@
-"""Gives a running cluster one ailment, and checks the rule for sick members [C310 to C314]."""
+"""Gives a running cluster one ailment, and checks the rule for sick members [C370 to C374]."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Ward:
                 self.moves = await self._watch(plan.active_s)
                 self.store_fault = "".join(one.examiner.store_fault for one in self._coordinators())
             await self._watch(2 * WARM_S)
-            self._expect("C311", not self.blamed, f"all had the same trouble, but {self.blamed}")
+            self._expect("C371", not self.blamed, f"all had the same trouble, but {self.blamed}")
             return
         for probation_s in (PROBATION_S, SECOND_PROBATION_S)[: 1 + plan.relapses]:
             with ailing(town, plan.ailment, members, 1):
@@ -62,18 +62,18 @@ class Ward:
     async def _check_stepping_aside(self, victim: str) -> None:
         self.moves = await self._watch(FLOWS_S)
         late = await self._watch(self._plan.active_s - FLOWS_S)
-        self._expect("C312", not late, f"{late} logs moved although the fault had not changed")
-        self._expect("C311", self.longest_wait_s < FLOWS_S, f"a wait of {self.longest_wait_s} s")
+        self._expect("C372", not late, f"{late} logs moved although the fault had not changed")
+        self._expect("C371", self.longest_wait_s < FLOWS_S, f"a wait of {self.longest_wait_s} s")
         unready = self._unready()
         is_right = unready == [victim] if self._plan.ailment in OF_STORE else len(unready) == 1
-        self._expect("C312", is_right, f"{victim} has the ailment, and {unready} are not ready")
+        self._expect("C372", is_right, f"{victim} has the ailment, and {unready} are not ready")
 
     async def _check_return(self, probation_s: float) -> None:
         town = self._town
         # A flapping store may have been well for a while, and an isolated member counts as gone.
         if self._plan.ailment not in ("flaps", "isolated"):
             await self._watch(probation_s)
-            self._expect("C313", self._unready(), f"it is back within {probation_s} s")
+            self._expect("C373", self._unready(), f"it is back within {probation_s} s")
 
         def is_back() -> bool:
             return (
@@ -81,7 +81,7 @@ class Ward:
             )
 
         await self._watch(RETURNS_S, until=is_back)
-        self._expect("C313", is_back(), "a repaired member is not ready, or leads no log")
+        self._expect("C373", is_back(), "a repaired member is not ready, or leads no log")
 
     async def _watch(self, seconds: float, until: Callable[[], bool] = lambda: False) -> int:
         """Let time pass, and return how many terms were given out meanwhile."""
@@ -94,7 +94,7 @@ class Ward:
             for term in self._coordinators():
                 fleet = term.membership.fleet
                 self.blamed |= fleet.sick
-                self._expect("C313", len(fleet.sick) < self._plan.members, "no member is eligible")
+                self._expect("C373", len(fleet.sick) < self._plan.members, "no member is eligible")
                 for name, record in term.assigner.records().items():
                     self._terms[name] = max(record.term, self._terms.get(name, 0))
         return sum(self._terms.values()) - before
