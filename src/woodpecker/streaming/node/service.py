@@ -176,9 +176,12 @@ class StreamingNode:
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}
         self._billing = Billing(runtime, settings, self._owners, spent)
-        self.checkups = links and Checkups(self._context, self._owners, links, self._has_fault)
+        self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)
         self._is_stopping = False
+
+    def _new_checkups(self, links: LinkProbe | None) -> Checkups | None:
+        return Checkups(self._context, self._owners, links, self._has_fault) if links else None
 
     # --- process lifecycle ---
 

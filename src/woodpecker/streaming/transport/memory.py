@@ -85,6 +85,16 @@ class MemoryNetwork:
     def block(self, source: str, target: str) -> None:
         """Drop what ``source`` opens to ``target``, as a firewall does. The reverse still works."""
         self._blocked.add((source, target))
+        for line in self._lines:
+            self._expire_if_blocked(line)
+
+    def _expire_if_blocked(self, line: _Line) -> None:
+        def give_up() -> None:
+            if line.ways[0] in self._blocked:
+                line.cut()
+
+        if line.ways[0] in self._blocked:
+            asyncio.get_running_loop().call_later(self.dead_after_ms / 1000, give_up)
 
     def release(self, source: str, target: str) -> None:
         """Unblock the traffic, and deliver what was held back."""
@@ -131,6 +141,7 @@ class MemoryNetwork:
     def add(self, line: _Line) -> None:
         """Register a stream or call that has begun."""
         self._lines.append(line)
+        self._expire_if_blocked(line)
 
     def remove(self, line: _Line) -> None:
         """Forget a stream or call that has ended."""

@@ -11,6 +11,7 @@ from woodpecker.testing.sim.weather import Fault
 from woodpecker.testing.sim.world import Machine
 
 FLAP_S = 20.0
+KEEPALIVE_MS = 15_000  # gRPC needs this long to give up a silent connection
 
 
 def _jitter(line: Line, _: Request) -> float:
@@ -50,6 +51,7 @@ def ailing(town: Town, ailment: str, members: Sequence[Machine], victims: int) -
     town.coverage[f"ailment: {ailment}"] += 1
     ways = OF_LINKS[ailment](*(one.name for one in members)) if ailment in OF_LINKS else ()
     lines = [line for one in members[:victims] for line in one.lines]
+    town.streams.dead_after_ms = KEEPALIVE_MS
     for way in ways:
         town.streams.block(*way)
     for line in lines:
