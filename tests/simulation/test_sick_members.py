@@ -116,7 +116,8 @@ class Cluster:
             machine = self.town.machine(name, *self.town.plan.weathers())
             store = machine.client(background=False)
             await store.open()
-            roles, dialer = Roles(coordinator=True, node=name), SlotDialer(self.town, name)
+            roles = Roles(coordinator=True, node="" if name == "alone" else name)
+            dialer = SlotDialer(self.town, name)
             member = Member(store, dialer, roles, address=name, settings=SETTINGS)
             if name == old:
                 member.node.checkups = member.node._statuses._checkups = None
@@ -194,8 +195,21 @@ async def test_a_member_that_makes_no_probes_is_never_blamed(cluster):
 
 
 @in_cluster
+async def test_a_node_is_not_ready_without_a_coordinator_only_while_one_is_running(cluster):
+    await cluster.start("alone", "m1", "m2")
+    nodes = [cluster.members[name].node for name in ("m1", "m2")]
+    with cluster.ailing("one way", "m1", "alone", "m2"):
+        await asyncio.sleep(40)
+        assert [bool(node.health_problem) for node in nodes] == [True, False]
+    for member in reversed(cluster.members.values()):
+        await member.coordinator.stop()
+    await asyncio.sleep(40)
+    assert not any(node.health_problem for node in nodes)
+
+
+@in_cluster
 async def test_a_flood_that_fills_a_members_uplink_is_no_sickness(cluster):
-    await cluster.start("m0", "m1", "m2")
+    await cluster.start("n0", "n1", "n2")
     leader = await cluster.produce(bytes(1 << 20))
     with cluster.ailing("is slow", leader):
         assert not await cluster.sick_after(35)
@@ -203,7 +217,7 @@ async def test_a_flood_that_fills_a_members_uplink_is_no_sickness(cluster):
 
 @in_cluster
 async def test_one_bad_log_condemns_none_of_its_leaders(cluster):
-    await cluster.start("m0", "m1", "m2")
+    await cluster.start("n0", "n1", "n2")
     leader = await cluster.produce(b"message")
     (owner,) = cluster.members[leader].node.owners.values()
     blocks = f"create block {owner.leader.log.log_id[:4]}"

@@ -165,7 +165,7 @@ class LinkProbe:
         unanswered: since when each address has owed a response. The dialer adds to it.
 
     Attributes:
-        unreached: the addresses whose last probe failed.
+        unreached: the addresses whose last probe failed, and since when that has been so.
     """
 
     def __init__(
@@ -174,7 +174,7 @@ class LinkProbe:
         self._runtime = runtime
         self._probe = probe
         self._unanswered = unanswered
-        self.unreached: Sequence[str] = ()
+        self.unreached: dict[str, float] = {}
 
     @property
     def has_doubts(self) -> bool:
@@ -191,4 +191,4 @@ class LinkProbe:
                 unanswered.pop(address, None)
             elif address in wanted and address in unanswered:
                 unanswered[address] = now_ms - ANSWER_MS
-        self.unreached = [address for address in due if address in unanswered]
+        self.unreached = {one: self.unreached.get(one, now_ms) for one in due if one in unanswered}

@@ -13,9 +13,12 @@ from typing import Any
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, cancel_and_wait
 from woodpecker.streaming.codec.records import COORDINATOR
+from woodpecker.streaming.core.cluster.election import NOBODY
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.workers import member_of
+from woodpecker.streaming.core.records import CoordinatorRecord
 from woodpecker.streaming.frames import WatchStatus
+from woodpecker.streaming.metadata.store import Seen
 from woodpecker.streaming.node.leader import NodeContext
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.node.store_probe import StoreProbe
@@ -28,6 +31,7 @@ RECHECK_MS = 5_000.0
 FLOOD_BYTES_S, FLOOD_LAG_MS, FLOOD_MEMORY_MS = 2 << 20, 1_000, 10_000.0
 # A coordinator repeats its orders every five seconds.
 UNWATCHED_MS = 15_000.0
+RECONNECT_MS = 5_000.0  # a new or returning coordinator has reached all nodes by then
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -57,7 +61,10 @@ class Checkups:
         self._orders, self._epoch = HealthOrders(), 0
         self._ordered_ms = math.inf  # infinite while no orders are expected
         self._probed_ms = self._flooded_ms = -math.inf
-        self._is_cut_off = False
+        # These are known only while the node has lost contact with somebody.
+        self._seen: Seen[CoordinatorRecord] | None = None
+        self._coordinator = ""  # the address of a coordinator whose record is fresh
+        self._found_ms = self._alive_ms = 0.0
 
     def start(self) -> None:
         """Start to watch for trouble."""
@@ -73,7 +80,7 @@ class Checkups:
         return replace(
             self._store.report,
             is_flooded=self._is_flooded,
-            unreached=self._links.unreached,
+            unreached=list(self._links.unreached),
             epoch=self._epoch,
             diagnoses=self._orders.diagnoses,
         )
@@ -83,7 +90,7 @@ class Checkups:
         """Why clients should be sent to other members, or ""."""
         if self._sickness:
             return f"this member is sick: {self._sickness}"
-        return "the coordinator is running, but cannot reach this node" * self._is_cut_off
+        return "the coordinator is running, but this node has no contact with it" * self._is_cut_off
 
     def should_replace(self, epoch: int) -> bool:
         """Return whether that coordinator is sick and has asked for a successor like this one."""
@@ -97,7 +104,6 @@ class Checkups:
         was_sick = self._sickness
         self._orders, self._epoch = frame.health or HealthOrders(), frame.epoch
         self._ordered_ms = math.inf if frame.health is None else self._runtime.monotonic_ms()
-        self._is_cut_off = False
         if self._sickness and not was_sick:
             _log.warning("node %s is not ready, because %s", self._context.node, self.problem)
 
@@ -114,14 +120,24 @@ class Checkups:
     def _is_unwatched(self) -> bool:
         return self._runtime.monotonic_ms() - self._ordered_ms >= UNWATCHED_MS
 
+    @property
+    def _is_cut_off(self) -> bool:
+        now_ms = self._runtime.monotonic_ms()
+        if not self._coordinator or now_ms - self._found_ms < RECONNECT_MS:
+            return False
+        missed_ms = now_ms - self._links.unreached.get(self._coordinator, now_ms)
+        return self._is_unwatched or missed_ms >= UNWATCHED_MS
+
     async def _run(self) -> None:
         while True:
             await self._runtime.sleep_ms(CHECK_MS)
             self._check_store()
             if self._links.has_doubts:
-                self._keep_running("probe links", lambda: self._links.run(self._orders.addresses))
-            if self._is_unwatched and not self._is_cut_off:
+                self._keep_running("probe links", self._probe_links)
+            if self._is_unwatched or self._links.unreached:
                 self._keep_running("look for the coordinator", self._look_for_coordinator)
+            else:
+                self._seen, self._coordinator = None, ""
 
     def _keep_running(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if name not in self._running:
@@ -143,14 +159,25 @@ class Checkups:
         self._probed_ms = now_ms
         self._keep_running("probe the store", self._store.run)
 
+    async def _probe_links(self) -> None:
+        await self._links.run([*self._orders.addresses, self._coordinator])
+
     async def _look_for_coordinator(self) -> None:
         """Find out whether a coordinator is alive. If none is, no other member is better off."""
         records = self._context.records
         with suppress(WoodpeckerError):
-            before = await records.load(COORDINATOR)
-            await self._runtime.sleep_ms(RECHECK_MS)
-            after = await records.load(COORDINATOR)
-            if before.record and after.record and before.record.holder == after.record.holder:
-                is_leased = await records.announced(COORDINATOR.path) == after.record.holder
-                is_alive = is_leased or before.version != after.version
-                self._is_cut_off = is_alive and self._is_unwatched
+            before, self._seen = self._seen, await records.load(COORDINATOR)
+            record, now_ms = self._seen.record, self._runtime.monotonic_ms()
+            if record is None or record.holder == NOBODY:
+                self._coordinator = ""
+            elif (before is not None and before.version != self._seen.version) or (
+                await records.announced(COORDINATOR.path) == record.holder
+            ):
+                if record.address != self._coordinator:
+                    self._coordinator, self._found_ms = record.address, now_ms
+                self._alive_ms = now_ms
+            elif now_ms - self._alive_ms > max(
+                record.ttl_ms, self._context.settings.session_ttl_ms
+            ):
+                self._coordinator = ""
+        await self._runtime.sleep_ms(CHECK_MS)

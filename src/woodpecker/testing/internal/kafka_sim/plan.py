@@ -75,7 +75,7 @@ def ailing_plan(ailment: str, victim: str) -> KafkaPlan:
         victim=victim,
         combined=True,
         topics=(Topic(name=KEPT, partitions=3),),
-        users="xxxy",
+        users="xxxyz",
         pace_ms=15_000.0,
         active_s=65.0,
         settings=replace(DEFAULTS, expected_nodes=3, session_ttl_ms=30_000, beat_ms=10_000),

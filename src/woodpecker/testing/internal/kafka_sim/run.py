@@ -21,6 +21,7 @@ from woodpecker.testing.internal.kafka_sim.ward import Ward
 from woodpecker.testing.internal.kafka_sim.writers import (
     KafkaWriter,
     NativeWriter,
+    SteadyNativeWriter,
     SteadyTransactionalWriter,
     SteadyWriter,
     TransactionalWriter,
@@ -37,7 +38,8 @@ from woodpecker.testing.sim.world import Machine
 # By the first letter of a slot. The letter "o" is an operator who moves logs and drains nodes.
 USERS: dict[str, type[User]] = {
     "a": Admin, "t": TransactionalWriter, "k": KafkaWriter, "p": NativeWriter,
-    "g": KafkaReader, "r": NativeReader, "x": SteadyTransactionalWriter, "y": SteadyWriter,
+    "g": KafkaReader, "r": NativeReader,
+    "x": SteadyTransactionalWriter, "y": SteadyWriter, "z": SteadyNativeWriter,
 }  # fmt: skip
 AMBUSHED = (
     "create block", "create block", "create object", "create object", "get object",

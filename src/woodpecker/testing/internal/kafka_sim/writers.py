@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections import Counter
+from contextlib import AsyncExitStack
 from types import SimpleNamespace
 from typing import Any
 
@@ -67,6 +68,7 @@ class KafkaWriter(Writer):
     """An idempotent producer. It sends each batch until it is acknowledged."""
 
     transactional_id: str | None = None
+    timeout_ms = TRANSACTION_TIMEOUT_MS
     producer = epoch = -1
     sequences: Counter[Partition]
 
@@ -82,7 +84,7 @@ class KafkaWriter(Writer):
     async def initialize(self) -> None:
         """Get a producer id and an epoch."""
         request = records_api.InitProducerIdRequest(
-            transactional_id=self.transactional_id, transaction_timeout_ms=TRANSACTION_TIMEOUT_MS
+            transactional_id=self.transactional_id, transaction_timeout_ms=self.timeout_ms
         )
         if self.transactional_id is None:
             response = await self.kafka.to_anybody(request, whole)
@@ -231,6 +233,8 @@ class SteadyWriter(KafkaWriter):
 class SteadyTransactionalWriter(TransactionalWriter):
     """Commits to all partitions at once, so that a broken link to its coordinator stalls it."""
 
+    timeout_ms = 60_000  # the default of Kafka's clients
+
     async def _transact(self) -> None:
         transaction = Transaction(transactional_id=self._name, number=next(self.town.numbers))
         self.ledger.transactions[transaction.number] = transaction
@@ -304,6 +308,25 @@ class NativeWriter(Writer):
         else:
             transaction.is_committed = True
             self.town.coverage["native transaction committed"] += 1
+
+
+class SteadyNativeWriter(Writer):
+    """Writes to every partition in turn, with producers that stay open."""
+
+    async def run(self) -> None:
+        async with AsyncExitStack() as stack:
+            client = await stack.enter_async_context(self.town.client(self.machine, timeout_s=300))
+            producers = {}
+            for one in self.ledger.partitions:
+                channel = (await client.open_channel(one.topic.name)).partition(one.index)
+                producers[one] = await stack.enter_async_context(channel.producer())
+            while not self.machine.is_over:
+                for partition, producer in producers.items():
+                    write = self.new_write(partition, self.machine.name)
+                    write.position = await producer.send(_message(write))
+                    write.is_acknowledged = True
+                self.ledger.rounds_s[self.machine.name] = self.town.loop.time()
+                await self.pause(0.3)
 
 
 def _message(write: Write) -> Message:
