@@ -19,6 +19,7 @@ from woodpecker.testing.internal.model.broadcast.cases import BROADCAST
 from woodpecker.testing.internal.model.cases import Mutant, Part, World, mutant_row, world_row
 from woodpecker.testing.internal.model.checker import Result
 from woodpecker.testing.internal.model.file.cases import FILE
+from woodpecker.testing.internal.model.gaps import GAPS
 from woodpecker.testing.internal.model.hearing import HEARING
 from woodpecker.testing.internal.model.joining import JOINING
 from woodpecker.testing.internal.model.manifest.cases import MANIFEST
@@ -32,7 +33,7 @@ from woodpecker.testing.internal.stream_model.cases import PARTS as STREAM_PARTS
 
 WORLDS = "| world | states | moves | depth | s | result |\n|---|---|---|---|---|---|"
 MUTANTS = "| rule left out | depth | review | states | harm |\n|---|---|---|---|---|"
-OF_LOGS = (QUORUM, OBJECT, FILE, SPARES, SEGMENTS, MANIFEST, STANDBY, SNAPSHOTS)
+OF_LOGS = (QUORUM, OBJECT, GAPS, FILE, SPARES, SEGMENTS, MANIFEST, STANDBY, SNAPSHOTS)
 OF_CLUSTERS = (JOINING, HEARING, ASSIGNMENT, BROADCAST, BACKUP, PLACE, VERDICTS, ADOPTION)
 PARTS = {part.name: part for part in (*OF_LOGS, *OF_CLUSTERS, *STREAM_PARTS)}
 
