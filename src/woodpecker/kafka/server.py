@@ -29,7 +29,8 @@ IDLE_MS = 600_000
 IDLE_CHECK_MS = 5_000
 # If the member that coordinated its group has died, librdkafka waits after AddOffsetsToTxn until one
 # of its connections changes state (its issue 5511). Closing this one makes it look for the new
-# coordinator. Other clients just reconnect.
+# coordinator. It waits in the same way after three lookups that found none. Other clients just
+# reconnect.
 OFFSETS_IDLE_MS = 10_000
 
 
@@ -161,7 +162,9 @@ class KafkaServer:
             await self._runtime.sleep_ms(IDLE_CHECK_MS)
             for connection in list(self._connections):
                 connection.look_after()
-                most_ms = OFFSETS_IDLE_MS if connection.session.has_added_offsets else IDLE_MS
+                session = connection.session
+                may_stall = session.has_added_offsets or session.lacks_coordinator
+                most_ms = OFFSETS_IDLE_MS if may_stall else IDLE_MS
                 if connection.count_idle(IDLE_CHECK_MS) > most_ms:
                     connection.abort()
 

@@ -46,6 +46,7 @@ class KafkaConnectionState:
         set_offsets: The (group, topic) pairs for which the audit log already says that this client
             commits offsets without being a group member.
         has_added_offsets: Whether an AddOffsetsToTxn has succeeded, and no EndTxn has followed.
+        lacks_coordinator: Whether the last FindCoordinator for a group found none available.
         free_connection: Lets later requests start as soon as the calling handler has to wait. The
             responses keep their order. A handler calls it in its own task, and awaits nothing
             between that and its last change. Afterwards, ``version`` may be another request's.
@@ -80,6 +81,7 @@ class KafkaConnectionState:
     producers: Connection = field(default_factory=Connection)
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
     has_added_offsets: bool = False
+    lacks_coordinator: bool = False
     free_connection: Callable[[], None] = lambda: None
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)
     changes: RunningChanges = field(default_factory=RunningChanges)

@@ -61,7 +61,10 @@ async def find_coordinator(
     until_ms = context.runtime.monotonic_ms() + MOVE_MS
     while True:
         answer = await _find_home(context, request)
-        if answer.error_code != Error.COORDINATOR_NOT_AVAILABLE:
+        is_missing = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
+        if request.key_type == GROUP:
+            context.session.lacks_coordinator = is_missing
+        if not is_missing:
             return answer
         if context.runtime.monotonic_ms() >= until_ms:
             break

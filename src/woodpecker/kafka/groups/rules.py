@@ -20,6 +20,7 @@ from dataclasses import replace
 from woodpecker.kafka.groups.subscriptions import assigned_partitions, subscribed_topics
 from woodpecker.kafka.groups.values import (
     FIRST_WAIT_MS,
+    HEARTBEATS_PER_SESSION,
     MEMBERS_MAX,
     NAMES_MAX_BYTES,
     NOBODY,
@@ -131,7 +132,7 @@ class _Rules:
             self.effects.append(Reply(call, answer))
 
     def _alive(self, member: LiveMember) -> LiveMember:
-        return replace(member, dead_ms=self._now_ms + member.session_timeout_ms)
+        return replace(member, dead_ms=self._now_ms + member.session_timeout_ms, is_unheard=False)
 
     # --- joining ---
 
@@ -224,7 +225,21 @@ class _Rules:
         if not self.group.members:
             self._change(protocol_type=event.protocol_type)
         member = self._wanting(event, LiveMember(id=key, instance=event.instance))
+        self._shorten_former_sessions(member)
         self._wait_for_others(member, event.call)
+
+    def _shorten_former_sessions(self, new: LiveMember) -> None:
+        """Wait for only one heartbeat of the members that may be the newcomer itself [C354].
+
+        After a session without responses, librdkafka drops its id and joins as a new member. If the
+        server has extended that session, the whole group would wait for an id that nobody uses.
+        """
+        for one in self.group.members.values():
+            is_alike = (one.client, one.host, one.instance) == (new.client, new.host, new.instance)
+            if one.is_unheard and is_alike:
+                due_ms = self._now_ms + one.session_timeout_ms / HEARTBEATS_PER_SESSION
+                if due_ms < one.dead_ms:
+                    self._put(replace(one, dead_ms=due_ms))
 
     def _join_again(self, event: Join, before: LiveMember) -> None:
         group = self.group

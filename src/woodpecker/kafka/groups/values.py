@@ -15,6 +15,7 @@ SESSION_MIN_MS, SESSION_MAX_MS = 6_000, 1_800_000
 FIRST_WAIT_MS = 3_000
 REBALANCE_MIN_MS = 1_000
 PENDING_MS = 5_000  # librdkafka sometimes asks for a second id and forgets the first
+HEARTBEATS_PER_SESSION = 3  # the least that Kafka advises clients to send
 MEMBERS_MAX = 5_000
 NAMES_MAX_BYTES = 15 << 10  # with the longest group id and the leader's id, a member fits a record
 NOBODY = ""
@@ -39,6 +40,7 @@ class LiveMember:
         instance: name of a static member, which keeps its place over restarts; "": it is none.
         protocols: by name, what it wants of each; (): not known to this coordinator.
         dead_ms: when its session ends.
+        is_unheard: the server has extended its session, and has not heard from it since.
         joining, syncing: the call that waits for an answer.
         assignment: None: not made, or not known to this coordinator.
     """
@@ -51,6 +53,7 @@ class LiveMember:
     rebalance_timeout_ms: int = 0
     protocols: Protocols = ()
     dead_ms: float = 0.0
+    is_unheard: bool = False
     joining: int | None = None
     syncing: int | None = None
     assignment: bytes | None = None
@@ -204,7 +207,8 @@ def excused(group: LiveGroup, held_ms: Mapping[str, float]) -> LiveGroup:
     members = dict(group.members)
     for key, at_ms in held_ms.items():
         one = members[key]
-        members[key] = replace(one, dead_ms=max(one.dead_ms, at_ms + one.session_timeout_ms))
+        if (dead_ms := at_ms + one.session_timeout_ms) > one.dead_ms:
+            members[key] = replace(one, dead_ms=dead_ms, is_unheard=True)
     return replace(group, members=members)
 
 
@@ -223,6 +227,7 @@ def restored(generation: durable.Generation | None, now_ms: float) -> LiveGroup:
             session_timeout_ms=one.session_timeout_ms,
             rebalance_timeout_ms=one.rebalance_timeout_ms,
             dead_ms=now_ms + one.session_timeout_ms,
+            is_unheard=True,
         )
         for one in generation.members
     }
