@@ -86,7 +86,7 @@ test-deep: $(DEV)
 	@$(PYTEST) --tier deep -n $(JOBS) --dist worksteal $(HUNG)360 $(ARGS)
 
 kill-short: $(DEV)
-	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(HUNG)660 tests/kill $(ARGS)
+	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(HUNG)660 tests/kill tests/partial $(ARGS)
 
 test-slow: $(DEV)
 	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist worksteal $(HUNG)1900 $(ARGS)

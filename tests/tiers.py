@@ -45,10 +45,11 @@ FOLDERS = {
     "exhaustive": "deep",
     "simulation": "deep",
     "kill": "kill",
+    "partial": "kill",
 }
 
 # The longest files are here. Started last, they would keep one worker busy after the others.
-LONGEST = {"day", "kafka", "kill", "nfs", "power"}
+LONGEST = {"day", "kafka", "kill", "nfs", "partial", "power"}
 
 
 def is_full_size() -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import select
+import signal
 import struct
 import subprocess
 import sys
@@ -80,6 +81,13 @@ class Disk:
             assert self._drive.stdout.readline() == b"off\n"
             self._is_off = True
         return self._is_off
+
+    def hang(self):
+        """Leave every request to the drive unanswered until ``resume``."""
+        self._drive.send_signal(signal.SIGSTOP)
+
+    def resume(self):
+        self._drive.send_signal(signal.SIGCONT)
 
     def fail(self):
         """Stop the drive and then the file system, so that even cached pages cannot be used."""

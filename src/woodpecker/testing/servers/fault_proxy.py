@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import io
 import random
+import socket
 from collections import Counter
 from dataclasses import dataclass
 from enum import Enum
@@ -47,9 +48,12 @@ class FaultRule:
     fault: Fault
     methods: tuple[str, ...] = ()  # empty: all
     path_contains: str = ""  # in the raw path with query
+    path_lacks: tuple[str, ...] = ()
+    min_bytes: int = 0  # of the request's body
     probability: float = 1.0
     times: int | None = None  # fire so often, then never again; None: always
     delay_ms: int = 100  # DELAY, CUT_COMMIT: before it is carried out; DROP: until the cut
+    error: tuple[int, str] = (503, "SlowDown")  # lets REFUSE_503 give another status and code
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -101,8 +105,8 @@ class FaultProxy:
         self._rules.clear()
         self._fired.clear()
 
-    async def start(self) -> None:
-        """Listen."""
+    async def start(self, listener: socket.socket | None = None) -> None:
+        """Listen at ``endpoint``, and also on ``listener``, which may be in another namespace."""
         self._session = aiohttp.ClientSession(
             connector=_Connector(), auto_decompress=False, skip_auto_headers=_AUTO_HEADERS,
             timeout=aiohttp.ClientTimeout(total=120),
@@ -112,6 +116,8 @@ class FaultProxy:
         self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=1.0)
         await self._runner.setup()
         await web.TCPSite(self._runner, "127.0.0.1", self.port).start()
+        if listener is not None:
+            await web.SockSite(self._runner, listener).start()
 
     async def stop(self) -> None:
         """Stop listening; late commits are still carried out."""
@@ -134,6 +140,10 @@ class FaultProxy:
             if rule.methods and request.method not in rule.methods:
                 continue
             if rule.path_contains not in request.raw_path:
+                continue
+            if any(part in request.raw_path for part in rule.path_lacks):
+                continue
+            if (request.content_length or 0) < rule.min_bytes:
                 continue
             if rule.times is not None and self._fired[index] >= rule.times:
                 continue
@@ -163,7 +173,7 @@ class FaultProxy:
             case Fault.REFUSE_409:
                 return answer_error(409, "ConditionalRequestConflict")
             case Fault.REFUSE_503:
-                return answer_error(503, "SlowDown")
+                return answer_error(*rule.error)
             case Fault.TRUNCATE:
                 return await _truncate(request, await self._forward(request, body))
             case Fault.DELAY | Fault.DROP:

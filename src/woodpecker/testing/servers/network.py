@@ -32,7 +32,7 @@ class Network:
 
     def __init__(self, names: Sequence[str]) -> None:
         self._numbers = {name: number for number, name in enumerate(names, 1)}
-        self._cuts: set[tuple[str, str]] = set()
+        self._cuts: set[tuple[str, str, int]] = set()
         self._fds: dict[str, int] = {}
         self._router = -1
 
@@ -78,22 +78,25 @@ class Network:
         listener.settimeout(0)
         return listener
 
-    def cut(self, sender: str, receiver: str) -> None:
-        """Swallow whatever ``sender`` sends to ``receiver``; the other direction is not touched."""
-        if (sender, receiver) not in self._cuts:
-            self._cuts.add((sender, receiver))
-            self._rule("add", sender, receiver)
+    def cut(self, sender: str, receiver: str, port: int = 0) -> None:
+        """Swallow whatever ``sender`` sends to ``receiver``; the other direction is not touched.
 
-    def mend(self, sender: str, receiver: str) -> None:
+        With ``port``, only connections to that port are cut, so ``receiver`` can still open its own.
+        """
+        if (sender, receiver, port) not in self._cuts:
+            self._cuts.add((sender, receiver, port))
+            self._rule("add", sender, receiver, port)
+
+    def mend(self, sender: str, receiver: str, port: int = 0) -> None:
         """Undo ``cut``."""
-        if (sender, receiver) in self._cuts:
-            self._cuts.remove((sender, receiver))
-            self._rule("del", sender, receiver)
+        if (sender, receiver, port) in self._cuts:
+            self._cuts.remove((sender, receiver, port))
+            self._rule("del", sender, receiver, port)
 
     def heal(self) -> None:
         """Undo all cuts."""
-        for sender, receiver in list(self._cuts):
-            self.mend(sender, receiver)
+        for cut in list(self._cuts):
+            self.mend(*cut)
 
     def _build(self) -> None:
         self._router = _new_namespace()
@@ -117,9 +120,10 @@ class Network:
                 f"route add default via {router}",
             )
 
-    def _rule(self, verb: str, sender: str, receiver: str) -> None:
+    def _rule(self, verb: str, sender: str, receiver: str, port: int) -> None:
         pair = f"from {self.address(sender)} to {self.address(receiver)}"
-        self._ip(self._router, f"rule {verb} {pair} blackhole")
+        only = f"ipproto tcp dport {port}" if port else ""
+        self._ip(self._router, f"rule {verb} {pair} {only} blackhole")
 
     def _ip(self, fd: int, *commands: str) -> None:
         _run(fd, ["ip", "-batch", "-"], "\n".join(commands) + "\n")
