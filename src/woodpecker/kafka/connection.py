@@ -95,6 +95,7 @@ class Shared:
 
     runtime: Runtime
     handlers_for: Callable[[KafkaConnectionState], tuple[Answer, Producing]]
+    refuses_clients: Callable[[], bool] = lambda: False
     budget: MemoryBudget = field(default_factory=MemoryBudget)
     limit_log: LimitLog = field(default_factory=LimitLog)
     connections: dict[KafkaConnection, None] = field(default_factory=dict)
@@ -158,6 +159,8 @@ class KafkaConnection(asyncio.BufferedProtocol):
         self.session.heartbeats.unanswered = self._unanswered
         loop = asyncio.get_running_loop()
         self._now_s, self._deadline = loop.time, loop.call_later(FIRST_REQUEST_S, self.close)
+        if self._shared.refuses_clients():
+            loop.call_soon(self.close)
 
     def connection_lost(self, exc: Exception | None) -> None:
         transport, self._transport = self._transport, None

@@ -89,6 +89,7 @@ class RequestContext:
 
     ``feature_level`` returns the store's level, which may be a moment old, and never raises.
     ``report_producers`` tells the cluster which producers their own settings hold back at present.
+    ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
     """
 
     session: KafkaConnectionState
@@ -107,6 +108,7 @@ class RequestContext:
     settings: BrokerSettings = DEFAULTS
     feature_level: Callable[[], Awaitable[int]] = _newest_level
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
+    has_stepped_aside: Callable[[], bool] = lambda: False
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)
     topic_names: TopicNames = field(default_factory=TopicNames)

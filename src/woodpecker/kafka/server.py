@@ -27,6 +27,7 @@ CLOSE_WAIT_MS = 2_000.0
 # This is Kafka's connections.max.idle.ms. Java's clients close their side a minute earlier.
 IDLE_MS = 600_000
 IDLE_CHECK_MS = 5_000
+HEALTH_CHECK_MS = 1_000
 # If the member that coordinated its group has died, librdkafka waits after AddOffsetsToTxn until one
 # of its connections changes state (its issue 5511). Closing this one makes it look for the new
 # coordinator. It waits in the same way after three lookups that found none. Other clients just
@@ -96,6 +97,7 @@ class KafkaServer:
         self._unwatch: Callable[[], None] = lambda: None
         self._closing_idle: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
+        self._turning_away: asyncio.Task[None] | None = None
 
     async def listen(self, listeners: Sequence[Listener]) -> list[Listener]:
         """Bind the addresses without serving yet, and return the listeners with their real ports.
@@ -128,6 +130,7 @@ class KafkaServer:
         self._shared = Shared(
             runtime=self._runtime,
             handlers_for=self._handlers_for,
+            refuses_clients=context.has_stepped_aside,
             budget=MemoryBudget(lambda: context.partitions.borrowed_bytes),
             limit_log=context.limit_log,
             connections=self._connections,
@@ -135,6 +138,7 @@ class KafkaServer:
         self._unwatch = context.authorizer.watch(self._recheck_permissions)
         self._closing_idle = self._runtime.spawn(self._close_idle(), "close idle Kafka connections")
         self._watching = self._runtime.spawn(self._watch_producers(), "watch Kafka producers")
+        self._turning_away = self._runtime.spawn(self._turn_away(), "turn Kafka clients away")
         for server in self._servers:
             await server.start_serving()
 
@@ -168,6 +172,16 @@ class KafkaServer:
                 if connection.count_idle(IDLE_CHECK_MS) > most_ms:
                     connection.abort()
 
+    async def _turn_away(self) -> None:
+        """Disconnect all clients while this member has stepped aside [C355].
+
+        They would keep asking it for leaders and coordinators, which it may not know or reach.
+        """
+        while True:
+            await self._runtime.sleep_ms(HEALTH_CHECK_MS)
+            if self._context.has_stepped_aside():
+                await self._disconnect_all()
+
     async def _watch_producers(self) -> None:
         watch = ProducerWatch()
         while True:
@@ -199,7 +213,14 @@ class KafkaServer:
         self._unwatch()
         for server in self._servers:
             server.close()
-        await cancel_and_wait(self._closing_idle, self._watching)
+        await cancel_and_wait(self._closing_idle, self._watching, self._turning_away)
+        await self._disconnect_all()
+        if self._closing_idle is not None:
+            # Heartbeats leave this work running when it takes too long for them.
+            await self._context.topic_matcher.close()
+            await self._context.share_states.close()
+
+    async def _disconnect_all(self) -> None:
         handlers = [connection.handler for connection in self._connections]
         for connection in list(self._connections):
             connection.close()
@@ -211,10 +232,6 @@ class KafkaServer:
             # This client is not reading, so a graceful close would not finish.
             connection.abort()
         await cancel_and_wait(*handlers)
-        if self._closing_idle is not None:
-            # Heartbeats leave this work running when it takes too long for them.
-            await self._context.topic_matcher.close()
-            await self._context.share_states.close()
 
     async def _wait_for_connections(self, most_ms: float) -> None:
         until_ms = self._runtime.monotonic_ms() + most_ms

@@ -18,6 +18,7 @@ from woodpecker.kafka.session import KafkaConnectionState
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.service import StreamingNode
 
 
 def start_backend(
@@ -58,5 +59,10 @@ def start_backend(
         access=member.access,
         quotas=node.quotas,
         report_producers=node.report_producers,
+        has_stepped_aside=functools.partial(_has_stepped_aside, node),
         settings=settings,
     )
+
+
+def _has_stepped_aside(node: StreamingNode) -> bool:
+    return bool(node.health_problem) and not any(one.serving for one in node.owners.values())

@@ -163,6 +163,8 @@ class BrokerList:
         state = await ask_coordinator(self._env, DescribeCluster(), "look who is there")
         self._zones = {node.node: node.zone for node in state.nodes if node.zone}
         alive = [node for node in state.nodes if node.is_alive and node.node != self._node]
+        # A sick member turns clients away once its logs have left [C355].
+        alive = [node for node in alive if node.pchannels or not node.sick]
         # A copy of a store names the original's members, and clients must not be sent there.
         known = self._has_other_store
         new = [node.address for node in alive if node.incarnation not in known]
