@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.partial.cases import CASES, GROUPS
 from tests.partial.load import KINDS
-from tests.partial.runner import AT_ONCE, run_cases
+from tests.partial.runner import AT_ONCE, TIED, run_cases
 
 from woodpecker.testing.servers.network import why_not
 from woodpecker.testing.servers.seaweed import SeaweedServer
@@ -42,7 +42,7 @@ def show(result):
 
 
 async def run(names, directory, **options):
-    seaweed = SeaweedServer(directory / "seaweed")
+    seaweed = SeaweedServer(directory / "seaweed", host=TIED)
     try:
         await seaweed.start()
         return await run_cases(names, seaweed, directory, on_result=show, **options)

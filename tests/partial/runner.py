@@ -11,8 +11,11 @@ from pathlib import Path
 
 from tests.processes import clean_env, running_async
 
+from woodpecker.testing.servers.process import Host
+
 ROOT = Path(__file__).parents[2]
 UNSHARE = ["unshare", "--mount", "--pid", "--mount-proc", "--kill-child"]
+TIED = Host(is_tied=True)
 AT_ONCE = 4
 
 
@@ -45,7 +48,7 @@ async def _run_case(name, store, directory, release):
     with open("/proc/self/ns/mnt", "rb") as outer:
         arguments = map(str, (name, store, directory, outer.fileno(), release))
         async with running_async(
-            [*UNSHARE, sys.executable, "-m", "tests.partial.case", *arguments],
+            TIED.command([*UNSHARE, sys.executable, "-m", "tests.partial.case", *arguments]),
             cwd=ROOT,
             env=clean_env(XDG_STATE_HOME=str(directory)),
             stdout=directory / "timeline.log",
