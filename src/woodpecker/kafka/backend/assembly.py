@@ -65,4 +65,10 @@ def start_backend(
 
 
 def _has_stepped_aside(node: StreamingNode) -> bool:
-    return bool(node.health_problem) and not any(one.serving for one in node.owners.values())
+    if not node.health_problem:
+        return False
+    leaders = [owner.serving for owner in node.owners.values() if owner.serving is not None]
+    # A member that is cut off is not told that its logs have moved.
+    for leader in leaders:
+        leader.check_ownership_if_stale()
+    return not leaders
