@@ -16,8 +16,8 @@ from tests.partial.cases import CASES, GROUPS
 from tests.partial.load import KINDS
 from tests.partial.runner import AT_ONCE, TIED, run_cases
 
+from woodpecker.testing.servers.minio import MinioServer
 from woodpecker.testing.servers.network import why_not
-from woodpecker.testing.servers.seaweed import SeaweedServer
 
 PAUSE_MAX_S = 45
 COLUMNS = (*KINDS, "return", "assignments")
@@ -42,13 +42,13 @@ def show(result):
 
 
 async def run(names, directory, **options):
-    seaweed = SeaweedServer(directory / "seaweed", host=TIED)
+    minio = MinioServer(directory / "minio", host=TIED)
     try:
-        await seaweed.start()
-        return await run_cases(names, seaweed, directory, on_result=show, **options)
+        await minio.start()
+        return await run_cases(names, minio, directory, on_result=show, **options)
     finally:
-        await seaweed.stop()
-        shutil.rmtree(seaweed.data_dir)
+        await minio.stop()
+        shutil.rmtree(minio.data_dir)
 
 
 def main():

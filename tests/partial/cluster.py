@@ -21,15 +21,15 @@ from tests.processes import COMMAND, clean_env
 from woodpecker.host.direct_http import open_directly
 from woodpecker.testing.servers.fault_proxy import FaultProxy
 from woodpecker.testing.servers.member import START_S
+from woodpecker.testing.servers.minio import MinioServer
 from woodpecker.testing.servers.process import ServerProcess
-from woodpecker.testing.servers.seaweed import SeaweedServer
 
 NAMES = ("pod-1", "pod-2", "pod-3")
 BUCKET, CLIENTS = "bucket", "clients"
 CHANNELS_PORT, HTTP_PORT, KAFKA_PORT = 7300, 7400, 9092
 KEYS = {
-    "AWS_ACCESS_KEY_ID": SeaweedServer.ACCESS_KEY,
-    "AWS_SECRET_ACCESS_KEY": SeaweedServer.SECRET_KEY,
+    "AWS_ACCESS_KEY_ID": MinioServer.ACCESS_KEY,
+    "AWS_SECRET_ACCESS_KEY": MinioServer.SECRET_KEY,
 }
 
 

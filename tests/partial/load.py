@@ -25,7 +25,7 @@ from woodpecker.streaming.core.groups.records import home_of
 
 ORDERS, LEDGER, SCRATCH = "orders", "ledger", "scratch"
 LOGS = 3
-MESSAGE_PACE_S, TRANSACTION_PACE_S, CALL_S = 0.4, 3.0, 120
+MESSAGE_PACE_S, TRANSACTION_PACE_S, CALL_S = 1.0, 5.0, 120
 # No transaction times out, even if a clock jumps ten minutes ahead.
 TIMEOUT_MS = 900_000
 KINDS = ("messages", "transactions", "groups")
@@ -169,17 +169,18 @@ class Load:
                 self._acked[row[2]] = row
 
         producer = Producer(self._options | {"enable.idempotence": True})
-        while not self._ending.wait(MESSAGE_PACE_S):
+        while not self._ending.is_set():
             number = len(self._sent_at)
             self._sent_at.append(time.monotonic())
             producer.produce(ORDERS, _value(number), partition=number % LOGS, on_delivery=delivered)
+            self._ending.wait(MESSAGE_PACE_S)
             producer.poll(0)
         producer.flush(CALL_S)
 
     def _consume(self, log):
         name = name_at(log, "readers")
         options = {"group.id": name, "client.id": name, "auto.offset.reset": "earliest"}
-        consumer = Consumer(self._options | options | {"debug": "cgrp", "fetch.wait.max.ms": 2_000})
+        consumer = Consumer(self._options | options | {"debug": "cgrp", "fetch.wait.max.ms": 5_000})
         consumer.subscribe([ORDERS])
         while not self._ending.is_set():
             message = consumer.poll(1)

@@ -28,13 +28,13 @@ class Result:
     failures: list[str]
 
 
-async def run_cases(names, seaweed, directory, *, at_once=AT_ONCE, release="", on_result=print):
+async def run_cases(names, minio, directory, *, at_once=AT_ONCE, release="", on_result=print):
     """Return each case's result. Its timeline and all logs are in a folder with its name."""
     room = asyncio.Semaphore(at_once)
 
     async def run(name):
         async with room:
-            store = seaweed.url(prefix=uuid.uuid4().hex)
+            store = minio.url(prefix=uuid.uuid4().hex)
             result = await _run_case(name, store, directory / name, release)
         on_result(result)
         return result

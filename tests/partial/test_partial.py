@@ -13,9 +13,9 @@ pytestmark = pytest.mark.timeout(1800)
 
 
 @pytest.mark.parametrize("group", in_ci(["short"], ["short", *GROUPS]))
-async def test_only_a_broken_member_steps_aside_and_nothing_is_lost(group, seaweed, tmp_path):
+async def test_only_a_broken_member_steps_aside_and_nothing_is_lost(group, minio, tmp_path):
     if reason := why_not():
         pytest.skip(reason)
-    results = await run_cases(GROUPS.get(group, [group]), seaweed, tmp_path)
+    results = await run_cases(GROUPS.get(group, [group]), minio, tmp_path)
     failed = {result.name: result.failures for result in results if result.failures}
     assert not failed, "\n".join((tmp_path / name / "timeline.log").read_text() for name in failed)

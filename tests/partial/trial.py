@@ -16,6 +16,7 @@ PATIENCE_S = 120
 RETURN_PATIENCE_S = 420
 # In release e1953cc0, a broken member got a log back within five seconds.
 STAYS_S = 10
+LOOK_S = 2
 VERDICT = re.compile(r"^.*\bsick\b.*$", re.MULTILINE)
 
 
@@ -77,7 +78,7 @@ class Trial:
         self.say(f"{messages} messages and {transactions} transactions are stored exactly once")
 
     async def watch(self, seconds, until=lambda: False):
-        """Look at the members once a second, and return whether the condition ended that early."""
+        """Keep looking at the members, and return whether the condition ended that early."""
         deadline = time.monotonic() + seconds
         while time.monotonic() < deadline:
             await asyncio.gather(*(asyncio.to_thread(member.look) for member in self.members))
@@ -91,7 +92,7 @@ class Trial:
             assert not self.load.errors, f"clients gave up: {self.load.errors[:3]}"
             if until():
                 return True
-            await asyncio.sleep(1)
+            await asyncio.sleep(LOOK_S)
         return False
 
     async def until(self, condition, expectation, patience_s=PATIENCE_S):

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from woodpecker.host.programs import require_program
-from woodpecker.testing.servers.process import LOOPBACK, ServerProcess, free_port
+from woodpecker.testing.servers.process import LOOPBACK, Host, ServerProcess, free_port
 
 # It must neither look for updates nor serve its web console.
 QUIET = {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CALLHOME_ENABLE": "off"}
@@ -18,8 +18,10 @@ class MinioServer(ServerProcess):
     ACCESS_KEY = "admin"
     SECRET_KEY = "secretsecret"
 
-    def __init__(self, data_dir: Path, *, buckets: Sequence[str] = ("bucket",)) -> None:
-        address, drive = f"{LOOPBACK.address}:{free_port()}", data_dir / "drive"
+    def __init__(
+        self, data_dir: Path, *, buckets: Sequence[str] = ("bucket",), host: Host = LOOPBACK
+    ) -> None:
+        address, drive = f"{host.address}:{free_port()}", data_dir / "drive"
         argv = [
             str(require_program("minio")), "server", str(drive), "--quiet",
             "--address", address, "--certs-dir", str(data_dir / "certs"),
@@ -34,6 +36,7 @@ class MinioServer(ServerProcess):
             data_dir=data_dir,
             env={"MINIO_ROOT_USER": self.ACCESS_KEY, "MINIO_ROOT_PASSWORD": self.SECRET_KEY}
             | QUIET,
+            host=host,
         )
 
     @property
