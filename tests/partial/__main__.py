@@ -21,7 +21,7 @@ from woodpecker.testing.servers.network import why_not
 
 PAUSE_MAX_S = 45
 COLUMNS = (*KINDS, "return", "assignments")
-LEGEND = """The first three columns are the longest pauses in seconds. If everybody's bucket had the fault,
+LEGEND = """The first three columns are the longest pauses in seconds. If nothing could flow during the fault,
 they count from the repair. "return" is the time from the repair until every member leads a log."""
 
 

@@ -99,7 +99,7 @@ async def broken_links(pairs, trial):
     for one, other in pairs:
         trial.cluster.cut(members[one], members[other])
     await trial.settles()
-    trial.check(len(trial.unready) <= 2, "some member stays ready")
+    trial.check(sum(member.is_ready for member in members) == 2, "exactly one member yields")
     await trial.status_says(members[pairs[0][0]].name)
     await trial.recovers()
 
@@ -141,17 +141,10 @@ async def outage(rule, assignments, trial):
     trial.blames_nobody(assignments=None)
 
 
-async def poor_bucket(rule, trial):
-    harm(trial, await trial.start(), rule)
-    await trial.watch(LONG_ENOUGH_S)
-    await trial.flows(["messages"])
-    await trial.resumes()
-    trial.blames_nobody()
-
-
-async def quorum_outage(trial):
-    harm(trial, await trial.start(is_quorum=True), None)
-    await trial.watch(OUTAGE_S)
+async def poor_bucket(rule, trial, *, is_quorum=False):
+    """Messages flow in spite of everybody's trouble, so their pauses count in full."""
+    harm(trial, await trial.start(is_quorum=is_quorum), rule)
+    await trial.watch(OUTAGE_S if is_quorum else LONG_ENOUGH_S)
     await trial.flows(["messages"])
     waited_s = trial.load.pauses["messages"]
     await trial.resumes()
@@ -236,7 +229,7 @@ GROUPS = {
         "all_blocks_denied": partial(outage, BLOCKS_DENIED, 24),
         "all_throttled": partial(poor_bucket, _refusal(probability=0.3)),
         "all_slow": partial(poor_bucket, SLOW),
-        "quorum_outage": quorum_outage,
+        "quorum_outage": partial(poor_bucket, None, is_quorum=True),
     },
     "harmless": {
         "rolling_upgrade": rolling_upgrade,
