@@ -75,8 +75,11 @@ class Share:
             ip link set lan up
         """)
 
-    def lose_power(self):
-        """Stops answering, and drops everything that has not reached the disk."""
+    def cut_power(self, outage_s=20):
+        """Stops answering, drops everything that has not reached the disk, and restarts.
+
+        The default outage is longer than the time limit of a call to a directory.
+        """
         # Unlike a bridge that is down, this lets the machines still reach each other.
         shell("ip route add blackhole 10.9.0.0/25")
         export = os.open("/export", os.O_RDONLY)
@@ -84,8 +87,7 @@ class Share:
         os.close(export)
         shell("rpc.nfsd 0; exportfs -ua; exportfs -f")
         wait_until(lambda: subprocess.call(["umount", "/export"]) == 0, "the disk is released")
-
-    def regain_power(self):
+        time.sleep(outage_s)
         self.start()
         shell("ip route delete blackhole 10.9.0.0/25")
 

@@ -81,10 +81,10 @@ def test_as_on_macos_with_a_file_system_that_ignores_case(tmp_path):
 
 
 @pytest.mark.slow
-def test_on_a_network_file_system(tmp_path):
+def test_on_a_network_file_system_that_cannot_sync_a_directory(tmp_path):
     need("sshfs", "sshfs")
     need(SFTP, "openssh-sftp-server")
-    check_on(SSHFS, tmp_path, README, "tests/conformance/test_object_stores.py::TestLocal")
+    check_on(SSHFS, tmp_path, "tests/conformance/test_object_stores.py::TestLocal")
 
 
 @pytest.mark.slow
