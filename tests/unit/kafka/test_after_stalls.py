@@ -35,6 +35,12 @@ async def move(cluster, member):
     await cluster.move("p3", "n0")
 
 
+async def retry_commit(cluster, member):
+    await move(cluster, member)
+    response = await (await cluster.leading("p3")).connect().ask(member.commit_request(1))
+    assert response.topics[0].partitions[0].error_code == Error.NONE
+
+
 async def hold_heartbeat(cluster, member):
     """The client gives up its connection just after the server has extended its session."""
     disk = (await cluster.leading("p3")).site.disk
@@ -68,7 +74,7 @@ async def joins_in_half_a_session(member):
     return bool(done)
 
 
-@pytest.mark.parametrize("stall", [move, hold_heartbeat])
+@pytest.mark.parametrize("stall", [move, retry_commit, hold_heartbeat])
 @on_virtual_time
 async def test_a_consumer_that_has_dropped_its_id_does_not_wait_a_session_for_itself(stall):
     async with after(stall) as (broker, former):

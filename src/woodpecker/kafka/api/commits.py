@@ -112,7 +112,9 @@ async def _write(
     # A commit also counts as a heartbeat. That of a stranger would only wait for one more proof.
     elif running.may_commit(member, instance, generation) not in UNPROVEN:
         await running.ask(
-            lambda call: Beat(call=call, member=member, instance=instance, generation=generation)
+            lambda call: Beat(
+                call=call, member=member, instance=instance, generation=generation, is_commit=True
+            )
         )
     # Await nothing between this check and the write, or a new generation or a later commit of this
     # connection could come in between [C350].

@@ -131,8 +131,9 @@ class _Rules:
         if call is not None:
             self.effects.append(Reply(call, answer))
 
-    def _alive(self, member: LiveMember) -> LiveMember:
-        return replace(member, dead_ms=self._now_ms + member.session_timeout_ms, is_unheard=False)
+    def _alive(self, member: LiveMember, *, is_unheard: bool = False) -> LiveMember:
+        dead_ms = self._now_ms + member.session_timeout_ms
+        return replace(member, dead_ms=dead_ms, is_unheard=is_unheard)
 
     # --- joining ---
 
@@ -399,7 +400,9 @@ class _Rules:
         if not error and event.generation != self.group.generation:
             error = Error.ILLEGAL_GENERATION
         if not error:
-            self._put(self._alive(self.group.members[event.member]))
+            member = self.group.members[event.member]
+            # librdkafka retries old commits under an id that it has already dropped [C354].
+            self._put(self._alive(member, is_unheard=event.is_commit and member.is_unheard))
             if event.topics and self.group.watched and self.group.phase is Phase.STABLE:
                 self._examine(event.topics)
             if self.group.phase is Phase.JOINING:

@@ -40,7 +40,7 @@ class LiveMember:
         instance: name of a static member, which keeps its place over restarts; "": it is none.
         protocols: by name, what it wants of each; (): not known to this coordinator.
         dead_ms: when its session ends.
-        is_unheard: the server has extended its session, and has not heard from it since.
+        is_unheard: the server has extended its session, and has had no heartbeat since.
         joining, syncing: the call that waits for an answer.
         assignment: None: not made, or not known to this coordinator.
     """
@@ -128,6 +128,7 @@ class Beat:
     instance: str = ""
     generation: int
     topics: tuple[MatchedTopic, ...] = ()
+    is_commit: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
