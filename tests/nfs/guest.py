@@ -36,7 +36,8 @@ def run_in_guest(argv, *, limit_s, cwd=ROOT):
     with tempfile.TemporaryDirectory(prefix="nfs-") as folder:
         job = Path(folder)
         _prepare(job, argv, cwd)
-        with _booted(job, limit_s) as kernel, (job / "output").open(errors="replace") as output:
+        deadline = time.monotonic() + limit_s
+        with _booted(job) as kernel, (job / "output").open(errors="replace") as output:
             while True:
                 has_ended = kernel.poll() is not None
                 status = (job / "status").read_text()
@@ -44,7 +45,7 @@ def run_in_guest(argv, *, limit_s, cwd=ROOT):
                 sys.stdout.flush()
                 if status:
                     return int(status)
-                if has_ended:
+                if has_ended or time.monotonic() > deadline:
                     console = (job / "console").read_text(errors="replace")[-4000:]
                     raise GuestFailed(f"the guest crashed, or took over {limit_s} s:\n{console}")
                 time.sleep(0.1)
@@ -87,10 +88,11 @@ def _folder_for_memory(job):
 
 
 @contextmanager
-def _booted(job, limit_s):
+def _booted(job):
     # Each system call switches between two processes of the host, which is quickest on one core.
     core = random.choice(sorted(os.sched_getaffinity(0)))
-    argv = ["timeout", "--signal=KILL", str(limit_s), "taskset", "--cpu-list", str(core)]
+    # No wrapper may fork, because the kernel would then leave the process group that is killed.
+    argv = ["setpriv", "--pdeathsig=TERM", "taskset", "--cpu-list", str(core)]
     argv += [TOOLS / "usr/bin/linux.uml", f"mem={MEMORY_BYTES >> 20}M", f"uml_dir={job}"]
     argv += ["quiet", "con=null", "con0=null,fd:1", f"ubda={job}/disk", f"ubdb={job}/export"]
     argv += ["root=/dev/root", "rootfstype=hostfs", "ro", f"JOB={job}", f"TOOLS={TOOLS}"]
