@@ -60,7 +60,10 @@ class Ward:
             await self._check_return(probation_s)
 
     async def _check_stepping_aside(self, victim: str) -> None:
-        self.moves = await self._watch(FLOWS_S)
+        if self._plan.ailment == "flaps":
+            # The first outage may be too short for a verdict.
+            self.moves += await self._watch(RETURNS_S, until=lambda: bool(self._unready()))
+        self.moves += await self._watch(FLOWS_S)
         late = await self._watch(self._plan.active_s - FLOWS_S)
         self._expect("C372", not late, f"{late} logs moved although the fault had not changed")
         self._expect("C371", self.longest_wait_s < FLOWS_S, f"a wait of {self.longest_wait_s} s")
