@@ -24,8 +24,6 @@ LIMIT_S = 900
 
 async def main(name, store, directory, outer_namespace, release):
     assert os.getpid() == 1, "run it with `python -m tests.partial`"
-    # If the members starved the S3 server, every case would become one of a slow bucket.
-    os.nice(10)
     async with AsyncExitStack() as stack:
         if name in DISTANCES:
             store = (await stack.enter_async_context(delayed(store, DISTANCES[name]))).url
