@@ -156,9 +156,9 @@ async def clock_jump(trial):
     _, member, _ = await trial.start()
     os.kill(member.pid, JUMP)
     await trial.watch(FLAP_S)
+    await trial.status_says(member.name, "clock")
     os.kill(member.pid, JUMP)
     await trial.watch(FLAP_S)
-    await trial.status_says(member.name, "clock")
     trial.blames_nobody()
 
 
