@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
@@ -15,10 +14,11 @@ from woodpecker.codec.block import Buffer
 from woodpecker.codec.checksum import Checksum
 from woodpecker.core.manifest import Segment
 from woodpecker.core.register import Register
-from woodpecker.errors import Corrupt, InvalidRequest
+from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.file_pool import begin_step, run_limited, run_on_path
 from woodpecker.storage.base import ObjectInfo
 
 WRITE_BYTES = 4 << 20
@@ -136,9 +136,8 @@ class FileOutput(Output):
 
     async def __aexit__(self, *exc: object) -> None:
         if self._file is not None:  # not finished
-            self._file.close()
-            with contextlib.suppress(OSError):
-                self._part.unlink()
+            with contextlib.suppress(OSError, Unavailable):
+                await run_limited(str(self._target), self._discard)
 
     async def frame(self, kind: bytes, payload: Buffer) -> None:
         await self._write(form.frame(kind, len(payload)))
@@ -160,6 +159,14 @@ class FileOutput(Output):
             raise CannotWrite(f"{self._target} cannot be written: it is not a regular file")
         return self._part.open("wb")
 
+    def _discard(self) -> None:
+        assert self._file is not None
+        with contextlib.suppress(OSError):
+            self._file.close()
+        # After the time limit, the name may belong to another attempt.
+        begin_step()
+        self._part.unlink()
+
     async def _write(self, data: Buffer) -> None:
         self.checksum.update(data)
         self._count(len(data))
@@ -172,19 +179,28 @@ class FileOutput(Output):
         file, pending = self._file, self._pending
         assert file is not None
         self._pending, self._pending_bytes = [], 0
-        await _in_thread(self._target, lambda: file.writelines(pending))
+
+        def write() -> None:
+            begin_step(sum(map(len, pending)))
+            file.writelines(pending)
+
+        await _in_thread(self._target, write)
 
     def _publish(self) -> None:
         assert self._file is not None
+        begin_step(self.size_bytes)
         self._file.flush()
         sync_file(self._file.fileno())
         self._file.close()
+        begin_step()
         self._part.replace(self._target)
         sync_directory(self._target.parent)
 
 
 async def _in_thread(path: Path, work: Callable[[], T]) -> T:
     try:
-        return await asyncio.to_thread(work)
+        return await run_on_path(path, work)
+    except Unavailable as error:
+        raise CannotWrite(str(error)) from error
     except OSError as error:
         raise CannotWrite(f"{path} cannot be written: {error.strerror or error}") from error

@@ -7,16 +7,16 @@ interrupted import is cleaned up like an interrupted deletion.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
+import io
 import logging
 import os
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from woodpecker.client.chain import ChainScan
 from woodpecker.client.cursor import cursors_of
@@ -42,14 +42,13 @@ from woodpecker.host.local_paths import local_path
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.history import History
 from woodpecker.metadata.node_records import NodeRecords
+from woodpecker.runtime.file_pool import begin_step, run_limited, run_on_path
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
 
 PASSES = 2
 READ_BYTES = 4 << 20
 LISTING_TIMEOUT_MS = 120_000
-
-T = TypeVar("T")
 
 _log = logging.getLogger("woodpecker")
 
@@ -73,7 +72,7 @@ async def import_log(
     Cancellation: nothing appears; what was written is removed now, or by ``gc`` after a kill.
     """
     check_name(name)
-    with file_frames(local_path(path, "an export")) as frames:
+    async with file_frames(local_path(path, "an export")) as frames:
         return await import_frames(env, name, frames, progress=progress)
 
 
@@ -164,15 +163,18 @@ class Frames(ABC):
             self._advance(size_bytes)
 
 
-@contextlib.contextmanager
-def file_frames(path: Path, advance: Advance | None = None) -> Iterator[Frames]:
-    """Open an export file. Raises: InvalidRequest."""
+@contextlib.asynccontextmanager
+async def file_frames(path: Path, advance: Advance | None = None) -> AsyncIterator[Frames]:
+    """Open an export file. Raises: InvalidRequest, Unavailable."""
     try:
-        file = path.open("rb")
+        file = await run_on_path(path, lambda: path.open("rb"))
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be read: {error.strerror or error}") from error
-    with file:
+    try:
         yield _FileFrames(path, file, advance)
+    finally:
+        with contextlib.suppress(Unavailable):
+            await run_limited(str(path), file.close)
 
 
 class _FileFrames(Frames):
@@ -180,13 +182,15 @@ class _FileFrames(Frames):
         super().__init__(advance)
         self._path = path
         self._file = file
+        self._ahead = io.BytesIO()
+        self._position = 0
 
     @property
     def where(self) -> str:
         return f"{self._path} byte {self.offset}"
 
     async def start(self) -> None:
-        await self._run(lambda: self._file.seek(0))
+        self._ahead, self._position = io.BytesIO(), 0
         magic = await self._read(len(form.MAGIC))
         if bytes(magic) != form.MAGIC:
             raise Corrupt(f"{self._path} is not a Woodpecker export file", where=str(self._path))
@@ -215,17 +219,20 @@ class _FileFrames(Frames):
             )
 
     async def _read(self, size: int) -> bytes:
-        if size <= 64 << 10:
-            # Small reads are buffered, so they rarely wait for the disk.
-            return self._now(lambda: self._file.read(size))
-        return await self._run(lambda: self._file.read(size))
+        data = self._ahead.read(size)
+        if len(data) < size:
+            # Reading ahead spares small frames a thread each.
+            read = partial(self._read_at, self._position + len(data), max(size, READ_BYTES))
+            self._ahead = io.BytesIO(await run_on_path(self._path, read))
+            data += self._ahead.read(size - len(data))
+        self._position += len(data)
+        return data
 
-    async def _run(self, work: Callable[[], T]) -> T:
-        return await asyncio.to_thread(self._now, work)
-
-    def _now(self, work: Callable[[], T]) -> T:
+    def _read_at(self, position: int, size: int) -> bytes:
+        begin_step(size)
         try:
-            return work()
+            self._file.seek(position)
+            return self._file.read(size)
         except OSError as error:
             raise InvalidRequest(f"{self._path} cannot be read: {error}") from error
 

@@ -14,6 +14,7 @@ import asyncio
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
@@ -22,6 +23,8 @@ from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
 THREADS_MAX = 8
 TICK_S = 1.0
 LIMIT_TICKS = 10
+# A local disk that keeps a call waiting is more likely busy than gone, so its limit is longer.
+LOCAL_PATIENCE = 6
 # A step gets one more tick for each so many bytes that it moves.
 BYTES_PER_TICK = 1 << 20
 
@@ -57,18 +60,26 @@ def begin_step(size_bytes: int = 0) -> None:
         worker.ticks = -(size_bytes // BYTES_PER_TICK)
 
 
-async def run_limited(name: str, work: Callable[[], T]) -> T:
-    """Run one piece of work that changes no data, in a thread and with the time limit.
+async def run_limited(name: str, work: Callable[[], T], patience: int = 1) -> T:
+    """Run one piece of work in a thread, with the time limit. It must be harmless if it ends late.
 
     Raises: Unavailable: the directory ``name`` does not answer. Also whatever ``work`` raises.
     """
-    pool = ThreadPool(name)
+    # A loop with virtual time cannot wait for a thread.
+    if not getattr(asyncio.get_running_loop(), "has_threads", True):
+        return work()
+    pool = ThreadPool(name, lambda: patience)
     try:
         return await pool.run(work)
     except OutcomeUnknown as error:
         raise Unavailable(str(error)) from error
     finally:
         pool.stop()
+
+
+async def run_on_path(path: Path, work: Callable[[], T]) -> T:
+    """Like ``run_limited``, but with the longer limit, because ``path`` may be on a busy disk."""
+    return await run_limited(str(path), work, LOCAL_PATIENCE)
 
 
 class ThreadPool:

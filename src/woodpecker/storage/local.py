@@ -32,7 +32,7 @@ from woodpecker.host.direct_file import delete_in_steps
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.reserve import DiskReserve
 from woodpecker.host.syncs import sync_file
-from woodpecker.runtime.file_pool import ThreadPool, begin_step, run_limited
+from woodpecker.runtime.file_pool import LOCAL_PATIENCE, ThreadPool, begin_step, run_limited
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage import local_files as files
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
@@ -42,8 +42,6 @@ from woodpecker.storage.local_records import RECORD_SUFFIX, RecordFiles, Version
 from woodpecker.storage.names import byte_range, is_record
 
 PAGE_OBJECTS = 1000
-# A local disk that keeps a call waiting is more likely busy than gone, so its limit is longer.
-LOCAL_PATIENCE = 6
 # A sync of a log waits for all that the same disk was given before. So objects that are larger than
 # a block, which background work writes, are synced in steps.
 LARGE_BYTES, STEP_BYTES = 5 << 20, 256 << 10

@@ -69,6 +69,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
     ``complaints`` collects what was reported to its exception handler.
     """
 
+    has_threads = False
+
     def __init__(self) -> None:
         self._clock = _Clock()
         super().__init__(self._clock)

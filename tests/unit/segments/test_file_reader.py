@@ -7,6 +7,7 @@ import os
 import random
 import subprocess
 import sys
+import threading
 
 import pytest
 from tests.processes import running
@@ -247,3 +248,22 @@ def _open_elsewhere(log, *, host, boot, buffer):
             prev_digest=ZERO_DIGEST, place=place,
         )
     )  # fmt: skip
+
+
+async def test_a_read_from_a_hung_mount_ends(store, directory, monkeypatch):
+    segment, _ = await many(store, FakeLog(), [10])
+    ref = await segment.finish()
+    released, real = threading.Event(), DataFile.open
+
+    def hang(*args):
+        released.wait(PATIENCE_S)
+        return real(*args)
+
+    monkeypatch.setattr(DataFile, "open", hang)
+    shared = FileSegments(directory, RUNTIME, timeout_s=0.01)
+    try:
+        with pytest.raises(Unavailable, match="check the disk or mount"):
+            await read(shared, ref, 0)
+    finally:
+        released.set()
+        await shared.close()

@@ -43,6 +43,7 @@ from woodpecker.host.file_names import new_file_for
 from woodpecker.host.local_paths import local_path
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.last_backup import note_backup
+from woodpecker.runtime.file_pool import run_on_path
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.restoring import (
@@ -102,16 +103,16 @@ async def back_up(
     """
 
     async def file_of(name: str) -> Target:
-        path = new_file_for(directory / LOGS, name, ".wal")
+        path = await run_on_path(directory, partial(new_file_for, directory / LOGS, name, ".wal"))
         return partial(FileOutput, path, None if meter is None else meter.advance)
 
     env = client.environment
     await refuse_inside_store(local_path(directory, "this kind of backup"), env.runtime)
     await env.require_whole()
-    make_empty(directory / LOGS)
+    await run_on_path(directory, partial(make_empty, directory / LOGS))
     started_ms = env.runtime.now_us() // 1000
     backup, problems = await copy_store(client, file_of, told, meter)
-    write_index(directory / INDEX, backup)
+    await run_on_path(directory, partial(write_index, directory / INDEX, backup))
     if problems:
         raise as_one(f"the backup in {directory} is incomplete", problems, advice_for(problems))
     await note_success(client, started_ms)

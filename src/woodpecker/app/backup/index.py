@@ -22,6 +22,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.file_pool import begin_step
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.features import PARTIAL_RESTORES, SPLITS
 from woodpecker.streaming.core.records import (
@@ -94,6 +95,7 @@ def make_empty(directory: Path) -> None:
         _refuse_place(directory.parent)
         if any(directory.parent.iterdir()):
             raise InvalidRequest(f"{directory.parent} is not empty: name a new directory")
+        begin_step()
         directory.mkdir()
     except OSError as error:
         raise InvalidRequest(f"{directory} cannot be made: {error.strerror}") from error
@@ -182,6 +184,7 @@ def write_index(path: Path, backup: Backup) -> None:
             file.write(encode_index(backup))
             file.flush()
             sync_file(file.fileno())
+        begin_step()
         part.rename(path)
         sync_directory(path.parent)
     except OSError as error:

@@ -15,6 +15,7 @@ from woodpecker.app.store.urls import as_url
 from woodpecker.codec.keys import STORE_MARKER
 from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.host.system import refuse_on_windows
+from woodpecker.runtime.file_pool import run_on_path
 from woodpecker.runtime.runtime import Runtime, SystemRuntime
 from woodpecker.segments.prefetch import closing
 from woodpecker.storage.base import ObjectStore
@@ -53,11 +54,11 @@ async def open_place(
         await objects.close()
 
 
-def refuse_store_inside(store: str, place: str) -> None:
+async def refuse_store_inside(store: str, place: str) -> None:
     """Raise InvalidRequest if a store at the first URL would lie in the place at the second."""
     if as_url(store).startswith(("wp:", "memory:")):
         return
-    inner, outer = (_resolved(parse_store_url(as_url(url))) for url in (store, place))
+    inner, outer = [await _resolved(parse_store_url(as_url(url))) for url in (store, place)]
     around = [store_address(one, os.environ) for one in _with_parents(inner)]
     if store_address(outer, os.environ) in around:
         raise InvalidRequest(
@@ -97,12 +98,11 @@ async def _no_place(place: BackupRepository, settings: StoreSettings) -> NotFoun
 
 async def _refuse_stores_around(settings: StoreSettings, runtime: Runtime) -> None:
     """Backups that lie in a store would be lost or deleted together with it."""
-    for around in _with_parents(_resolved(settings)):
+    for around in _with_parents(await _resolved(settings)):
         is_store = False
         # The credentials may be valid only for the place itself.
         with suppress(OSError, InvalidRequest, NotFound):
-            is_file = around.scheme == "file"
-            is_store = _is_local_store(around) if is_file else await _is_store(around, runtime)
+            is_store = await _is_store(around, runtime)
         if is_store:
             relation = "is" if around.url == settings.url else f"lies inside {around.url}, which is"
             raise InvalidRequest(
@@ -118,6 +118,8 @@ def _is_local_store(settings: StoreSettings) -> bool:
 
 
 async def _is_store(settings: StoreSettings, runtime: Runtime) -> bool:
+    if settings.scheme == "file":
+        return await run_on_path(Path(settings.path), lambda: _is_local_store(settings))
     objects = CloudObjectStore(settings, runtime)
     try:
         if await objects.head(STORE_MARKER):
@@ -134,9 +136,11 @@ def _is_id(name: str) -> bool:
     return len(name) == 32 and not name.strip("0123456789abcdef")
 
 
-def _resolved(settings: StoreSettings) -> StoreSettings:
-    is_file = settings.scheme == "file"
-    return replace(settings, path=os.path.realpath(settings.path)) if is_file else settings
+async def _resolved(settings: StoreSettings) -> StoreSettings:
+    if settings.scheme != "file":
+        return settings
+    path = Path(settings.path)
+    return replace(settings, path=await run_on_path(path, lambda: os.path.realpath(path)))
 
 
 def _with_parents(settings: StoreSettings) -> list[StoreSettings]:

@@ -11,7 +11,7 @@ from woodpecker.app.backup.index import Backup, Meter, Told
 from woodpecker.app.backup.place import BackupRepository
 from woodpecker.app.backup.problems import as_one, texts_of
 from woodpecker.app.backup.service import restore_service
-from woodpecker.app.backup.sources import DirectorySource, Source, open_backup
+from woodpecker.app.backup.sources import Source, open_backup, open_directory
 from woodpecker.client.client import Client
 from woodpecker.client.environment import Environment
 from woodpecker.client.export import ExportReport
@@ -59,8 +59,8 @@ async def restore(
     choices: Choices = DEFAULTS,
     meter: Meter | None = None,
 ) -> Backup:
-    """Restore the backup in a directory. Raises: as ``DirectorySource`` and ``restore_all``."""
-    source = DirectorySource(directory)
+    """Restore the backup in a directory. Raises: as ``open_directory`` and ``restore_all``."""
+    source = await open_directory(directory)
     await restore_all(client, source, told, choices, meter=meter)
     return source.index.backup
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
@@ -25,6 +24,7 @@ from woodpecker.core.backup_catalog import Chunk, Finished
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound
 from woodpecker.host.file_names import file_for
 from woodpecker.host.local_paths import local_path
+from woodpecker.runtime.file_pool import begin_step, run_on_path
 from woodpecker.runtime.runtime import Runtime
 
 LONGEST_NAME_BYTES = 2 + 0xFFFF
@@ -52,42 +52,60 @@ class Source(Protocol):
 
 
 class DirectorySource:
-    """A backup at a plain path. Raises: NotFound, Corrupt: the directory holds no finished one."""
+    """A backup at a plain path. The constructor blocks, so use ``open_directory``."""
 
     def __init__(self, directory: Path) -> None:
         self.index = read_index(local_path(directory, "this kind of backup") / INDEX)
         self.where = str(directory)
         self._logs = directory / LOGS
-
-    def size_bytes(self) -> int:
+        self._size_bytes = 0
         # The import reports a file that cannot be read.
         with suppress(OSError):
-            return sum(self._path(name).stat().st_size for name in self.index.backup.logs)
-        return 0
+            for name in self.index.backup.logs:
+                begin_step()
+                self._size_bytes += self._path(name).stat().st_size
+
+    def size_bytes(self) -> int:
+        return self._size_bytes
 
     @asynccontextmanager
     async def frames(self, name: str, advance: Advance | None) -> AsyncIterator[Frames]:
-        if not self._path(name).exists():
-            raise Corrupt(f"{self._path(name)} is missing", where=str(self._path(name)))
-        with file_frames(self._path(name), advance) as frames:
+        async with file_frames(await self._find(name), advance) as frames:
             yield frames
 
     async def log(self, name: str, runtime: Runtime) -> StoredLog:
-        path, log = self._path(name), StoredLog(name, runtime)
-        await asyncio.to_thread(_in_file, path, partial(_scan, path, log))
+        path, log = (
+            await run_on_path(self._logs, partial(self._path, name)),
+            StoredLog(name, runtime),
+        )
+        await _in_file(path, partial(_scan, path, log))
         return log
 
     async def check_kept(self) -> None:
         """Nothing prunes a directory."""
 
+    async def _find(self, name: str) -> Path:
+        path = await run_on_path(self._logs, partial(self._path, name))
+        if not await run_on_path(path, path.exists):
+            raise Corrupt(f"{path} is missing", where=str(path))
+        return path
+
     def _path(self, name: str) -> Path:
         return file_for(self._logs, name, ".wal")
 
 
-def _in_file(path: Path, work: Callable[[BinaryIO], T]) -> T:
-    try:
+async def open_directory(directory: Path) -> DirectorySource:
+    """Open a backup. Raises: NotFound, Corrupt: the directory holds no finished one. Unavailable."""
+    return await run_on_path(directory, partial(DirectorySource, directory))
+
+
+async def _in_file(path: Path, work: Callable[[BinaryIO], T]) -> T:
+    def run() -> T:
         with path.open("rb") as file:
             return work(file)
+
+    try:
+        return await run_on_path(path, run)
     except FileNotFoundError:
         raise Corrupt(f"{path} is missing", where=str(path)) from None
     except OSError as error:
@@ -101,6 +119,7 @@ def _scan(path: Path, log: StoredLog, file: BinaryIO) -> None:
     kind = b""
     while kind != form.TAIL:
         where = f"{path} byte {at}"
+        begin_step()
         file.seek(at)
         kind, size = form.parse_frame(file.read(form.FRAME_BYTES), where=where)
         end = at + form.FRAME_BYTES + size
@@ -124,13 +143,14 @@ def _scan(path: Path, log: StoredLog, file: BinaryIO) -> None:
 
 def _in_path(path: Path, first: int, size_bytes: int) -> Extent:
     def read_now(start: int, length: int, file: BinaryIO) -> bytes:
+        begin_step(length)
         file.seek(first + start)
         if len(data := file.read(length)) != length:
             raise Corrupt(f"{path} ends too early", where=str(path))
         return data
 
     async def read(start: int, length: int) -> Buffer:
-        return await asyncio.to_thread(_in_file, path, partial(read_now, start, length))
+        return await _in_file(path, partial(read_now, start, length))
 
     return Extent(size_bytes, read)
 

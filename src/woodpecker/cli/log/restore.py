@@ -101,7 +101,7 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
     from woodpecker.app.backup import open_place
     from woodpecker.app.backup.locating import refuse_store_inside
     from woodpecker.app.backup.restoring import restore_all
-    from woodpecker.app.backup.sources import DirectorySource, open_backup
+    from woodpecker.app.backup.sources import open_backup, open_directory
 
     async with AsyncExitStack() as stack:
         # The backup is opened first, so that a mistyped name leaves no new store behind.
@@ -109,12 +109,12 @@ async def _restore_all(session: Session, where: str, name: str | None, choices: 
         if scheme_of(where):
             place = await stack.enter_async_context(open_place(where))
             chosen = await place.find(name)
-            refuse_store_inside(session.store, where)
+            await refuse_store_inside(session.store, where)
             source = await open_backup(place, chosen)
             backup = facts(chosen, await place.damaged([chosen]))
             done = f"restored {chosen.name} from {place.url}"
         else:
-            source = DirectorySource(path_of(where))
+            source = await open_directory(path_of(where))
             backup, done = None, f"restored {source.where}"
         warn_of(source.index.backup.caveat)
         client = await stack.enter_async_context(session.connect(creates=True))
@@ -132,7 +132,7 @@ async def _restore_parts(
 ) -> None:
     from woodpecker.app.backup import open_place
     from woodpecker.app.backup.parts import restore_parts
-    from woodpecker.app.backup.sources import DirectorySource
+    from woodpecker.app.backup.sources import open_directory
 
     result: dict[str, Any] = {"backup": None, "logs": {}, "channels": {}}
 
@@ -149,7 +149,7 @@ async def _restore_parts(
             chosen, source = await _backup_with(place, name, client, parts)
             result["backup"] = facts(chosen, await place.damaged([chosen]))
         else:
-            source = DirectorySource(path_of(where))
+            source = await open_directory(path_of(where))
         warn_of(source.index.backup.caveat)
         service = (
             await stack.enter_async_context(_as_member(session, client)) if parts.channels else None

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections import deque
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import TypeVar
@@ -44,7 +44,7 @@ class FileSource:
 
     def __init__(
         self, ref: SegmentRef, directory: BufferDirectory, index: Index, lane: Lane,
-        wakes: Wakes, *, read_only: bool,
+        wakes: Wakes, *, read_only: bool, timeout_s: float | None = None,
     ) -> None:  # fmt: skip
         self._ref = ref
         self._directory = directory
@@ -52,6 +52,7 @@ class FileSource:
         self._lane = lane
         self._wakes = wakes
         self._read_only = read_only
+        self._timeout_s = timeout_s
         self._first = first_position(ref.segment)
         self._identity = identity_of(ref.log_id, ref.segment)
         self._file: DataFile | None = None
@@ -129,7 +130,10 @@ class FileSource:
         return end if found is None else found
 
     async def check_rest(self) -> None:
-        await self._start(lambda: deque(self._walk().whole(self._first, self._bound()), maxlen=0))
+        blocks = await self._start(lambda: self._walk().whole(self._first, self._bound()))
+        # Each step has its own time limit, so a large file does not count as a hang.
+        while await self._start(lambda: sum(1 for _ in islice(blocks, _BLOCKS_A_STEP))):
+            pass
 
     async def scan_file(self, take: Callable[[Block, memoryview], None], pace: Pace) -> None:
         """See ``ScansFile``."""
@@ -153,7 +157,8 @@ class FileSource:
     async def close(self) -> None:
         if not self._is_closed:
             self._is_closed = True
-            await self._lane.start(self._release)
+            with suppress(Unavailable):
+                await self._limited(self._lane.start(self._release))
 
     def _release(self) -> None:
         """Close the files. This runs on the lane, after all reads."""
@@ -223,7 +228,19 @@ class FileSource:
         """Have a thread do ``work`` on the open files."""
         if self._is_closed:
             raise Closed(f"this reader of {self._data_path} is closed")
-        return self._lane.start(lambda: self._on_lane(work))
+        return self._limited(self._lane.start(lambda: self._on_lane(work)))
+
+    def _limited(self, result: asyncio.Future[T]) -> asyncio.Future[T]:
+        """Fail ``result`` at the time limit. Its work still runs when the mount returns."""
+        if self._timeout_s is not None:
+            timer = result.get_loop().call_later(self._timeout_s, self._give_up, result)
+            result.add_done_callback(lambda _: timer.cancel())
+        return result
+
+    def _give_up(self, result: asyncio.Future[T]) -> None:
+        if not result.done():
+            text = f"{self._data_path} has not answered in time; check the disk or mount"
+            result.set_exception(Unavailable(text))
 
     def _on_lane(self, work: Callable[[], T]) -> T:
         try:

@@ -52,7 +52,7 @@ class FileSegments:
     """The ``SegmentStore`` for one buffer directory. Use it on one event loop.
 
     Args:
-        timeout_s: the time limit for recovery and upkeep, for a directory on a mount that may hang.
+        timeout_s: the time limit for reads, recovery and upkeep, for a directory on a mount that may hang.
     """
 
     kind = Kind.FILE
@@ -112,6 +112,7 @@ class FileSegments:
             Lane(self._others),
             self._wakes,
             read_only=self._read_only,
+            timeout_s=self._timeout_s,
         )
 
     async def hand_over(self, ref: SegmentRef) -> bool:
