@@ -23,9 +23,13 @@ async def open_ports(
     session: Session, client: Client, members: Sequence[Mapping[str, Any]]
 ) -> list[Need]:
     """What to tell the operator. ``members``: as ``stream_nodes.facts``."""
+    from woodpecker.app.streaming import access_of
     from woodpecker.server.console.answers import Need
     from woodpecker.server.console.attention import PROBLEM, open_to_all
 
+    # With users, each probe would appear in the audit trail as a failed login.
+    if not (await access_of(client).load()).is_open:
+        return []
     answering = {member["node"]: member["address"] for member in members if member["answers"]}
     needs = []
     if address := await _open_at(session.access, list(answering.values())):
@@ -67,7 +71,6 @@ async def _kafka_without_certificates(
     access: Access, client: Client, members: Mapping[str, str]
 ) -> str:
     """A Kafka address that serves anyone although its member asks other clients for a certificate; "": none."""
-    from woodpecker.app.streaming import access_of
     from woodpecker.kafka.client import KafkaClient
     from woodpecker.kafka.wire.topics_api import MetadataRequest
     from woodpecker.rpc.credentials import parse_address
@@ -76,7 +79,7 @@ async def _kafka_without_certificates(
     from woodpecker.streaming.metadata.store import StreamRecords
 
     # Where a login is needed anyway, trying without one would only add refusals to the audit trail.
-    if access.secret or not (await access_of(client).load()).is_open:
+    if access.secret:
         return ""
     env = client.environment
     known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
