@@ -18,7 +18,7 @@ from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.host.directories import sync_directory
 from woodpecker.host.syncs import sync_file
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.runtime.file_pool import begin_step, run_limited, run_on_path
+from woodpecker.runtime.file_pool import begin_step, close_if_late, run_limited, run_on_path
 from woodpecker.storage.base import ObjectInfo
 
 WRITE_BYTES = 4 << 20
@@ -157,7 +157,8 @@ class FileOutput(Output):
     def _create(self) -> BinaryIO:
         if self._target.exists() and not self._target.is_file():
             raise CannotWrite(f"{self._target} cannot be written: it is not a regular file")
-        return self._part.open("wb")
+        begin_step()
+        return close_if_late(self._part.open("wb"))
 
     def _discard(self) -> None:
         assert self._file is not None

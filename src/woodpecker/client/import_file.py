@@ -42,7 +42,7 @@ from woodpecker.host.local_paths import local_path
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata.history import History
 from woodpecker.metadata.node_records import NodeRecords
-from woodpecker.runtime.file_pool import begin_step, run_limited, run_on_path
+from woodpecker.runtime.file_pool import begin_step, close_if_late, run_limited, run_on_path
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import in_waves
 
@@ -167,7 +167,7 @@ class Frames(ABC):
 async def file_frames(path: Path, advance: Advance | None = None) -> AsyncIterator[Frames]:
     """Open an export file. Raises: InvalidRequest, Unavailable."""
     try:
-        file = await run_on_path(path, lambda: path.open("rb"))
+        file = await run_on_path(path, lambda: close_if_late(path.open("rb")))
     except OSError as error:
         raise InvalidRequest(f"{path} cannot be read: {error.strerror or error}") from error
     try:

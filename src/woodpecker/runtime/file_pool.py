@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Any, TypeVar
+from typing import Any, BinaryIO, TypeVar
 
 from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
 
@@ -58,6 +58,16 @@ def begin_step(size_bytes: int = 0) -> None:
         if worker.given_up is worker.result:
             raise OutcomeUnknown(f"{worker.name}: the work was stopped after its time limit")
         worker.ticks = -(size_bytes // BYTES_PER_TICK)
+
+
+def close_if_late(file: BinaryIO) -> BinaryIO:
+    """Return a file that this thread has just opened, or close it and raise as ``begin_step``."""
+    try:
+        begin_step()
+    except OutcomeUnknown:
+        file.close()
+        raise
+    return file
 
 
 async def run_limited(name: str, work: Callable[[], T], patience: int = 1) -> T:

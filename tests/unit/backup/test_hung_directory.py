@@ -1,4 +1,4 @@
-"""A backup or restore ends with an error, whichever call to its directory hangs."""
+"""Backups, restores and ``doctor`` end with an error if their directory hangs."""
 
 from __future__ import annotations
 
@@ -8,11 +8,13 @@ import os
 import threading
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import woodpecker as wp
 from woodpecker.app import backup
+from woodpecker.cli.cluster.examine import examine
 
 
 class Mount:
@@ -47,11 +49,11 @@ async def hanging(root, call, name):
     mount = Mount(root, call, name)
 
     class File(io.FileIO):
-        readinto = mount.guard("read", io.FileIO.readinto)
+        read = mount.guard("read", io.FileIO.read)
         write = mount.guard("write", io.FileIO.write)
 
     def open_file(path, mode, **_):
-        return (io.BufferedReader if "r" in mode else io.BufferedWriter)(File(path, mode))
+        return File(path, mode)
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("woodpecker.runtime.file_pool.TICK_S", 0.002)
@@ -108,3 +110,10 @@ async def test_the_checks_of_a_new_place_end(tmp_path):
     url = (tmp_path / "place").as_uri()
     async with hanging(tmp_path, "lstat", "place"), backup.open_place(url, creates=True):
         pass
+
+
+async def test_doctor_ends(tmp_path, monkeypatch):
+    monkeypatch.setattr("woodpecker.streaming.auth.issuer_settings.configured", lambda _: ())
+    config = SimpleNamespace(text=lambda _: None)
+    async with hanging(tmp_path, "lstat", "store"):
+        await examine(SimpleNamespace(store=str(tmp_path / "store"), config=config))

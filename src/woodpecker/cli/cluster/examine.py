@@ -23,6 +23,7 @@ from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.host.filesystems import is_local
 from woodpecker.host.home import expanded
 from woodpecker.rpc.credentials import SCHEME, nodes_of
+from woodpecker.runtime.file_pool import run_limited
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.url import parse_store_url
 
@@ -51,13 +52,13 @@ async def examine(session: Session) -> Findings:
     else:
         refuse_directory_on_windows()
         path = Path(settings.path)
-        if others_can_read(path):
+        if await run_limited(str(path), lambda: others_can_read(path)):
             text = (
                 "other users of this machine can read its data, including the cluster's "
                 "secret: run chmod 700 on it"
             )
             found.add("store", ok=None, detail=text)
-        scratch = probe_directory(path, found)
+        scratch = await run_limited(str(path), lambda: probe_directory(path, found))
         if scratch is None:
             return found
         try:
