@@ -101,6 +101,16 @@ class ChannelRestore:
         await self._load_sources()
         if await self._is_there():
             return None
+        try:
+            return await self._restore(ages)
+        except AlreadyExists:
+            # The last request of a killed run may have taken effect only after the check above.
+            record = (await self._records.load(VCHANNELS.key(self._name))).record
+            if record is not None and record.request == self._request and await self._is_there():
+                return None
+            raise
+
+    async def _restore(self, ages: AgeLimits) -> RestoredChannel:
         homes, lost = await self._backup.homes()
         self._losses.note("offsets of its groups and its last transactions may be missing", lost)
         decided = set().union(*map(rules.committing, homes))
