@@ -10,6 +10,7 @@ import pytest
 from tests.golden.samples import NODE
 from tests.unit.streaming.node import kit
 
+from woodpecker.cli.cluster import status, stream_nodes
 from woodpecker.rpc.credentials import Access
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.server.console import overview
@@ -70,6 +71,17 @@ class Cluster:
         page = await overview.overview(self.backend, Asked())
         return [need.text for need in page.needs if need.level == PROBLEM]
 
+    async def status(self):
+        """Return the JSON and the lines of `status`, which itself can only dial real sockets."""
+        client, dialer = await self.store(), self.network.dialer()
+        records = await stream_nodes.records(client)
+        seen = status.Cluster(
+            members=[await stream_nodes._facts(record, dialer) for record in records],
+            records=records, journals=[], answering=frozenset(), refusals={}, pchannels=[],
+        )  # fmt: skip
+        found = status._facts(client, seen, [], await self.backend.cluster(), [])
+        return found, status._lines({**found, "last_backup_at_ms": None})
+
     def series(self):
         return [one.labels for family in self.troubles.collect() for one in family.samples]
 
@@ -117,6 +129,11 @@ async def test_a_sick_member_is_named_with_the_answer_of_the_store():
         assert (series["kind"], series["name"]) == ("member", "b") and ANSWER in series["reason"]
         page = await overview.members(cluster.backend, Asked())
         assert [one.state for one in page.members] == ["active", "sick", "active"]
+        found, lines = await cluster.status()
+        (sick,) = [one for one in found["members"] if one["sick"]]
+        assert sick["name"] == "b" and ANSWER in sick["sick"]
+        assert ["b", "sick"] in [line.split()[:2] for line in lines]
+        assert any(line.startswith(problem) for line in lines)
         await cluster.lose_store("")
         began, ended = await cluster.audit()
         assert (began.name, ended.name) == ("b", "b") and ANSWER in began.reason
@@ -140,6 +157,9 @@ async def test_a_broken_link_is_named():
         cluster.network.hold("a", "c")
         await asyncio.sleep(60)
         assert "a cannot reach c" in (await cluster.problems())[-1]
+        found, lines = await cluster.status()
+        (need,) = [one for one in found["needs"] if "broken: a cannot reach c" in one["text"]]
+        assert need["level"] == PROBLEM and any(line.startswith(need["text"]) for line in lines)
         assert {"kind": "link", "name": "from a to c", "reason": ""} in cluster.series()
         assert "from a to c" in [event.name for event in await cluster.audit()]
         cluster.network.release("a", "c")
