@@ -113,6 +113,8 @@ def test_places_stores_and_single_backups_are_kept_apart(cli, tmp_path):
     assert "file://" in cli.fails(3, "restore", "single", "--name", "x")
     new = Cli("new")
     assert "plain path" in new.fails(4, "restore", single.as_uri())
+    for command in ("list", "verify"):
+        assert f"`woodpecker restore {single}`" in Cli(None).fails(4, "backups", command, "single")
     assert "no backups" in new.fails(4, "restore", store.as_uri())
     assert "no backups" in new.fails(4, "restore", (tmp_path / "typo").as_uri())
     assert "no finished backup 'x'" in new.fails(4, "restore", place.as_uri(), "--name", "x")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
@@ -91,7 +92,9 @@ def _objects(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> O
 async def _no_place(place: BackupRepository, settings: StoreSettings) -> NotFound:
     if settings.scheme == "file" and await place.objects.head(INDEX):
         return NotFound(
-            f"{place.url} is a single backup: name it by its plain path, {settings.path}"
+            f"{place.url} is a single backup, and only backups that were made to a URL can be "
+            "listed, verified or pruned: to use or test it, restore it into a new store by its "
+            f"plain path, with `woodpecker restore {shlex.quote(settings.path)}`"
         )
     return NotFound(f"there are no backups at {place.url}: check the URL")
 
