@@ -129,7 +129,7 @@ async def test_the_history_of_a_released_cluster_is_archived(tmp_path):
         # The released version made 16 logs, so each one holds two of the history's partitions.
         assert await read_for_each_byte(0) > 1.5, "the partition shares its log"
 
-        assert b"level 7" in await shell("cluster", "upgrade")
+        assert b"level 8" in await shell("cluster", "upgrade")
         await sender.more(100)
         await asyncio.to_thread(sending.end)
         await asyncio.wait_for(sender.stop(), TIMEOUT_S)

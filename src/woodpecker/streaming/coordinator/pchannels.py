@@ -113,7 +113,7 @@ class Pchannels:
         # The layout is read second, so that it has all splits that precede these terms [C208].
         await self._load_children(await self._records.all(PCHANNELS))
         counters = await self._records.change(COUNTERS, self._wanted)
-        self._chosen = counters.record.chosen
+        self._chosen = max(self._chosen, counters.record.chosen)
         await self._make_missing(counters.record.pchannels)
 
     async def _load_children(self, found: Mapping[str, Stored[PchannelRecord]]) -> None:
@@ -149,6 +149,11 @@ class Pchannels:
         if is_pinned:
             return min(processes, self._first_count) if self._is_fixed else processes
         return max(processes, self._first_count, self._chosen)
+
+    async def load_chosen(self) -> None:
+        """Read the chosen number of logs, which an upgrade may have raised. Raises: Unavailable."""
+        counters = (await self._records.load(COUNTERS)).record or Counters()
+        self._chosen = max(self._chosen, counters.chosen)
 
     async def wait_loaded(self) -> None:
         """Wait until all pchannels are adopted. Raises: Refused (LATER)."""

@@ -20,7 +20,7 @@ from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core.cluster import rebalancing
 from woodpecker.streaming.core.cluster.rebalancing import LogLoad
-from woodpecker.streaming.core.features import SPLITS
+from woodpecker.streaming.core.features import AUTOSCALING, SPLITS
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
@@ -109,7 +109,7 @@ class Rebalancer:
         Raises: Refused (LATER), Unavailable, InvalidRequest: nothing was started.
         """
         await self._catalog.wait_loaded()
-        self._balancer.level = await find_level(self._context.records)
+        await self.follow_level()
         # The process that the operator has just added may not have been noticed yet.
         await self._membership.look()
         await self._wait_until(self._membership.has_heard_all, NEW_NODES_WAIT_MS)
@@ -122,6 +122,14 @@ class Rebalancer:
         if not request.dry_run:
             self._start(plan)
         return plan
+
+    async def follow_level(self) -> None:
+        """Put the store's feature level into force. Raises: Unavailable."""
+        level = await find_level(self._context.records)
+        # Whoever sees the new level must also see the count that the upgrade has recorded [C415].
+        if self._balancer.level < AUTOSCALING <= level:
+            await self._pchannels.load_chosen()
+        self._balancer.level = max(self._balancer.level, level)
 
     # --- planning ---
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 from woodpecker.errors import WoodpeckerError
@@ -28,10 +29,10 @@ from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.health import HealthReport
+from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.frames import Report
-from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.store import Stored
 from woodpecker.streaming.requests import Request
 from woodpecker.streaming.requests.backup import BeginRestore, FinishRestore
@@ -43,6 +44,7 @@ from woodpecker.streaming.requests.retention import (
 )
 from woodpecker.streaming.requests.splits import Rebalance
 
+LEVEL_MS = 10_000.0
 GAUGES_MS = 5_000.0
 BROADCAST_STATES = ("waiting", "pending", "parked")
 
@@ -190,19 +192,21 @@ class CoordinatorTerm:
                 gauge(name, 0 if is_over else count[value], **{label: value})
 
     async def _read_settings(self) -> None:
-        """Load the stored policy and the feature level. The defaults apply until that succeeds."""
+        """Load the stored policy, and follow the feature level. The defaults apply until then."""
         backoff = Backoff(self._runtime)
         while True:
             try:
-                policy = (await self._context.records.load(POLICY)).record
-                level = await find_level(self._context.records)
+                self.balancer.policy = (await self._context.records.load(POLICY)).record or Policy()
+                await self._rebalancer.follow_level()
             except WoodpeckerError as error:
                 _log.debug("policy cannot be read: %s", error)
                 await backoff.pause()
                 continue
-            self.balancer.policy = policy or Policy()
-            self.balancer.level = level
-            return
+            break
+        while self.balancer.level < LEVEL:
+            await self._runtime.sleep_ms(LEVEL_MS)
+            with suppress(WoodpeckerError):
+                await self._rebalancer.follow_level()
 
     def _fit_nodes(self) -> int:
         return len(self.membership.fit(self.balancer.level))

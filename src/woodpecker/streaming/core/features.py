@@ -15,6 +15,7 @@
 7      restoring a channel into a running service; an empty cleanup policy;
        quotas that limit the modes;
        grants and ACLs for groups of users, and the users of named issuers
+8      logs are split automatically, and those of a cluster that has shrunk share its PUTs
 =====  =======================================================================================
 
 A new store begins at the newest level. An older one stays where it is until a person raises it, so that the
@@ -33,7 +34,7 @@ from collections.abc import Iterable
 
 from woodpecker.streaming.core.records import Counters, Features, NodeRecord
 
-FIRST, LEVEL = 1, 7  # what this version knows
+FIRST, LEVEL = 1, 8  # what this version knows
 ANNOUNCED = 2  # from here on all know announcements, and records that say how long they stand still
 # The level that each feature needs. Below it, none of the feature's records is written [C49].
 ARCHIVE = KAFKA_TRANSACTIONS = CONSUMER_PROTOCOL = 3
@@ -59,6 +60,8 @@ EMPTY_POLICY = 7
 # Older members would let a channel have any mode.
 LIMITS_ON_MODES = 7
 GROUPS_AND_ISSUERS = 7
+# A split is permanent, so none is made unasked while an upgrade can still be rolled back.
+AUTOSCALING = 8
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.
 CUTS = 6
 

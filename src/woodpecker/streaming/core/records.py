@@ -188,7 +188,7 @@ class Counters:
 
     ``epoch``: of the newest coordinator that takes broadcast ids; older ones take none.
     ``homes``: consumer groups are at home in the first so many pchannels, for ever; 0: not yet decided.
-    ``chosen``: how many shared logs there were after an operator last added some; so many stay in use.
+    ``chosen``: the number of shared logs that an operator wanted. So many stay in use, at full speed.
     """
 
     epoch: int = 0

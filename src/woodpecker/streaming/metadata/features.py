@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES
-from woodpecker.streaming.core.features import FIRST, LEVEL, first_level, too_old
-from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.codec.records import COORDINATOR, COUNTERS, FEATURES, NODES, PCHANNELS
+from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
+from woodpecker.streaming.core.features import AUTOSCALING, FIRST, LEVEL, first_level, too_old
+from woodpecker.streaming.core.records import Counters, Features
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -91,9 +93,32 @@ async def raise_level(records: StreamRecords, level: int = LEVEL) -> Features:
         WoodpeckerError.
     """
     await check_members(records, level)
+    if ((await records.load(FEATURES)).record or Features()).level < AUTOSCALING <= level:
+        await _keep_logs_fast(records)
 
     def decide(found: Features | None) -> Features:
         found = found or Features()
         return found if found.level >= level else Features(level=level)
 
     return (await records.change(FEATURES, decide)).record
+
+
+async def _keep_logs_fast(records: StreamRecords) -> None:
+    """Record the number of shared logs as chosen if it exceeds the budget [C415]."""
+    logs = [stored.record for stored in (await records.all(PCHANNELS)).values()]
+    # A killed node's record still says that it is up, and a stopped one may still be an owner.
+    up = {name for name, stored in (await records.all(NODES)).items() if stored.record.is_up}
+    leading = up & {log.owner.node for log in logs if log.owner}
+    shared = sum(not (log.is_own or log.mode) for log in logs)
+    if shared > LOGS_PER_PROCESS * max(1, len(leading)):
+        await record_chosen(records, shared)
+
+
+async def record_chosen(records: StreamRecords, count: int) -> None:
+    """Record that the operator wants at least so many shared logs. Raises: WoodpeckerError."""
+
+    def decide(found: Counters | None) -> Counters:
+        found = found or Counters()
+        return replace(found, chosen=max(found.chosen, count))
+
+    await records.change(COUNTERS, decide)

@@ -9,6 +9,9 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 
+# This bounds both the splits and the busy logs that write at full speed.
+LOGS_PER_PROCESS = 2
+
 
 def logs_in_use(
     owners: Mapping[str, str], room: Mapping[str, int], wanted: int, count: int
