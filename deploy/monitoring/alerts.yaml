@@ -11,6 +11,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.member }} is down"
+      # Members without journals may come and go, so only their number matters.
+      - alert: WoodpeckerTooFewMembers
+        expr: max by (job) (woodpecker_stream_missing_nodes) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Fewer members are running than expected
       - alert: WoodpeckerTargetDown
         expr: up{job=~"woodpecker.*"} == 0
         for: 5m

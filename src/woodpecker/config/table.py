@@ -250,6 +250,11 @@ _STREAMING = (
         STREAM_DEFAULTS.pchannels, 1, 4096,
     ),
     _number(
+        "streaming.expected_nodes",
+        "an alert fires if fewer processes run, and a new cluster waits up to 15 s for this many",
+        0, 0, 4096,
+    ),
+    _number(
         "streaming.session_ttl_ms", "a coordinator or node is considered dead after this long without a heartbeat (by default 30 s in a bucket)",
         STREAM_DEFAULTS.session_ttl_ms, 500, 600_000,
     ),

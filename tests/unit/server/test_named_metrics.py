@@ -182,7 +182,7 @@ async def test_among_many_logs_only_those_that_have_changed_are_asked_for_their_
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_a_member_that_does_not_answer_keeps_its_share_of_the_lag_and_is_down():
+async def test_a_member_that_does_not_answer_keeps_its_share_of_the_lag_and_is_missed():
     async with a_cluster() as cluster:
         await cluster.fill("t", 10, 20)
         await cluster.commit("g", "t", {0: 0})
@@ -194,7 +194,8 @@ async def test_a_member_that_does_not_answer_keeps_its_share_of_the_lag_and_is_d
         await cluster.members["b"].node.abandon()
         await cluster.servers["b"].close()
         await asyncio.sleep(60)
-        assert cluster.now("stream_member_down", "member") == {"a": 0, "b": 1}
+        assert cluster.now("stream_member_down", "member") == {"a": 0}, "it has no journal"
+        assert cluster.now("stream_missing_nodes") == {"": 1}
 
 
 @on_virtual_time

@@ -198,7 +198,8 @@ def policy(
         typer.Option(
             min=0,
             metavar="N",
-            help="When the service first starts, wait up to 15 s for this many nodes.",
+            help="When the service first starts, wait up to 15 s for this many nodes. "
+            "Later, an alert fires if fewer are running.",
         ),
     ] = 0,
 ) -> None:

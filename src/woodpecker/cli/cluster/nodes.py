@@ -71,7 +71,10 @@ class Nodes:
         has_logs = await self.records.load(node) is not None
         streams = [each for each in await stream_nodes.records(self.client) if each.node == node]
         if not (has_logs or streams):
-            raise NotFound(f"no node {node!r} has ever registered: see `woodpecker node list`")
+            raise NotFound(
+                f"no node {node!r} has ever registered, or it has left and is already forgotten: "
+                "see `woodpecker node list`"
+            )
         if has_logs and streams:
             if streams[0].host:
                 return Role.STREAMING, Role.LOGSTORE

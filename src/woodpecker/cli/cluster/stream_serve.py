@@ -34,7 +34,13 @@ BROKER = (
     "streaming.kafka_auto_create", "streaming.kafka_partitions", "streaming.kafka_rebalance_delay_ms",
     "streaming.kafka_min_session_ms", "streaming.kafka_max_session_ms",
 )  # fmt: skip
-COORDINATOR_FLAGS = (*STORE, *COMMON, "streaming.pchannels", "streaming.mode")
+COORDINATOR_FLAGS = (
+    *STORE,
+    *COMMON,
+    "streaming.pchannels",
+    "streaming.mode",
+    "streaming.expected_nodes",
+)
 NODE_FLAGS = (
     *STORE, *COMMON, "zone", "streaming.node", "streaming.tail_bytes", *BROKER,
     "streaming.direct_port", "streaming.kafka_client_certificates", "streaming.workers", *PACING,

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.errors import WoodpeckerError
+from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.kafka.context import BrokerAddress
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.client.connection.calls import ask_coordinator
@@ -86,7 +86,13 @@ class BrokerList:
             known = before or KafkaBrokers(cluster=token)
             return with_broker(known, self._node, tuple(addresses), first_id)
 
-        self._known = (await self._records.change(KAFKA_BROKERS, decide)).record
+        seen = await self._records.load(KAFKA_BROKERS)
+        if seen.record is not None and seen.record == decide(seen.record):
+            # Write although nothing changes, to fence a coordinator that is forgetting us [C402].
+            with suppress(Conflict):
+                await self._records.put(KAFKA_BROKERS, seen.record, expect=seen.version)
+            seen = await self._records.load(KAFKA_BROKERS)
+        self._known = (await self._records.change(KAFKA_BROKERS, decide, seen=seen)).record
 
     def start(self) -> None:
         """Start tracking which members are alive."""

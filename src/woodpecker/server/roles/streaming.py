@@ -309,7 +309,8 @@ class StreamingRole:
 
     async def _watch(self, node: StreamingNode, process: process.Process[Any]) -> None:
         await node.lost.wait()
-        process.fail(Conflict(f"{process.base.title} stops: {self._settings.when_lost}"))
+        advice = "If it was only paused or cut off, the cluster has forgotten it: start it again"
+        process.fail(Conflict(f"{process.base.title} stops: {self._settings.when_lost}. {advice}"))
 
     # --- status and metrics ---
 

@@ -15,7 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from woodpecker.streaming.auth.verifier import TokenVerifier
-from woodpecker.streaming.coordinator.membership import Membership
+from woodpecker.streaming.coordinator.term import CoordinatorTerm
 from woodpecker.streaming.core.access.tokens import Verdict
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.frames import PchannelStatus
@@ -28,6 +28,7 @@ MEMBER = {
     "ready": "1 while it takes part",
     "leader": "1 while this coordinator leads",
     "epoch": "of this coordinator, while it leads",
+    "missing_nodes": "how many fewer nodes live than expected_nodes; only the leading coordinator reports this",
     "cost_per_month": "dollars for this node's present rate of requests to the bucket, at S3's prices",
 }
 # The fields of ``PchannelStatus`` that become metrics, with their help texts.
@@ -52,6 +53,7 @@ def status_of(member: Member) -> dict[str, Any]:
         leadership = coordinator.leadership
         found["leader"] = coordinator.is_leader
         found["epoch"] = None if leadership is None else leadership.epoch
+        found["missing_nodes"] = None if leadership is None else leadership.missing_nodes()
     if node is not None:
         found |= {"node": node.node, "incarnation": node.incarnation, "address": node.address}
         found["cost_per_month"] = node.cost_per_month
@@ -64,12 +66,14 @@ def pchannels_of(member: Member) -> list[PchannelStatus]:
     return [] if member.node is None else [owner.status for owner in member.node.owners.values()]
 
 
-def _down_by_name(membership: Membership) -> dict[str, bool]:
-    """Return which nodes are not live. One that was drained and then stopped has left on purpose."""
+def _down_by_name(term: CoordinatorTerm) -> dict[str, bool]:
+    """Return which nodes are not live, apart from those that were drained or hold nothing."""
+    membership = term.membership
     return {
         name: membership.standing(name, node.record.incarnation) is not NodeHealth.LIVE
         for name, node in membership.fleet.nodes.items()
-        if node.record.is_up or not node.record.draining
+        if (node.record.is_up or not node.record.draining)
+        and not term.forgetter.is_dispensable(name)
     }
 
 
@@ -92,7 +96,7 @@ class StreamCollector(Collector):
         node, coordinator = member and member.node, member and member.coordinator
         self._blocked = node.dead_letters.blocked() if node else 0
         term = coordinator and coordinator.leadership
-        self._down = _down_by_name(term.membership) if term else {}
+        self._down = _down_by_name(term) if term else {}
         verifier = member and member.authorizer.verifier
         self._tokens = _token_metrics(verifier) if verifier else []
 

@@ -30,6 +30,7 @@ TEST_VARIABLE = "WOODPECKER_TEST_SETTINGS"
 # The fields of ``StreamSettings`` that a user can set.
 STREAM = (
     "pchannels",
+    "expected_nodes",
     "session_ttl_ms",
     "beat_ms",
     "tail_bytes",

@@ -7,10 +7,9 @@ import logging
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.errors import Conflict, WoodpeckerError
+from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.streaming.codec.records import NODES
 from woodpecker.streaming.coordinator.context import CoordinatorContext
@@ -29,13 +28,11 @@ from woodpecker.streaming.core.cluster.workers import following_member
 from woodpecker.streaming.core.records import NodeRecord, Owner
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus, WatchStatus
-from woodpecker.streaming.metadata.node_session import forget_node
 
 LOOK_MS = 1_000.0
 FIRST_WORD_S = 2.0  # a node that is asked answers within
 RETRY_LIMIT_MS = 1_000.0
 MOST_NODES = 4096
-FORGET_MS = 24 * 3_600_000.0
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -45,8 +42,7 @@ class Membership:
 
     Sessions are read every second, or less often where requests cost money. The stream is the
     direct check on a node whose session expires: a node that responds is alive, whatever its record
-    says. The record of a node that has been gone for a day is removed. That changes nothing,
-    because a node without a record counts as gone. Use it on one event loop.
+    says. Use it on one event loop.
 
     Args:
         on_change: is called with the name of a pchannel when there is news about it, or with None
@@ -70,7 +66,6 @@ class Membership:
         self._on_change = on_change
         self._on_health = on_health
         self._orders = HealthOrders()
-        self._gone_ms: dict[str, float] = {}  # since when, by name
         self._lost: set[str] = set()  # nodes whose loss has been logged
         self._links = Jobs(context.runtime, at_once=MOST_NODES)
         self._statuses: dict[str, dict[str, PchannelStatus]] = {}  # of the life in the fleet
@@ -82,6 +77,7 @@ class Membership:
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
         self.fleet = Fleet()
+        self.announced: Mapping[str, str] = {}  # the incarnations that hold a lease, by name
 
     async def run(self) -> None:
         """Watch until cancelled."""
@@ -90,8 +86,6 @@ class Membership:
                 try:
                     if self._is_look_due():
                         await self.look()
-                    for name in self._long_gone():
-                        await self._forget(name)
                 except WoodpeckerError as error:
                     _log.debug("nodes cannot be read: %s", error)
                 await self._runtime.sleep_ms(LOOK_MS)
@@ -114,7 +108,7 @@ class Membership:
         self._looked_ms = self._runtime.monotonic_ms()
         unreachable = self._unreachable()
         stored = await self._records.all(NODES)
-        announced = await self._records.all_announced(NODES)
+        announced = self.announced = await self._records.all_announced(NODES)
         records = {name: item.record for name, item in stored.items()}
         seen = {
             name: (following_member(item.record, records), item.version)
@@ -128,20 +122,25 @@ class Membership:
         for name, node in self.fleet.nodes.items():
             old = before.nodes.get(name)
             if old is None or old.record.incarnation != node.record.incarnation:
-                self._statuses.pop(name, None)
-                self._quotas.report(name, ())
-                self._bills.pop(name, None)
-                self._pacings.pop(name, None)
-                self._held_producers.pop(name, None)
-                self._traffic.pop(name, None)
+                self._drop_reports(name)
             if node.record.is_up:
                 link = f"link to node {name} {node.record.incarnation}"
                 self._links.start(link, self._keep_link(node.record))
+        for name in before.nodes.keys() - self.fleet.nodes.keys():
+            self._drop_reports(name)
         if self.fleet != before:
             self._on_change(None)
         # A node that shuts down writes its record before it closes its port. Only a record that was
         # read after the node became unreachable tells that from a crash.
         self._log_losses(unreachable & self._unreachable())
+
+    def _drop_reports(self, name: str) -> None:
+        self._statuses.pop(name, None)
+        self._quotas.report(name, ())
+        self._bills.pop(name, None)
+        self._pacings.pop(name, None)
+        self._held_producers.pop(name, None)
+        self._traffic.pop(name, None)
 
     def _unreachable(self) -> set[str]:
         """Return the nodes that are gone although their records say that they are up."""
@@ -156,7 +155,7 @@ class Membership:
         for name in sorted(lost - self._lost):
             _log.warning(
                 "member %s at %s is down: it crashed or is unreachable. Other members take over "
-                "its logs. Restart or replace it (`woodpecker docs operations`)",
+                "its logs. If it has a journal, restart or replace it (`woodpecker docs operations`)",
                 name, nodes[name].record.address,
             )  # fmt: skip
         self._lost = (self._lost & nodes.keys()) | lost
@@ -164,28 +163,6 @@ class Membership:
             if nodes[name].is_heard(now_ms):
                 self._lost.remove(name)
                 _log.info("member %s at %s is up again", name, nodes[name].record.address)
-
-    # --- nodes that do not come back ---
-
-    def _long_gone(self) -> list[str]:
-        """Those to forget; what a person has frozen is kept."""
-        now_ms = self._runtime.monotonic_ms()
-        self._gone_ms = {
-            name: self._gone_ms.get(name, now_ms)
-            for name, node in self.fleet.nodes.items()
-            if self.standing(name, node.record.incarnation) is NodeHealth.GONE
-            and not node.record.frozen
-        }
-        return [name for name, since in self._gone_ms.items() if now_ms - since >= FORGET_MS]
-
-    async def _forget(self, name: str) -> None:
-        """Remove the record, unless it has just come back. Raises: Unavailable, OutcomeUnknown: later again."""
-        node = self.fleet.nodes.get(name)
-        if node is None:
-            return
-        with suppress(Conflict):
-            await forget_node(self._records, node.record, node.sighting.version)
-            _log.info("node %s has been gone for a day: its record is removed", name)
 
     # --- what others ask ---
 

@@ -22,6 +22,7 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.cutting import Cuts
 from woodpecker.streaming.coordinator.discovering import Publisher
 from woodpecker.streaming.coordinator.examining import Examiner
+from woodpecker.streaming.coordinator.forgetting import Forgetter
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.operating import Operations
 from woodpecker.streaming.coordinator.owners import Owners
@@ -73,6 +74,7 @@ class CoordinatorTerm:
         self.assigner = Assigner(
             context, self.membership, self.balancer, self.publisher, self.pchannels
         )
+        self.forgetter = Forgetter(context, self.membership, self.assigner.records)
         owners = Owners(context, self.assigner.record, lambda: self.pchannels.holders)
         self.channels = ChannelManager(
             context,
@@ -132,6 +134,11 @@ class CoordinatorTerm:
             requests.ResumeBroadcast: self.broadcasts.resume,
         }
 
+    def missing_nodes(self) -> int:
+        """Return how many more nodes are expected than are alive."""
+        expected = self.balancer.policy.expected_nodes or self._context.settings.expected_nodes
+        return max(0, expected - self.membership.standings()[NodeHealth.LIVE])
+
     def start(self) -> None:
         """Start all background tasks."""
         work = {
@@ -139,6 +146,7 @@ class CoordinatorTerm:
             "pchannels": self.pchannels.run(),
             "nodes": self.membership.run(),
             "health": self.examiner.run(),
+            "departures": self.forgetter.run(),
             "map": self.publisher.run(),
             "assignment": self.assigner.run(),
             "channels": self.channels.run(),

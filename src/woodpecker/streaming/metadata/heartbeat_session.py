@@ -123,12 +123,9 @@ class HeartbeatSession(Heartbeat[R]):
     async def _reload(self) -> str | None:
         seen = await self._records.load(self._key)
         if seen.record is None or seen.version is None:
-            return (
-                "its record was removed, which happens after a day without heartbeats, or the metadata store was "
-                "replaced"
-            )
+            return "its record was removed because it seemed gone, or the store was replaced"
         if not self._is_mine(seen.record):
-            return f"its record belongs to another process: {seen.record}"
+            return f"its record belongs to another process, or was forgotten: {seen.record}"
         is_changed = seen.record not in (self._record, self._sent)
         self._adopt(seen.record, seen.version)
         if is_changed:

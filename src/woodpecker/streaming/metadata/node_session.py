@@ -8,12 +8,16 @@ from dataclasses import replace
 
 from woodpecker.errors import Conflict
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.cluster.workers import INFIX, split_name
+from woodpecker.streaming.core.features import AUTOSCALING
 from woodpecker.streaming.core.records import NodeRecord
+from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
+
+NO_INCARNATION = "0" * 32
 
 
 class StreamNodeSession:
@@ -47,7 +51,9 @@ class StreamNodeSession:
             what=f"streaming node {node}",
             holder=self.incarnation,
             ttl_ms=settings.session_ttl_ms,
-            is_mine=lambda record: record.incarnation == self.incarnation,
+            is_mine=lambda record: (
+                record.incarnation == self.incarnation and not record.is_forgotten
+            ),
             beaten=lambda record, ttl_ms: replace(record, beat=record.beat + 1, ttl_ms=ttl_ms),
             on_change=on_change,
             on_lost=on_lost,
@@ -140,7 +146,30 @@ async def forget_node(records: StreamRecords, record: NodeRecord, version: str) 
     key = NODES.key(record.node)
     if not await records.remove(key, expect=version):
         gone = replace(record, is_up=False, address="", draining=False, frozen=False)
-        await records.put(key, gone, expect=version)
+        # A process of an older version would adopt a record that has its incarnation [C401].
+        await records.put(key, replace(gone, incarnation=NO_INCARNATION), expect=version)
+
+
+async def forget_addresses(records: StreamRecords) -> None:
+    """Remove the Kafka addresses of all forgotten nodes, which keep their broker ids [C402].
+
+    A node that returns registers first, and then writes the brokers' record. This reads them in the
+    opposite order, so it either sees the node or loses the compare-and-swap. Older versions skip
+    that write if their addresses are unchanged, so nothing is removed while they may still run.
+
+    Raises: Conflict, OutcomeUnknown, Unavailable: try again.
+    """
+    seen = await records.load(KAFKA_BROKERS)
+    if seen.record is None or await find_level(records) < AUTOSCALING:
+        return
+    brokers = []
+    for broker in seen.record.brokers:
+        # A listing may lag on a network file system, so each record is read.
+        node = (await records.load(NODES.key(broker.node))).record if broker.addresses else None
+        brokers.append(broker if node and not node.is_forgotten else replace(broker, addresses=()))
+    wanted = replace(seen.record, brokers=tuple(brokers))
+    if wanted != seen.record:
+        await records.put(KAFKA_BROKERS, wanted, expect=seen.version)
 
 
 async def forget_workers(records: StreamRecords, member: str, *, above: int) -> None:

@@ -7,7 +7,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
+from woodpecker.core.membership import NodeRecord as JournalRecord
 from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
+from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Gauge
 from woodpecker.streaming.codec.records import PCHANNELS
@@ -286,6 +288,10 @@ class World:
         self.coordinators: dict[str, Coordinator] = {}
         self.servers: dict[str, MemoryServer] = {}
         self.made_logs: list[str] = []
+
+    async def add_journal(self, name: str) -> None:
+        record = JournalRecord(node=name, boot=1, token="t", incarnation="i", address=f"{name}:2")
+        await NodeRecords(self.calm, self.runtime).put(record, expect=None)
 
     async def make_log(self, name: str) -> str:
         self.made_logs.append(name)

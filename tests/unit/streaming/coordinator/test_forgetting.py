@@ -8,7 +8,7 @@ from tests.unit.streaming.coordinator.test_assigning import running
 
 from woodpecker.metadata.memory import MemoryMetadata
 from woodpecker.streaming.codec.records import NODES
-from woodpecker.streaming.coordinator import membership
+from woodpecker.streaming.core.cluster import forgetting
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.requests import Drain, Freeze
 from woodpecker.testing.virtual import on_virtual_time
@@ -21,8 +21,10 @@ async def known(world: World) -> set[str]:
 @pytest.mark.deep
 @on_virtual_time
 async def test_a_node_that_is_gone_for_long_vanishes(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership, "FORGET_MS", 120_000.0)
+    monkeypatch.setattr(forgetting, "FORGET_MS", 120_000.0)
     world = await running("n1", "n2", "n3", "n4", "n5")
+    for name in world.nodes:
+        await world.add_journal(name)
     await world.ask(Freeze(node="n2"))
     await world.nodes.pop("n1").kill()
     await world.nodes.pop("n2").kill()
@@ -41,8 +43,6 @@ async def test_a_node_that_is_gone_for_long_vanishes(monkeypatch: pytest.MonkeyP
 
 @on_virtual_time
 async def test_where_nothing_is_removed_it_is_not_shown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership, "FORGET_MS", 60_000.0)
-
     async def remove(self: object, key: str, *, expect: str) -> bool:
         return False
 

@@ -124,6 +124,8 @@ async def test_the_log_names_a_member_that_dies_but_not_one_that_shuts_down(capl
     caplog.set_level("INFO", "woodpecker.streaming")
     world = Bucket()
     await world.members("m1", "m2", "m3")
+    for name in world.nodes:
+        await world.add_journal(name)
     await world.nodes.pop("m2-node").stop()
     await world.nodes.pop("m3-node").kill()
     await world.sleep(90)
