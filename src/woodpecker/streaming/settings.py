@@ -15,7 +15,7 @@ class StreamSettings:
     # The number of shared pchannels in a new store. None: ``first_pchannels`` at first, and more
     # when nodes outnumber them.
     pchannels: int | None = None
-    # A channel moves to another log only by a split, which an operator must start. The first member
+    # A channel moves to another log only by a split, which pauses its producers. The first member
     # therefore creates logs for the next two as well.
     first_pchannels: int = 3
     vchannels_per_pchannel: int = 100_000
@@ -44,7 +44,7 @@ class StreamSettings:
     expected_nodes: int = (
         0  # the first start waits for so many, at most 15 s; 0: 3 s after the first one
     )
-    balance_interval_ms: int = 300_000  # between rounds of moves
+    balance_interval_ms: int = 60_000  # how long an imbalance must last before logs move or split
     transaction_keep_alive_ms: int = 10_000  # 1 to 60 s
     transaction_max_age_ms: int = 15 * 60_000
     # The largest message travels as a transaction, so its key and properties must fit as well.

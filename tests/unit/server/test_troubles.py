@@ -135,8 +135,10 @@ async def test_a_sick_member_is_named_with_the_answer_of_the_store():
         assert ["b", "sick"] in [line.split()[:2] for line in lines]
         assert any(line.startswith(problem) for line in lines)
         await cluster.lose_store("")
-        began, ended = await cluster.audit()
+        began, ended, moved = await cluster.audit()
         assert (began.name, ended.name) == ("b", "b") and ANSWER in began.reason
+        assert moved.what.startswith("moved log") and moved.what.endswith("to b")
+        assert moved.reason == "the members had changed"
 
 
 @on_virtual_time

@@ -68,7 +68,8 @@ async def _server(base: str, store: str, workers: int) -> AsyncIterator[tuple[st
     """Yield the address for Kafka's clients, and the process ids of the workers."""
     address, http = f"{HOST}:{free_port(count=workers)}", f"{HOST}:{free_port()}"
     argv = [*WOODPECKER, "up", "--store", store, "--workers", str(workers), "--port", "0"]
-    argv += ["--kafka", address, "--http", http]
+    # With a fixed number of logs, only the command splits them.
+    argv += ["--kafka", address, "--http", http, "--pchannels", "1"]
     with TemporaryDirectory(dir=base) as directory:
         async with serving(argv, None, Path(directory, "log")) as process:
             yield address, [process.pid, *worker_pids(http)]

@@ -190,7 +190,7 @@ def policy(
         bool,
         typer.Option(
             "--balance/--no-balance",
-            help="Move pchannels away from overloaded nodes. This is the default.",
+            help="Move and split the pchannels of overloaded nodes. This is the default.",
         ),
     ] = True,
     expected_nodes: Annotated[

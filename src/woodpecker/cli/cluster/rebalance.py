@@ -20,6 +20,10 @@ ABOUT_SPLITS = (
     "Running Python clients of earlier versions keep working through the old leader.",
     "See 'Rebalancing' in `woodpecker docs members` for the limits.",
 )
+AT_THE_BOUND = (
+    "Splits stop at two shared logs for each process. "
+    "With --more-logs, further splits would make the load more even."
+)
 GUESSED = (
     "The partitions of {} count as equally busy, because an older member leads them. "
     "If they are not, upgrade all members before you rebalance."
@@ -36,11 +40,19 @@ def rebalance(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show the plan and what it adds to the bill.")
     ] = False,
+    more_logs: Annotated[
+        bool,
+        typer.Option(
+            "--more-logs",
+            help="Allow more than two shared logs for each process. They keep their speed and "
+            "their cost if the cluster shrinks.",
+        ),
+    ] = False,
 ) -> None:
     """Spread the load of the existing partitions evenly over all processes.
 
-    Run this after adding members or workers. It moves and splits logs under load, and copies no
-    messages. A split is permanent. It is safe to interrupt or repeat this command.
+    By default, the cluster does this by itself once its load is clearly uneven. It moves and splits
+    logs, and copies no messages. A split is permanent. It is safe to interrupt or repeat this command.
     """
     from woodpecker.streaming.requests.splits import Rebalance
 
@@ -54,13 +66,16 @@ def rebalance(
 
     async def work(admin: AdminClient) -> RebalancePlan:
         if not dry_run:
-            return await admin.rebalance(show)
-        plan = await admin.ask(Rebalance(dry_run=True), "plan how to rebalance the cluster")
+            return await admin.rebalance(show, more_logs=more_logs)
+        request = Rebalance(dry_run=True, more_logs=more_logs)
+        plan = await admin.ask(request, "plan how to rebalance the cluster")
         show(plan)
         return plan
 
     plan = with_admin(session, work)
-    if not plan.steps:
+    if not plan.steps and plan.needs_more_logs:
+        result = "Nothing was changed."
+    elif not plan.steps:
         result = "There is nothing to do: no move or split would make the load clearly more even."
     elif dry_run:
         result = "Nothing was changed. Run the command without --dry-run to carry out this plan."
@@ -83,6 +98,8 @@ def plan_lines(plan: RebalancePlan) -> list[str]:
         lines += ["", *map(_step_line, plan.steps)]
     if any(step.slots for step in plan.steps):
         lines += ["", _cost_line(plan.added_per_month), *ABOUT_SPLITS]
+    if plan.needs_more_logs:
+        lines += ["", AT_THE_BOUND]
     if plan.guessed:
         lines += ["", GUESSED.format(", ".join(plan.guessed))]
     return lines
@@ -93,10 +110,7 @@ def _mb_s(bytes_s: int) -> str:
 
 
 def _step_line(step: RebalanceStep) -> str:
-    partitions = f"{step.partitions:,} partition{'' if step.partitions == 1 else 's'}"
-    if step.slots:
-        return f"Split {partitions} off log {step.pchannel} for {step.target}."
-    return f"Move log {step.pchannel} with {partitions} from {step.source} to {step.target}."
+    return f"{'Split' if step.slots else 'Move'} {step}."
 
 
 def _cost_line(dollars: float | None) -> str:

@@ -10,6 +10,7 @@ import asyncio
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import asdict
 from enum import StrEnum
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -326,6 +327,7 @@ def _facts(
         "archive_backlog_bytes": sum(one.archive_backlog_bytes for one in statuses),
         "cost_per_month": None if bill is None else round(bill.total, 2),
         "max_cost_per_month": None if bill is None else bill.limit or None,
+        "last_rebalance": asdict(state.last_rebalance) if state and state.last_rebalance else None,
         "needs": [
             {"level": need.level, "text": need.text, "command": need.command} for need in needs
         ],
@@ -378,6 +380,7 @@ def _lines(found: dict[str, Any]) -> list[str]:
             f"{bytes_text(found['archive_backlog_bytes'])} are still to be copied."
         )
     lines += _cost_lines(found)
+    lines += _rebalance_lines(found["last_rebalance"])
     rows = [
         (
             each["name"], each["address"], each["zone"], _does(each),
@@ -404,6 +407,17 @@ def _part_line(part: dict[str, Any]) -> str:
     if part["modes"] != [part["pin"]]:
         who += f" are written in mode {' and '.join(part['modes'])}"
     return f"{who}: {part['promise']}"
+
+
+def _rebalance_lines(last: dict[str, Any] | None, most: int = 3) -> list[str]:
+    if last is None:
+        return []
+    changes = last["changes"]
+    return [
+        f"The cluster was rebalanced at {time_text(last['at_ms'])}, because {last['reason']}:",
+        *(f"  {change}" for change in changes[:most]),
+        *([f"  and {len(changes) - most} more"] if len(changes) > most else []),
+    ]
 
 
 def _cost_lines(found: dict[str, Any]) -> list[str]:

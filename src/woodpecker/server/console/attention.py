@@ -33,6 +33,10 @@ def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
     found += _of_archives(state.pchannels)
     if advice := state.rebalance_advice:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
+    if state.needs_more_logs:
+        text = "The load is uneven, but splits stop at two shared logs for each process."
+        command = "woodpecker cluster rebalance --more-logs --dry-run"
+        found.append(Need(level=NOTICE, text=text, command=command))
     found += [
         Need(level=NOTICE, text=str(hot), command=_command_for(hot)) for hot in state.hot_partitions
     ]

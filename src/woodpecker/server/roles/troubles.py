@@ -1,4 +1,7 @@
-"""Tells the audit log and Prometheus of sick members, broken links, and failing stores and disks."""
+"""Tells the audit log and Prometheus of sick members, broken links, and failing stores and disks.
+
+The audit log also learns what the coordinator has done about an uneven load.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,7 @@ from prometheus_client.registry import Collector
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.events import Event
 from woodpecker.streaming.member import Member
+from woodpecker.streaming.requests import PastRebalance
 
 METRIC = "woodpecker_stream_trouble"
 LOOK_MS = 1_000.0
@@ -39,6 +43,7 @@ class Troubles(Collector):
         self._journal_fault = journal_fault
         # It is replaced and never changed, because ``collect`` runs in another thread.
         self._reasons: dict[tuple[str, str], str] = {}
+        self._rebalance: PastRebalance | None = None
 
     async def run(self, runtime: Runtime) -> None:
         """Follow the troubles until cancelled."""
@@ -61,6 +66,7 @@ class Troubles(Collector):
         if fault := self._journal_fault():
             found[JOURNAL, self._name] = fault
         if term is not None:
+            self._record_rebalance(term.rebalancer.last)
             found |= {(MEMBER, name): why for name, why in term.membership.fleet.sick.items()}
             for link in term.examiner.broken_links:
                 found[LINK, f"from {link.source} to {link.target}"] = ""
@@ -73,6 +79,12 @@ class Troubles(Collector):
             if term is not None or kind == JOURNAL:
                 self._record(WORDS[kind][1], name)
         self._reasons = {key: before.get(key, why) for key, why in found.items()}
+
+    def _record_rebalance(self, last: PastRebalance | None) -> None:
+        if last is not None and last != self._rebalance:
+            self._rebalance = last
+            for change in last.changes:
+                self._record(change, "", last.reason)
 
     def _record(self, what: str, name: str, reason: str = "") -> None:
         authorizer = self._member.authorizer

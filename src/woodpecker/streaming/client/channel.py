@@ -104,7 +104,7 @@ class Channel(ChannelAdmin):
         """The name of the channel's log. With several partitions, it is the log of partition 0.
 
         Channels in one log have the same leader, and their ticks come from the same clock.
-        ``woodpecker cluster rebalance`` can give a channel another log.
+        Rebalancing can give a channel another log.
         """
         return self._env.routing.holder(self._info.pchannel, self._info.vcid)
 

@@ -84,7 +84,7 @@ class Assigner:
         self._measured_ms = -SWEEP_MS
         self._memories: dict[str, Memory] = {}
         self._waits: dict[str, Wait] = {}
-        self._wishes: dict[str, str] = {}  # pchannel -> node, by a person or the balancer
+        self._wishes: dict[str, str] = {}  # pchannel -> node, by a person or a plan
         self._reports: dict[str, int] = {}  # pchannel -> term
         self._leaving: dict[str, str] = {}  # pchannel -> node that is to be left
         self._holders: Mapping[str, tuple[Owner, ...]] = {}  # by pchannel, as nodes say
@@ -216,8 +216,6 @@ class Assigner:
     def _measure(self, records: Mapping[str, PchannelRecord]) -> None:
         """What concerns all of them."""
         self._balancer.measure(records)
-        for move in self._balancer.round(records):
-            self.wish(move.pchannel, move.target)
         self._leaving = self._who_leaves(records)
         self._holders = self._membership.holders()
 

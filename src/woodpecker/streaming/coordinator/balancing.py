@@ -1,33 +1,27 @@
-"""Where pchannels go: the lightest fit node for those without one, and a few moves now and then."""
+"""Measures the load of the logs, and chooses the lightest fit node for a log that has none."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Collection, Iterable, Mapping
 
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.core.cluster import balance
 from woodpecker.streaming.core.cluster.assignment import NodeLife, is_admitting
-from woodpecker.streaming.core.cluster.balance import Move, PchannelLoad
+from woodpecker.streaming.core.cluster.balance import PchannelLoad
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
-from woodpecker.streaming.core.cluster.rebalancing import total_bytes_s, weights
+from woodpecker.streaming.core.cluster.rebalancing import total_bytes_s
 from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate, averaged, rates_in
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import Assignment, PchannelRecord, Policy
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.frames import PchannelStatus
 
-MOVES_AT_ONCE = 3
-LEAN_INTERVAL_MS = 10_000.0  # between rounds while a new or restarted node has next to nothing
 TRAFFIC_WINDOW_MS = 10_000.0
 LAG_LIMIT_MS = 10_000
 FIRST_WAIT_MS = 15_000.0  # of the first start, for the nodes that are expected
 GATHER_MS = 3_000.0  # of the first start, after the first node, if no number is expected
 LINK_WAIT_MS = 2_000.0  # of a new coordinator, for its links to nodes that are up
-
-_log = logging.getLogger("woodpecker.streaming")
 
 
 class Balancer:
@@ -42,9 +36,8 @@ class Balancer:
         self.is_settled = False
         self._totals: dict[str, PchannelLoad] = {}
         self._loads: dict[str, PchannelLoad] = {}  # by pchannel, as last served
-        self._moved_ms = self._measured_ms = self._began_ms
+        self._measured_ms = self._began_ms
         self._rates: dict[str, Mapping[int, SlotRate]] = {}  # by pchannel and slot
-        self._is_suspended = self._was_rebalanced = False
         self.policy = Policy()
         self.level = 1  # of features
 
@@ -72,13 +65,13 @@ class Balancer:
         """Return the same for the whole log."""
         return total_bytes_s(self.rates(record))
 
-    def _partitions(self, record: PchannelRecord) -> int:
+    def partitions(self, record: PchannelRecord) -> int:
+        """Return how many partitions a log's leader reports."""
         status = self._status(record)
         return 0 if status is None else status.vchannels
 
     def note_splits(self, cessions: Iterable[Cession]) -> None:
         """Expect the partitions of new logs to be as busy as they were before."""
-        self._was_rebalanced = True
         for cession in cessions:
             if (rates := self._rates.pop(cession.parent, None)) is None or UNKNOWN in rates:
                 # Both logs are measured afresh, because it is not known which part has left.
@@ -86,15 +79,6 @@ class Balancer:
             gone = {slot: rate for slot, rate in rates.items() if cession.covers(rate.vcid)}
             self._rates[cession.child] = gone
             self._rates[cession.parent] = {slot: rates[slot] for slot in rates.keys() - gone.keys()}
-
-    @contextmanager
-    def rebalancing(self) -> Iterator[None]:
-        """Propose no move during the block, and afterwards none that would undo its work."""
-        self._is_suspended = self._was_rebalanced = True
-        try:
-            yield
-        finally:
-            self._is_suspended, self._moved_ms = False, self._runtime.monotonic_ms()
 
     def choose(self, record: PchannelRecord, avoid: Collection[str]) -> NodeLife | None:
         """Return the lightest fit node outside ``avoid``, in the pchannel's zone if it has one."""
@@ -137,34 +121,6 @@ class Balancer:
         """The pchannel was given to the node."""
         self._totals[node] = self._totals.get(node, balance.NOTHING) + self._load(pchannel)
 
-    def round(self, records: Mapping[str, PchannelRecord]) -> list[Move]:
-        """Moves that are worth it now; none before the interval is over, or while anything is under way."""
-        now_ms = self._runtime.monotonic_ms()
-        fit = [life.node for life in self._membership.fit(self.level)]
-        held = self._held(records)
-        interval_ms = float(self._settings.balance_interval_ms)
-        if balance.has_lean(held, fit):
-            interval_ms = min(interval_ms, LEAN_INTERVAL_MS)
-        is_early = now_ms - self._moved_ms < interval_ms
-        if is_early or self._is_suspended or not self.policy.balance or not self.is_settled:
-            return []
-        if any(record.state is not Assignment.ASSIGNED for record in records.values()):
-            return []
-        if any(self._is_busy(record) for record in records.values()):
-            return []
-        keep_even = None
-        if self._was_rebalanced:
-            keep_even = weights(
-                {name: self._partitions(record) for name, record in records.items()},
-                {name: self.bytes_s(record) for name, record in records.items()},
-            )
-        moves = balance.moves(held, list(records), fit, MOVES_AT_ONCE, self.zones(), keep_even)
-        if moves:
-            self._moved_ms = now_ms
-        for move in moves:
-            _log.info("pchannel %s: %s has more than %s", move.pchannel, move.source, move.target)
-        return moves
-
     def _settles(self, records: Mapping[str, PchannelRecord]) -> bool:
         """Whether enough nodes are there to begin; a first start waits for more of them than a restart."""
         now_ms = self._runtime.monotonic_ms()
@@ -188,11 +144,10 @@ class Balancer:
             return None
         return self._membership.sight(record.owner, record.name).status
 
-    def _is_busy(self, record: PchannelRecord) -> bool:
+    def is_lagging(self, record: PchannelRecord) -> bool:
+        """Return whether a log is so far behind that its traffic says little about its load."""
         status = self._status(record)
-        if status is None or status.split_state:
-            return True
-        return status.state != "serving" or status.lag_ms > LAG_LIMIT_MS
+        return status is None or status.lag_ms > LAG_LIMIT_MS
 
     def _held(self, records: Mapping[str, PchannelRecord]) -> dict[str, dict[str, PchannelLoad]]:
         """Loads by living node and pchannel."""

@@ -186,6 +186,11 @@ class ChannelCatalog:
             removed=[name for name in names if not self._is_active(name)],
         )
 
+    @property
+    def is_loaded(self) -> bool:
+        """Whether ``channels`` is complete."""
+        return self._loaded.is_set()
+
     async def wait_loaded(self) -> None:
         """Wait a few seconds for the catalog to be loaded. Raises: Unavailable."""
         if not await self._is_loaded_within(LOAD_WAIT_MS):

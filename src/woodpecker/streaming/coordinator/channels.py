@@ -106,13 +106,16 @@ class ChannelManager:
         announce: Callable[[int], None],
         *,
         zone_of: Callable[[PchannelRecord], str],
+        bytes_s: Callable[[PchannelRecord], float],
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
         self._owners = owners
         limit = context.settings.vchannels_per_pchannel
         self.modes = Modes(context)
-        self._placing = Placing(context.runtime, pchannels, limit, maker, zone_of, self.modes)
+        self._placing = Placing(
+            context.runtime, pchannels, limit, maker, zone_of, bytes_s, self.modes
+        )
         self._vcids = _Vcids(context.records)
         self._unfinished: dict[str, None] = {}
         self._cover_due_ms: dict[str, float] = {}

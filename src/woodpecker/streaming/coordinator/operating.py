@@ -67,7 +67,7 @@ class Operations:
 
     async def describe(self, request: DescribeCluster) -> ClusterState:
         """The service at a glance."""
-        advice, hot_partitions = self._rebalancer.advice()
+        advice = self._rebalancer.advice()
         return ClusterState(
             coordinator=self._address,
             epoch=self._epoch,
@@ -78,8 +78,10 @@ class Operations:
                 self._pchannel_info(record)
                 for _, record in sorted(self._assigner.records().items())
             ],
-            rebalance_advice=advice,
-            hot_partitions=hot_partitions,
+            rebalance_advice=advice.text,
+            hot_partitions=advice.hot_partitions,
+            needs_more_logs=advice.needs_more_logs,
+            last_rebalance=self._rebalancer.last,
             is_rebalancing=self._rebalancer.is_running,
             rebalance_fault=self._rebalancer.fault,
             broken_links=self._examiner.broken_links,

@@ -18,6 +18,7 @@ from woodpecker.streaming.core.records import Counters, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import FIRST_CHILD, Split, holders_of, log_of
 from woodpecker.streaming.core.splits.slots import NO_SPLITS, Holders
+from woodpecker.streaming.metadata.features import record_chosen
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import Stored
 
@@ -154,6 +155,11 @@ class Pchannels:
         """Read the chosen number of logs, which an upgrade may have raised. Raises: Unavailable."""
         counters = (await self._records.load(COUNTERS)).record or Counters()
         self._chosen = max(self._chosen, counters.chosen)
+
+    async def choose_more(self, count: int) -> None:
+        """Record that the operator wants ``count`` more shared logs. Raises: WoodpeckerError."""
+        await record_chosen(self._records, self._shared + count)
+        await self.load_chosen()
 
     async def wait_loaded(self) -> None:
         """Wait until all pchannels are adopted. Raises: Refused (LATER)."""

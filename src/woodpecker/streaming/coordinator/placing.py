@@ -32,6 +32,7 @@ class Placing:
         limit: the most channels that one pchannel may have.
         maker: creates more pchannels.
         zone_of: returns the zone in which a pchannel is served, or "".
+        bytes_s: returns the recent traffic of a pchannel.
         modes: is asked before a mode gets more shared pchannels.
 
     Attributes:
@@ -45,6 +46,7 @@ class Placing:
         limit: int,
         maker: Pchannels,
         zone_of: Callable[[PchannelRecord], str],
+        bytes_s: Callable[[PchannelRecord], float],
         modes: Modes,
     ) -> None:
         self.counts: Counter[str] = Counter()
@@ -53,6 +55,7 @@ class Placing:
         self._limit = limit
         self._maker = maker
         self._zone_of = zone_of
+        self._bytes_s = bytes_s
         self._modes = modes
         self._taken: set[str] = set()  # for channels that are being made
         self._turn = asyncio.Lock()
@@ -131,7 +134,9 @@ class Placing:
         owners = self._shared(mode)
         if not owners:
             raise _refused(ErrorCode.LATER, "there is no pchannel yet: try again", after_ms=500)
-        names = logs_in_use(owners, self._room(owners), self._logs_wanted(mode), count)
+        records = self._pchannels()
+        busy = {name for name in owners if self.counts[name] and self._bytes_s(records[name])}
+        names = logs_in_use(owners, self._room(owners), self._logs_wanted(mode), count, busy)
         return sorted(names or owners, key=lambda name: (self.counts[name], name))
 
     def _place(self, wanted: str, mode: str) -> str:

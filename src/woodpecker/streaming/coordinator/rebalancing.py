@@ -1,4 +1,4 @@
-"""Carries out the plans of ``core/cluster/rebalancing.py``, and recommends one when it would help."""
+"""Carries out the plans of ``core/cluster/rebalancing.py``, on request or when they are due."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from itertools import groupby
 
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.coordinator.assigning import Assigner
@@ -18,14 +19,15 @@ from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.pchannels import Pchannels
-from woodpecker.streaming.core.cluster import rebalancing
+from woodpecker.streaming.core.cluster import rebalancing, spreading
+from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.rebalancing import LogLoad
 from woodpecker.streaming.core.features import AUTOSCALING, SPLITS
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.requests import HotPartition
+from woodpecker.streaming.requests import HotPartition, PastRebalance
 from woodpecker.streaming.requests.splits import (
     Portion,
     Rebalance,
@@ -35,13 +37,24 @@ from woodpecker.streaming.requests.splits import (
 )
 
 LOGS_AT_ONCE = 8
+LOOK_MS = 1_000.0
 POLL_MS = 50.0
 NEW_NODES_WAIT_MS = 2_000.0
 SPLIT_TIMEOUT_MS = 90_000
 OPEN_TIMEOUT_MS = 60_000.0
 PLAN_AGAIN_MS = 10_000.0
+ASKED = "an operator had asked for it"
 
 _log = logging.getLogger("woodpecker.streaming")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Advice:
+    """Why an operator should rebalance an uneven load, or why that is no use."""
+
+    text: str = ""
+    hot_partitions: Sequence[HotPartition] = ()
+    needs_more_logs: bool = False
 
 
 class Rebalancer:
@@ -52,6 +65,7 @@ class Rebalancer:
 
     Attributes:
         fault: what the last run left undone and why, or "".
+        last: the last run that changed something.
     """
 
     def __init__(
@@ -64,6 +78,8 @@ class Rebalancer:
         catalog: ChannelCatalog,
     ) -> None:
         self.fault = ""
+        self.last: PastRebalance | None = None
+        self._watch = spreading.Watch()
         self._context = context
         self._runtime = context.runtime
         self._membership = membership
@@ -71,7 +87,7 @@ class Rebalancer:
         self._assigner = assigner
         self._pchannels = pchannels
         self._catalog = catalog
-        self._running: RebalancePlan | None = None
+        self._asked: RebalancePlan | None = None  # the running plan, if it is an operator's
         self._task: asyncio.Task[None] | None = None
         self._is_stopped = False
         self._latest, self._planned_ms = RebalancePlan(steps=(), processes=()), -math.inf
@@ -79,29 +95,34 @@ class Rebalancer:
     @property
     def is_running(self) -> bool:
         """Whether a plan is being carried out."""
-        return self._running is not None
+        return self._task is not None and not self._task.done()
 
     async def stop(self) -> None:
         """Begin no further step."""
         self._is_stopped = True
         await cancel_and_wait(self._task)
 
-    def advice(self) -> tuple[str, Sequence[HotPartition]]:
-        """If the load is uneven, return why an operator should rebalance, or why that is no use."""
-        traffic = dict.fromkeys(self._nodes(), 0.0)
-        for record in self._assigner.records().values():
-            if record.owner is not None and record.owner.node in traffic:
-                traffic[record.owner.node] += self._balancer.bytes_s(record)
-        text = rebalancing.imbalance(traffic)
-        if not text or self.is_running or self._obstacle():
-            return "", ()
+    async def run(self) -> None:
+        """Start the plans that become due, until cancelled."""
+        while True:
+            await self._runtime.sleep_ms(LOOK_MS)
+            self._look()
+
+    def advice(self) -> Advice:
+        """Explain an uneven load."""
+        text = rebalancing.imbalance(self._load_by_node()[1])
+        if not (text or self._watch.strained) or self._obstacle():
+            return Advice()
         # Brokers describe the cluster often, and a plan visits every partition.
         if (now_ms := self._runtime.monotonic_ms()) >= self._planned_ms + PLAN_AGAIN_MS:
             self._latest, self._planned_ms = self._plan(), now_ms
         # A split is permanent, so none is recommended on a guess.
         if rebalancing.evens_traffic(self._latest.processes) and not self._latest.guessed:
-            return text, ()
-        return "", self._latest.hot_partitions
+            return Advice(text=text)
+        return Advice(
+            hot_partitions=self._latest.hot_partitions if text else (),
+            needs_more_logs=self._latest.needs_more_logs,
+        )
 
     async def rebalance(self, request: Rebalance) -> RebalancePlan:
         """Make a plan and start it, or return the one that is running.
@@ -113,14 +134,15 @@ class Rebalancer:
         # The process that the operator has just added may not have been noticed yet.
         await self._membership.look()
         await self._wait_until(self._membership.has_heard_all, NEW_NODES_WAIT_MS)
-        if self._running is not None:
-            return self._running
+        if self._asked is not None:
+            return self._asked
         if obstacle := self._obstacle():
             text = f"{obstacle}, so nothing was planned: see `woodpecker cluster status`"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text, after_ms=500))
-        plan = self._plan()
+        plan = self._plan(is_bounded=not request.more_logs)
         if not request.dry_run:
-            self._start(plan)
+            self._start(plan.steps, ASKED, is_chosen=request.more_logs)
+            self._asked = plan if plan.steps else None
         return plan
 
     async def follow_level(self) -> None:
@@ -129,9 +151,48 @@ class Rebalancer:
         # Whoever sees the new level must also see the count that the upgrade has recorded [C415].
         if self._balancer.level < AUTOSCALING <= level:
             await self._pchannels.load_chosen()
-        self._balancer.level = max(self._balancer.level, level)
+        self._balancer.level = level
 
     # --- planning ---
+
+    def _look(self) -> None:
+        now_ms, balancer = self._runtime.monotonic_ms(), self._balancer
+        lives = [(life.node, life.incarnation) for life in self._membership.fit(balancer.level)]
+        self._watch = spreading.with_members(self._watch, lives, now_ms)
+        if len(lives) < 2 or self._obstacle() or not self._catalog.is_loaded:
+            return
+        self._watch = spreading.with_load(self._watch, *self._load_by_node(), now_ms)
+        is_lagging = any(map(balancer.is_lagging, self._assigner.records().values()))
+        if is_lagging or not (balancer.policy.balance and self._context.may_decide()):
+            return
+        wait_ms = self._context.settings.balance_interval_ms
+        self._watch, occasion = spreading.due(self._watch, now_ms, wait_ms)
+        if occasion is not None:
+            most_splits = self._splits_left() if self._may_split_unasked() else 0
+            self._start(*spreading.steps_for(occasion, self._logs(), balancer.zones(), most_splits))
+
+    def _may_split_unasked(self) -> bool:
+        """Apply [C413], except that the leaders themselves refuse a split during a backup."""
+        fleet, standing = self._membership.fleet, self._membership.standing
+        has_sick = any(
+            fleet.sickness(name) and standing(name, node.record.incarnation) is not NodeHealth.GONE
+            for name, node in fleet.nodes.items()
+        )
+        is_fixed = self._context.settings.pchannels is not None
+        return self._balancer.level >= AUTOSCALING and not (is_fixed or has_sick)
+
+    def _splits_left(self) -> int:
+        return MOST_SPLITS - len(self._pchannels.holders.cessions)
+
+    def _load_by_node(self) -> tuple[dict[str, int], dict[str, float]]:
+        """Return the partitions and the traffic of each fit node, without visiting any partition."""
+        partitions = dict.fromkeys(self._nodes(), 0)
+        traffic = dict.fromkeys(partitions, 0.0)
+        for record in self._assigner.records().values():
+            if record.owner is not None and record.owner.node in traffic:
+                partitions[record.owner.node] += self._balancer.partitions(record)
+                traffic[record.owner.node] += self._balancer.bytes_s(record)
+        return partitions, traffic
 
     def _nodes(self) -> list[str]:
         return [life.node for life in self._membership.fit(self._balancer.level)]
@@ -139,29 +200,36 @@ class Rebalancer:
     def _obstacle(self) -> str:
         if self._is_stopped or not (self._pchannels.is_loaded and self._balancer.is_settled):
             return "the coordinator is changing"
+        if self.is_running:
+            return "the cluster is rebalancing itself"
         for name in self._assigner.records():
             if not self._assigner.is_steady(name):
                 return f"log {name} is being split or has no leader"
         return ""
 
-    def _plan(self) -> RebalancePlan:
-        holders, nodes = self._pchannels.holders, self._nodes()
+    def _logs(self) -> dict[str, LogLoad]:
+        holders = self._pchannels.holders
         vcids: dict[str, list[int]] = defaultdict(list)
         for channel in self._catalog.channels.values():
             if channel.state is Life.ACTIVE:
                 vcids[holders.of(channel.pchannel, channel.vcid)].append(channel.vcid)
-        logs = {
+        return {
             name: LogLoad(
                 node=record.owner.node,
                 vcids=vcids[name],
                 rates=self._balancer.rates(record),
                 is_own=record.is_own,
+                mode=record.mode,
             )
             for name, record in self._assigner.records().items()
             if record.owner is not None
         }
-        most_splits = MOST_SPLITS - len(holders.cessions)
-        steps = rebalancing.plan(logs, nodes, self._balancer.zones(), most_splits)
+
+    def _plan(self, *, is_bounded: bool = True) -> RebalancePlan:
+        logs, nodes, zones = self._logs(), self._nodes(), self._balancer.zones()
+        steps = free = rebalancing.plan(logs, nodes, zones, self._splits_left(), is_bounded=False)
+        if is_bounded and _splits_in(free):
+            steps = rebalancing.plan(logs, nodes, zones, self._splits_left())
         split = {step.pchannel for step in steps if step.slots}
         return RebalancePlan(
             steps=steps,
@@ -169,6 +237,7 @@ class Rebalancer:
             added_per_month=rebalancing.added_per_month(self._membership.bill(), steps),
             hot_partitions=self._hot_partitions(logs, nodes),
             guessed=[name for name in sorted(split) if logs[name].is_guessed],
+            needs_more_logs=_splits_in(free) > _splits_in(steps),
         )
 
     def _hot_partitions(
@@ -189,30 +258,53 @@ class Rebalancer:
 
     # --- running ---
 
-    def _start(self, plan: RebalancePlan) -> None:
-        if self._balancer.level < SPLITS and any(step.slots for step in plan.steps):
+    def _start(
+        self, steps: Sequence[RebalanceStep], reason: str, *, is_chosen: bool = False
+    ) -> None:
+        if self._balancer.level < SPLITS and _splits_in(steps):
             raise InvalidRequest(
                 f"splitting a log needs feature level {SPLITS}: raise it with `woodpecker cluster "
                 "upgrade` once all members are upgraded"
             )
-        self.fault = ""
-        if plan.steps:
-            self._running = plan
-            self._task = self._runtime.spawn(self._run(plan), "rebalance")
+        # A command that has just failed must still find its fault.
+        if steps or reason == ASKED:
+            self.fault = ""
+        if steps:
+            running = self._run(steps, reason, is_chosen=is_chosen)
+            self._task = self._runtime.spawn(running, "rebalance")
 
-    async def _run(self, plan: RebalancePlan) -> None:
-        by_log = [list(steps) for _, steps in groupby(plan.steps, lambda step: step.pchannel)]
+    async def _run(self, steps: Sequence[RebalanceStep], reason: str, *, is_chosen: bool) -> None:
+        by_log = [list(some) for _, some in groupby(steps, lambda step: step.pchannel)]
+        records, joined = self._assigner.records(), self._watch.joined
+        added = _splits_in([step for step in steps if not records[step.pchannel].mode])
         try:
-            with self._balancer.rebalancing():
-                faults = await in_pool(self._change_log, by_log, LOGS_AT_ONCE)
+            # This comes first, so that the new logs are never slowed, even after a crash [C415].
+            if is_chosen and added:
+                await self._pchannels.choose_more(added)
+            faults = await in_pool(self._change_log, by_log, LOGS_AT_ONCE)
             self.fault = "; ".join(filter(None, faults))
+            results = zip(by_log, faults, strict=True)
+            self._report([step for some, fault in results if not fault for step in some], reason)
+        except WoodpeckerError as error:
+            self.fault = str(error)
         except Exception as error:
             self.fault = f"internal error: {error!r}"
             raise
         finally:
-            self._running, self._planned_ms = None, -math.inf
+            self._asked, self._planned_ms = None, -math.inf
         if self.fault:
             _log.warning("rebalancing has left something undone: %s", self.fault)
+        # The failure of a plan for other members says nothing about the next one.
+        if self.fault and self._watch.joined == joined:
+            self._watch = spreading.failed(self._watch, self._runtime.monotonic_ms())
+
+    def _report(self, done: Sequence[RebalanceStep], reason: str) -> None:
+        changes = [f"{'split' if step.slots else 'moved'} {step}" for step in done]
+        for change in changes:
+            _log.info("%s, because %s", change, reason)
+        if changes:
+            at_ms = self._runtime.now_us() // 1000
+            self.last = PastRebalance(at_ms=at_ms, reason=reason, changes=changes)
 
     async def _change_log(self, steps: Sequence[RebalanceStep]) -> str:
         """Carry out the steps of one log. Return what went wrong, or ""."""
@@ -261,3 +353,7 @@ class Rebalancer:
         while not is_done() and self._runtime.monotonic_ms() < until_ms:
             await self._runtime.sleep_ms(POLL_MS)
         return is_done()
+
+
+def _splits_in(steps: Sequence[RebalanceStep]) -> int:
+    return sum(bool(step.slots) for step in steps)

@@ -83,10 +83,11 @@ class CoordinatorTerm:
             self.pchannels,
             self.publisher.announce_growth,
             zone_of=self.balancer.zone_of,
+            bytes_s=self.balancer.bytes_s,
         )
         self.broadcasts = BroadcastManager(context, owners)
         self._cuts = Cuts(context, owners, self.assigner.records, self.membership.is_writing)
-        self._rebalancer = Rebalancer(
+        self.rebalancer = Rebalancer(
             context,
             self.membership,
             self.balancer,
@@ -103,7 +104,7 @@ class CoordinatorTerm:
             self.membership,
             self.assigner,
             self.balancer,
-            self._rebalancer,
+            self.rebalancer,
             self.examiner,
         )
         return {
@@ -125,7 +126,7 @@ class CoordinatorTerm:
             requests.Drain: operations.drain,
             requests.SetPolicy: operations.set_policy,
             requests.AddPchannels: self._add_pchannels,
-            Rebalance: self._rebalancer.rebalance,
+            Rebalance: self.rebalancer.rebalance,
             GetDefaultRetention: self.channels.defaults.get,
             SetDefaultRetention: self.channels.defaults.set,
             requests.Broadcast: self.broadcasts.broadcast,
@@ -151,6 +152,7 @@ class CoordinatorTerm:
             "assignment": self.assigner.run(),
             "channels": self.channels.run(),
             "broadcasts": self.broadcasts.run(),
+            "rebalancing": self.rebalancer.run(),
             "cuts": self._cuts.run(),
             "gauges": self._show_gauges(),
         }
@@ -165,7 +167,7 @@ class CoordinatorTerm:
         try:
             await cancel_and_wait(*self._tasks)
         finally:
-            await self._rebalancer.stop()
+            await self.rebalancer.stop()
 
     async def _watched(self, name: str, work: Awaitable[None]) -> None:
         try:
@@ -205,16 +207,17 @@ class CoordinatorTerm:
         while True:
             try:
                 self.balancer.policy = (await self._context.records.load(POLICY)).record or Policy()
-                await self._rebalancer.follow_level()
+                await self.rebalancer.follow_level()
             except WoodpeckerError as error:
                 _log.debug("policy cannot be read: %s", error)
                 await backoff.pause()
                 continue
             break
-        while self.balancer.level < LEVEL:
+        while True:
             await self._runtime.sleep_ms(LEVEL_MS)
-            with suppress(WoodpeckerError):
-                await self._rebalancer.follow_level()
+            if self.balancer.level < LEVEL:
+                with suppress(WoodpeckerError):
+                    await self.rebalancer.follow_level()
 
     def _fit_nodes(self) -> int:
         return len(self.membership.fit(self.balancer.level))

@@ -114,6 +114,8 @@ class Splitting:
         try:
             async with asyncio.timeout(PREPARE_TIMEOUT_S):
                 await self._seal_early()
+                # Nobody chooses the moment of an automatic split, so a backup may have begun.
+                await self._check_backups()
         except (WoodpeckerError, Refused, TimeoutError):
             with suppress(WoodpeckerError):
                 await change_layout(self._records, partial(splits.cancelled, token=self._token))
@@ -136,7 +138,10 @@ class Splitting:
             await leader.subscriptions.finish_migration()
         if (refusal := split_refusal(leader.sequencer.fold)) is not None:
             raise Refused(refusal)
-        if await leader.log.is_held():
+        await self._check_backups()
+
+    async def _check_backups(self) -> None:
+        if await self._leader.log.is_held():
             text = "a backup is copying the log; try again when it has finished"
             raise Refused(Refusal(kind=ErrorCode.LATER, message=text))
 

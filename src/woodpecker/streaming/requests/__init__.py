@@ -458,6 +458,20 @@ class HotPartition:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PastRebalance:
+    """What a finished plan has done, and why.
+
+    Attributes:
+        at_ms: when it ended, in Unix time.
+        changes: one phrase for each move and split that succeeded.
+    """
+
+    at_ms: int
+    reason: str
+    changes: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterState:
     """The service at a glance."""
 
@@ -471,6 +485,8 @@ class ClusterState:
     is_rebalancing: bool = False
     rebalance_fault: str = ""  # why the last rebalance left something undone
     hot_partitions: Sequence[HotPartition] = ()  # why a rebalance would not help an uneven load
+    needs_more_logs: bool = False  # the load is uneven, and the bound on logs prevents a split
+    last_rebalance: PastRebalance | None = None  # by this coordinator
     broken_links: Sequence[BrokenLink] = ()
     store_fault: str = ""  # the store's answer, if the probes of all members fail
 

@@ -42,6 +42,12 @@ class RebalanceStep:
     partitions: int
     slots: Sequence[int] = ()
 
+    def __str__(self) -> str:
+        partitions = f"{self.partitions:,} partition{'' if self.partitions == 1 else 's'}"
+        if self.slots:
+            return f"{partitions} off log {self.pchannel} for {self.target}"
+        return f"log {self.pchannel} with {partitions} from {self.source} to {self.target}"
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessShare:
@@ -63,6 +69,7 @@ class RebalancePlan:
         hot_partitions: those that keep the load uneven, whatever is moved.
         guessed: the logs that it splits as if all partitions were equally busy, because their
             leaders are too old to report more.
+        needs_more_logs: whether the bound of two shared logs for each process prevents a split.
     """
 
     steps: Sequence[RebalanceStep]
@@ -70,6 +77,7 @@ class RebalancePlan:
     added_per_month: float | None = None
     hot_partitions: Sequence[HotPartition] = ()
     guessed: Sequence[str] = ()
+    needs_more_logs: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,3 +85,4 @@ class Rebalance(Request[RebalancePlan]):
     """Makes a plan, and starts it unless ``dry_run`` is set. ``ClusterState`` shows when it has ended."""
 
     dry_run: bool = False
+    more_logs: bool = False  # lifts the bound of two shared logs for each process

@@ -386,7 +386,7 @@ class PchannelInfo(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., log: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., node: _Optional[str] = ..., reason: _Optional[str] = ..., waits_for: _Optional[str] = ..., status: _Optional[_Union[_manager_pb2.PchannelStatus, _Mapping]] = ..., mode: _Optional[str] = ...) -> None: ...
 
 class ClusterState(_message.Message):
-    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions", "broken_links", "store_fault")
+    __slots__ = ("coordinator", "epoch", "features", "nodes", "pchannels", "bill", "rebalance_advice", "is_rebalancing", "rebalance_fault", "hot_partitions", "needs_more_logs", "last_rebalance", "broken_links", "store_fault")
     COORDINATOR_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     FEATURES_FIELD_NUMBER: _ClassVar[int]
@@ -397,6 +397,8 @@ class ClusterState(_message.Message):
     IS_REBALANCING_FIELD_NUMBER: _ClassVar[int]
     REBALANCE_FAULT_FIELD_NUMBER: _ClassVar[int]
     HOT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_MORE_LOGS_FIELD_NUMBER: _ClassVar[int]
+    LAST_REBALANCE_FIELD_NUMBER: _ClassVar[int]
     BROKEN_LINKS_FIELD_NUMBER: _ClassVar[int]
     STORE_FAULT_FIELD_NUMBER: _ClassVar[int]
     coordinator: str
@@ -409,9 +411,21 @@ class ClusterState(_message.Message):
     is_rebalancing: bool
     rebalance_fault: str
     hot_partitions: _containers.RepeatedCompositeFieldContainer[HotPartition]
+    needs_more_logs: bool
+    last_rebalance: PastRebalance
     broken_links: _containers.RepeatedCompositeFieldContainer[BrokenLink]
     store_fault: str
-    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., store_fault: _Optional[str] = ...) -> None: ...
+    def __init__(self, coordinator: _Optional[str] = ..., epoch: _Optional[int] = ..., features: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[NodeInfo, _Mapping]]] = ..., pchannels: _Optional[_Iterable[_Union[PchannelInfo, _Mapping]]] = ..., bill: _Optional[_Union[_manager_pb2.Bill, _Mapping]] = ..., rebalance_advice: _Optional[str] = ..., is_rebalancing: bool = ..., rebalance_fault: _Optional[str] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., needs_more_logs: bool = ..., last_rebalance: _Optional[_Union[PastRebalance, _Mapping]] = ..., broken_links: _Optional[_Iterable[_Union[BrokenLink, _Mapping]]] = ..., store_fault: _Optional[str] = ...) -> None: ...
+
+class PastRebalance(_message.Message):
+    __slots__ = ("at_ms", "reason", "changes")
+    AT_MS_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    CHANGES_FIELD_NUMBER: _ClassVar[int]
+    at_ms: int
+    reason: str
+    changes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, at_ms: _Optional[int] = ..., reason: _Optional[str] = ..., changes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BrokenLink(_message.Message):
     __slots__ = ("source", "target")
@@ -472,24 +486,28 @@ class AddPchannelsRequest(_message.Message):
     def __init__(self, count: _Optional[int] = ...) -> None: ...
 
 class RebalanceRequest(_message.Message):
-    __slots__ = ("dry_run",)
+    __slots__ = ("dry_run", "more_logs")
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    MORE_LOGS_FIELD_NUMBER: _ClassVar[int]
     dry_run: bool
-    def __init__(self, dry_run: bool = ...) -> None: ...
+    more_logs: bool
+    def __init__(self, dry_run: bool = ..., more_logs: bool = ...) -> None: ...
 
 class RebalancePlan(_message.Message):
-    __slots__ = ("steps", "processes", "added_per_month", "hot_partitions", "guessed")
+    __slots__ = ("steps", "processes", "added_per_month", "hot_partitions", "guessed", "needs_more_logs")
     STEPS_FIELD_NUMBER: _ClassVar[int]
     PROCESSES_FIELD_NUMBER: _ClassVar[int]
     ADDED_PER_MONTH_FIELD_NUMBER: _ClassVar[int]
     HOT_PARTITIONS_FIELD_NUMBER: _ClassVar[int]
     GUESSED_FIELD_NUMBER: _ClassVar[int]
+    NEEDS_MORE_LOGS_FIELD_NUMBER: _ClassVar[int]
     steps: _containers.RepeatedCompositeFieldContainer[RebalanceStep]
     processes: _containers.RepeatedCompositeFieldContainer[ProcessShare]
     added_per_month: float
     hot_partitions: _containers.RepeatedCompositeFieldContainer[HotPartition]
     guessed: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, steps: _Optional[_Iterable[_Union[RebalanceStep, _Mapping]]] = ..., processes: _Optional[_Iterable[_Union[ProcessShare, _Mapping]]] = ..., added_per_month: _Optional[float] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., guessed: _Optional[_Iterable[str]] = ...) -> None: ...
+    needs_more_logs: bool
+    def __init__(self, steps: _Optional[_Iterable[_Union[RebalanceStep, _Mapping]]] = ..., processes: _Optional[_Iterable[_Union[ProcessShare, _Mapping]]] = ..., added_per_month: _Optional[float] = ..., hot_partitions: _Optional[_Iterable[_Union[HotPartition, _Mapping]]] = ..., guessed: _Optional[_Iterable[str]] = ..., needs_more_logs: bool = ...) -> None: ...
 
 class RebalanceStep(_message.Message):
     __slots__ = ("pchannel", "source", "target", "partitions", "slots")

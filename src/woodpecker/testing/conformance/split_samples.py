@@ -20,10 +20,11 @@ _PLAN = RebalancePlan(
     processes=[ProcessShare(node="n1", before=4, after=2, before_bytes_s=12, after_bytes_s=9)],
     added_per_month=0.0,
     hot_partitions=[HOT],
+    needs_more_logs=True,
     guessed=["p0"],
 )
 SPLIT_EXCHANGES: tuple[tuple[Request[Any], object], ...] = (
     (SplitLog(pchannel="p0", term=3, portions=[Portion(node="n2", slots=[0, 250])]), Done()),
-    (Rebalance(dry_run=True), _PLAN),
+    (Rebalance(dry_run=True, more_logs=True), _PLAN),
     (Rebalance(), RebalancePlan(steps=[], processes=[])),
 )

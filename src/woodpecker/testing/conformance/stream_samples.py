@@ -295,6 +295,8 @@ _CLUSTER = requests.ClusterState(
     is_rebalancing=True,
     rebalance_fault="why",
     hot_partitions=[HOT],
+    needs_more_logs=True,
+    last_rebalance=requests.PastRebalance(at_ms=5, reason="why", changes=["moved log p0"]),
     bill=BILL,
     pchannels=[
         _PCHANNEL,

@@ -12,7 +12,15 @@ from woodpecker.errors import Unavailable
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.records import Assignment
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.requests import AddPchannels, Assign, Drain, Freeze, Move, SetPolicy
+from woodpecker.streaming.requests import (
+    AddPchannels,
+    Assign,
+    CreateChannel,
+    Drain,
+    Freeze,
+    Move,
+    SetPolicy,
+)
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.faulty import Fault
 from woodpecker.testing.virtual import on_virtual_time
@@ -379,16 +387,18 @@ async def test_pchannels_are_added_while_all_goes_on() -> None:
 
 @pytest.mark.deep
 @on_virtual_time
-async def test_hot_pchannels_are_spread_in_the_long_run_few_at_a_time() -> None:
+async def test_hot_pchannels_are_spread_after_a_minute() -> None:
     world = await running("n1", "n2", pchannels=8)
+    await world.ask(CreateChannel(name="orders", request="r", partitions=8))
+    await world.sleep(15)
     for name, node in world.nodes.items():
         for pchannel, status in list(node.statuses.items()):
             bytes_s = 1e6 if name == "n1" else 1e3
             node.loads[pchannel] = (bytes_s, 0)
-            node.set(replace(status, bytes_s=bytes_s))
-    await world.sleep(299)
+            node.set(replace(status, bytes_s=bytes_s, vchannels=1))
+    await world.sleep(40)
     assert spread(world) == {"n1": 4, "n2": 4}
-    await world.sleep(20)
+    await world.sleep(25)
     assert spread(world) == {"n1": 2, "n2": 6}
     await world.stop()
 

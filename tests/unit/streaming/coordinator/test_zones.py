@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from tests.unit.streaming.coordinator.kit import World, owner_of
 from tests.unit.streaming.coordinator.test_growing import create, partitions_by_node
-from tests.unit.streaming.core.test_balance import loads
+from tests.unit.streaming.core.test_rebalancing import logs_of
 
-from woodpecker.streaming.core.cluster.balance import moves
+from woodpecker.streaming.core.cluster.rebalancing import plan
 from woodpecker.streaming.requests import Move, SetPolicy
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
@@ -65,11 +66,9 @@ async def test_a_small_topic_has_a_partition_in_every_zone():
     await world.stop()
 
 
-def test_load_is_evened_out_within_a_zone_before_it_crosses_zones():
-    held = loads(a1=[1, 1], a2=[1], b1=[1, 1], b2=[])
-    movable = [name for pchannels in held.values() for name in pchannels]
-    zones = {node: node[0] for node in held}
-    assert [(one.source, one.target) for one in moves(held, movable, held, 3, zones)] == [
-        ("b1", "b2")
-    ]
-    assert [one.target for one in moves(held, movable, held, 3, zones | {"b2": "c"})] == ["b2"]
+@pytest.mark.parametrize("partitions", [0, 1])
+def test_load_is_evened_out_within_a_zone_before_it_crosses_zones(partitions):
+    logs = logs_of(*((node, partitions) for node in ("a1", "a1", "a2", "b1", "b1")))
+    zones = {node: node[0] for node in ("a1", "a2", "b1", "b2")}
+    assert [(one.source, one.target) for one in plan(logs, list(zones), zones)] == [("b1", "b2")]
+    assert [one.target for one in plan(logs, list(zones), zones | {"b2": "c"})] == ["b2"]

@@ -54,9 +54,11 @@ class AdminClient:
         """Ask the leader of a pchannel. Raises: as ``client.calls.ask_owner``."""
         return await ask_owner(self._env, pchannel, request, what)
 
-    async def rebalance(self, on_plan: Callable[[RebalancePlan], None]) -> RebalancePlan:
+    async def rebalance(
+        self, on_plan: Callable[[RebalancePlan], None], *, more_logs: bool = False
+    ) -> RebalancePlan:
         """Even out the partitions. See ``client.rebalancing.rebalance``."""
-        return await rebalance(self._env, on_plan)
+        return await rebalance(self._env, on_plan, more_logs=more_logs)
 
     async def channel(self, name: str) -> Channel:
         """Return the description of a channel. Raises: NotFound."""

@@ -15,20 +15,25 @@ MOST_COORDINATORS = 3
 
 
 async def rebalance(
-    env: Environment, on_plan: Callable[[RebalancePlan], None] = lambda _: None
+    env: Environment,
+    on_plan: Callable[[RebalancePlan], None] = lambda _: None,
+    *,
+    more_logs: bool = False,
 ) -> RebalancePlan:
     """Even out the partitions, and return the first plan once they all have leaders again.
 
     Args:
         on_plan: is called with each plan as it starts. A new coordinator makes one for what is left.
+        more_logs: allows more than two shared logs for each process.
 
     Raises: OutcomeUnknown: some steps may be undone. Also the errors of ``ask_coordinator``.
     """
     state, first = await _describe(env), None
     fault = "the coordinator keeps changing"
+    request = Rebalance(more_logs=more_logs)
     for _ in range(MOST_COORDINATORS):
         epoch = state.epoch
-        plan = await ask_coordinator(env, Rebalance(), "rebalance the cluster", changes=True)
+        plan = await ask_coordinator(env, request, "rebalance the cluster", changes=True)
         on_plan(plan)
         first = first or plan
         while (state := await _describe(env)).is_rebalancing:

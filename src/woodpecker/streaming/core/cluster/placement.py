@@ -1,22 +1,27 @@
 """Which of the shared logs get new partitions.
 
 Every log that is written to costs requests, and logs are never removed. A service that has shrunk
-therefore leaves its spare logs out, so that they go idle once their channels are deleted.
+therefore leaves its idle spare logs out. It uses the busy ones, or else the topics that are created
+while it is small would need new splits when it grows again.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 # This bounds both the splits and the busy logs that write at full speed.
 LOGS_PER_PROCESS = 2
 
 
 def logs_in_use(
-    owners: Mapping[str, str], room: Mapping[str, int], wanted: int, count: int
+    owners: Mapping[str, str],
+    room: Mapping[str, int],
+    wanted: int,
+    count: int,
+    busy: Collection[str],
 ) -> list[str]:
-    """Choose ``wanted`` logs that have room, or more if ``count`` partitions need them [C293].
+    """Choose ``wanted`` logs with room, all busy ones, and more if ``count`` needs them [C293].
 
     Each process gets one before any gets a second. Its oldest comes first, so the choice is stable.
 
@@ -31,10 +36,9 @@ def logs_in_use(
             held[owners[name] or name] += 1
     chosen: list[str] = []
     for name in sorted(turns, key=turns.__getitem__):
-        if len(chosen) >= wanted and count <= 0:
-            break
-        chosen.append(name)
-        count -= room[name]
+        if len(chosen) < wanted or count > 0 or name in busy:
+            chosen.append(name)
+            count -= room[name]
     return chosen
 
 

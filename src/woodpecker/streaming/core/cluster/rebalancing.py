@@ -15,6 +15,7 @@ from dataclasses import field
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
 from woodpecker.streaming.core.cluster.bill import Bill
+from woodpecker.streaming.core.cluster.placement import LOGS_PER_PROCESS
 from woodpecker.streaming.core.cluster.traffic import UNKNOWN, SlotRate
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.core.splits.slots import slot_of
@@ -37,6 +38,7 @@ class LogLoad:
     vcids: Sequence[int]
     rates: Mapping[int, SlotRate] = field(default_factory=dict)
     is_own: bool = False
+    mode: str = ""  # the mode that it is pinned to, if any
 
     def slots(self) -> dict[int, tuple[int, float]]:
         """Return the number of partitions and the traffic of each slot, by its lowest vcid.
@@ -61,7 +63,7 @@ def total_bytes_s(rates: Mapping[int, SlotRate]) -> float:
 
 
 def weights(partitions: Mapping[str, int], bytes_s: Mapping[str, float]) -> dict[str, float]:
-    """Return the part of the service's load that each log with partitions carries."""
+    """Return the part of the service's load that each process with partitions carries."""
     count, traffic = sum(partitions.values()), sum(bytes_s[name] for name in partitions)
     part = TRAFFIC_PART if traffic >= SMALL.bytes_s else 0.0
     return {
@@ -76,16 +78,50 @@ def plan(
     nodes: Sequence[str],
     zones: Mapping[str, str] = NO_ZONES,
     most_splits: int = MOST_SPLITS,
+    *,
+    is_bounded: bool = True,
 ) -> list[RebalanceStep]:
-    """Return the steps that even out the load of ``nodes``. The logs of other nodes stay put."""
-    logs = {name: log for name, log in sorted(logs.items()) if log.vcids and log.node in nodes}
-    if not logs:
-        return []
-    draft = _Draft(logs, nodes, zones, most_splits)
-    # Every change lowers the sum of the squared loads, so this ends.
+    """Return the steps that even out the load of ``nodes``. The logs of other nodes stay put.
+
+    If ``is_bounded``, splits stop at two shared logs of each mode for each node [C412].
+    """
+    shared = Counter(log.mode for log in logs.values() if not log.is_own)
+    bound = LOGS_PER_PROCESS * len(nodes) if is_bounded else math.inf
+    room = {log.mode: bound - shared[log.mode] for log in logs.values()}
+    logs = {name: log for name, log in sorted(logs.items()) if log.node in nodes}
+    used = {name: log for name, log in logs.items() if log.vcids}
+    draft = _Draft(used, nodes, zones, most_splits, room)
+    # Every change lowers the sum of the squared loads, so this ends [C414].
     while draft.improve():
         pass
-    return [step for name, log in logs.items() for step in _steps(name, log, draft.parts[name])]
+    steps = [step for name, log in used.items() for step in _steps(name, log, draft.parts[name])]
+    empty = {name: log.node for name, log in logs.items() if name not in used}
+    return steps + _spread_empty(empty, draft.counts(), zones)
+
+
+def _spread_empty(
+    owners: Mapping[str, str], others: Mapping[str, int], zones: Mapping[str, str]
+) -> list[RebalanceStep]:
+    """Even out the number of logs with the empty ones, which hold groups and get the next topics."""
+    held = {node: [name for name in owners if owners[name] == node] for node in others}
+
+    def count(node: str) -> int:
+        return others[node] + len(held[node])
+
+    while pairs := [
+        (zones.get(source) != zones.get(target), count(target) - count(source), source, target)
+        for source in held
+        for target in held
+        if held[source] and count(source) > count(target) + 1
+    ]:
+        _, _, source, target = min(pairs)
+        held[target].append(held[source].pop())
+    return [
+        RebalanceStep(pchannel=name, source=owners[name], target=node, partitions=0)
+        for node, names in held.items()
+        for name in names
+        if node != owners[name]
+    ]
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -149,6 +185,7 @@ class _Draft:
         nodes: Sequence[str],
         zones: Mapping[str, str],
         most_splits: int,
+        room: Mapping[str, float],
     ) -> None:
         self.parts = {name: {logs[name].node: part} for name, part in _weighed(logs, len(nodes))}
         self._loads = dict.fromkeys(sorted(nodes), 0.0)
@@ -158,6 +195,8 @@ class _Draft:
             self._work[log.node] += self.parts[name][log.node].work
         self._zones = zones
         self._splits_left = most_splits
+        self._room = dict(room)  # for more logs, by mode
+        self._modes = {name: log.mode for name, log in logs.items()}
         self._dedicated = {name for name, log in logs.items() if log.is_own}
 
     def improve(self) -> bool:
@@ -168,7 +207,28 @@ class _Draft:
         has_split = False
         while self._split_a_part(in_zone=True) or self._split_a_part(in_zone=False):
             has_split = True
-        return has_split
+        return has_split or self._fill_an_idle_node()
+
+    def counts(self) -> dict[str, int]:
+        """Return how many logs each node gets."""
+        found = Counter(node for parts in self.parts.values() for node in parts)
+        return {node: found[node] for node in self._loads}
+
+    def _fill_an_idle_node(self) -> bool:
+        """Beside one very busy log, even a node with several logs is below the average."""
+        counts, zone_of = self.counts(), self._zones.get
+        moves = [
+            (zone_of(source) != zone_of(target), -_rounded(part.weight), name, source, target)
+            for target in counts
+            if not counts[target]
+            for name, parts in self.parts.items()
+            for source, part in parts.items()
+            if counts[source] > 1
+        ]
+        if moves:
+            _, _, name, source, target = min(moves)
+            self._shift(name, source, target, self.parts[name][source])
+        return bool(moves)
 
     def _move_parts(self, *, in_zone: bool) -> bool:
         def is_most_of_its_node(place: tuple[str, str]) -> bool:
@@ -196,7 +256,7 @@ class _Draft:
     def _portion(self, name: str, source: str, target: str) -> _Part | None:
         """Return the slots of a log that ``target`` should take from ``source``, if that helps."""
         part, is_new = self.parts[name][source], target not in self.parts[name]
-        if is_new and self._splits_left <= 0:
+        if is_new and min(self._splits_left, self._room[self._modes[name]]) <= 0:
             return None
         # Beside a slot that is too busy for any process, a small relief is not worth a log.
         least = LEAST_PART * max(1, *(slot.work for slot in part.slots)) if is_new else 0.0
@@ -238,6 +298,7 @@ class _Draft:
             parts[source] = _Part(kept)
         parts[target] = _Part(parts[target].slots + moved.slots) if target in parts else moved
         self._splits_left -= len(parts) - before
+        self._room[self._modes[name]] -= len(parts) - before
         for loads, amount in ((self._loads, moved.weight), (self._work, moved.work)):
             loads[source] -= amount
             loads[target] += amount

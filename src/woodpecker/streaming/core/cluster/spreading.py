@@ -1,0 +1,140 @@
+"""Decides when the coordinator rebalances by itself [C410 to C413]. ``rebalancing.py`` says how.
+
+Every move pauses producers and every split is permanent, so an imbalance must last. It is timed for
+each process, because bursts that hit the processes in turn are no imbalance. A *share* is the load
+of a process divided by the average. Times are on the coordinator's monotonic clock.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import field, replace
+
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.cluster.balance import NO_ZONES, SMALL
+from woodpecker.streaming.core.cluster.rebalancing import IDLE_PART, LogLoad, plan, shares, weights
+from woodpecker.streaming.core.splits.layout import MOST_SPLITS
+from woodpecker.streaming.requests.splits import RebalanceStep
+
+SETTLE_MS = 10_000
+RETRY_MS = 300_000
+MOVE_ABOVE, SPLIT_ABOVE = 1.25, 1.5  # shares
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Watch:
+    """What one coordinator remembers.
+
+    Attributes:
+        joined: since when each process, named with its incarnation, has been fit to lead logs.
+        changed_ms: when those processes last changed, unless a plan has been made for them.
+        uneven: since when each process has had a share that justifies moves.
+        strained: the same for splits.
+        retry_ms: until when an imbalance is left alone, because a plan has failed.
+    """
+
+    joined: Mapping[tuple[str, str], float] = field(default_factory=dict)
+    changed_ms: float = math.inf
+    uneven: Mapping[str, float] = field(default_factory=dict)
+    strained: Mapping[str, float] = field(default_factory=dict)
+    retry_ms: float = -math.inf
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Occasion:
+    """The grounds for a plan: new ``nodes``, or some that have long been uneven or strained."""
+
+    nodes: Sequence[str]
+    has_changed: bool = False
+    uneven: Sequence[str] = ()
+    strained: Sequence[str] = ()
+
+
+def with_members(watch: Watch, lives: Collection[tuple[str, str]], now_ms: float) -> Watch:
+    """Note which processes are fit. A change restarts the wait for splits."""
+    if set(lives) == watch.joined.keys():
+        return watch
+    joined = {life: watch.joined.get(life, now_ms) for life in lives}
+    # The wait for moves continues, or one member that keeps crashing would prevent them all.
+    return Watch(joined=joined, changed_ms=now_ms, uneven=watch.uneven)
+
+
+def with_load(
+    watch: Watch, partitions: Mapping[str, int], bytes_s: Mapping[str, float], now_ms: float
+) -> Watch:
+    """Note the partitions and the traffic of each fit process."""
+    found = _shares(partitions, bytes_s)
+    strained = _outliers(found, SPLIT_ABOVE) if sum(bytes_s.values()) >= SMALL.bytes_s else []
+    return replace(
+        watch,
+        uneven={node: watch.uneven.get(node, now_ms) for node in _outliers(found, MOVE_ABOVE)},
+        strained={node: watch.strained.get(node, now_ms) for node in strained},
+    )
+
+
+def due(watch: Watch, now_ms: float, wait_ms: float) -> tuple[Watch, Occasion | None]:
+    """Return the occasion for a plan if there is one, and restart the waits that have ended."""
+    settled_ms = now_ms - min(SETTLE_MS, wait_ms)
+    nodes = sorted(node for (node, _), since in watch.joined.items() if since <= settled_ms)
+    if watch.changed_ms <= settled_ms:
+        return replace(watch, changed_ms=math.inf), Occasion(nodes=nodes, has_changed=True)
+    uneven, strained = (
+        [node for node in nodes if now_ms - since.get(node, now_ms) >= wait_ms]
+        for since in (watch.uneven, watch.strained)
+    )
+    if now_ms < watch.retry_ms or not (uneven or strained):
+        return watch, None
+    restarted = replace(
+        watch,
+        uneven=dict.fromkeys(watch.uneven, now_ms),
+        strained=dict.fromkeys(watch.strained, now_ms) if strained else watch.strained,
+    )
+    return restarted, Occasion(nodes=nodes, uneven=uneven, strained=strained)
+
+
+def failed(watch: Watch, now_ms: float) -> Watch:
+    """Note that a plan has left something undone."""
+    return replace(watch, retry_ms=now_ms + RETRY_MS)
+
+
+def steps_for(
+    occasion: Occasion,
+    logs: Mapping[str, LogLoad],
+    zones: Mapping[str, str] = NO_ZONES,
+    most_splits: int = MOST_SPLITS,
+) -> tuple[list[RebalanceStep], str]:
+    """Return the steps that an occasion justifies, and the reason for them."""
+    nodes = occasion.nodes
+    steps = plan(logs, nodes, zones, most_splits=0)
+    if occasion.has_changed:
+        return steps, "the members had changed"
+    if occasion.strained and _outliers(_shares_after(steps, logs, nodes), SPLIT_ABOVE):
+        further = plan(logs, nodes, zones, most_splits)
+        if not any(step.slots and logs[step.pchannel].is_guessed for step in further):
+            steps = further
+    touched = {node for step in steps for node in (step.source, step.target)}
+    helped = [node for node in (*occasion.strained, *occasion.uneven) if node in touched]
+    if not helped:
+        return [], ""
+    before = _shares_after((), logs, nodes)
+    node = max(helped, key=before.__getitem__)
+    return steps, f"{node} had {before[node]:.0%} of the average load"
+
+
+def _shares(partitions: Mapping[str, int], bytes_s: Mapping[str, float]) -> dict[str, float]:
+    found = weights(partitions, bytes_s)
+    return {node: len(partitions) * found.get(node, 0.0) for node in partitions}
+
+
+def _shares_after(
+    steps: Sequence[RebalanceStep], logs: Mapping[str, LogLoad], nodes: Sequence[str]
+) -> dict[str, float]:
+    found = [one for one in shares(logs, nodes, steps) if one.node in nodes]
+    return _shares(
+        {one.node: one.after for one in found}, {one.node: one.after_bytes_s for one in found}
+    )
+
+
+def _outliers(found: Mapping[str, float], most: float) -> list[str]:
+    return [node for node, share in found.items() if not IDLE_PART <= share <= most]
