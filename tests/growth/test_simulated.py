@@ -59,12 +59,12 @@ def new_cluster(seed):
     return split_kit.GrowingCluster(3, seed, replace(split_kit.SETTINGS, **SETTINGS))
 
 
-async def use_journals(town):
+async def use_journals(town, prefix="journal"):
     """Start three LogStore nodes, and create all logs in mode ``quorum``."""
     fleet = Fleet(town, random.Random(0), lambda: (Weather(), Weather()))
     for number in range(3):
         disk = SimDisk(random.Random(number), capacity_bytes=ROOMY_BYTES, sync_ms=fleet.sync_ms)
-        fleet.nodes.append(SimNode(name=f"journal{number}", disk=disk))
+        fleet.nodes.append(SimNode(name=f"{prefix}{number}", disk=disk))
     town.kind, town.witness.copies_of = Kind.QUORUM, fleet.copies_of
     fleet.wake()
     await fleet.wait_up()

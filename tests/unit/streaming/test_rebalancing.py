@@ -3,25 +3,38 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
+from contextlib import AsyncExitStack
+from dataclasses import asdict, replace
 
 import pytest
 from tests.stateful.kafka_client import KafkaClient
+from tests.unit.backup.test_live_backup import during
 from tests.unit.streaming.mirror_kit import Copier, batch
 from tests.unit.streaming.split_kit import run_cluster
 
 from woodpecker.cli.cluster.rebalance import plan_lines
+from woodpecker.cli.cluster.status import _rebalance_lines
 from woodpecker.client.holds import holding
 from woodpecker.errors import InvalidRequest, OutcomeUnknown
 from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming.auth.authorizer import Principal
-from woodpecker.streaming.codec.records import FEATURES, LAYOUT
+from woodpecker.streaming.client.cluster.rebalancing import rebalance
+from woodpecker.streaming.codec.records import COUNTERS, FEATURES, LAYOUT
+from woodpecker.streaming.core import features
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Who
 from woodpecker.streaming.core.records import Features
 from woodpecker.streaming.core.refusals import Refused
+from woodpecker.streaming.metadata.features import raise_level
+from woodpecker.streaming.node import splitting
 from woodpecker.streaming.node.statuses import Statuses
-from woodpecker.streaming.requests import ChangeChannel, CreateChannel, DescribeCluster, Freeze
+from woodpecker.streaming.requests import (
+    ChangeChannel,
+    CreateChannel,
+    DescribeCluster,
+    Freeze,
+    SetPolicy,
+)
 from woodpecker.streaming.requests.splits import Rebalance
 
 
@@ -267,5 +280,116 @@ def test_a_mirror_is_promoted_after_a_split():
         await cluster.rebalance()
         await copier.promote([0, 2, 0])
         assert [state.promoted_at for state in await copier.states()] == [0, 2, 0]
+
+    run_cluster(scenario)
+
+
+async def keep_busy(channel, seconds=8):
+    await send(channel, 5 * seconds, pause_s=0.2, padding=100_000)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("obstacle", ["policy", "level"])
+def test_a_log_is_split_unasked_once_that_is_allowed(obstacle, monkeypatch):
+    async def scenario(cluster):
+        await cluster.ask(SetPolicy(balance=obstacle != "policy"))
+        channel = await grown(cluster)
+        await keep_busy(channel)
+        assert await cluster.spread() == [6, 0, 0]
+        await cluster.ask(SetPolicy())
+        await raise_level(cluster.records)
+        await keep_busy(channel, 16)
+        assert all(await cluster.spread())
+        why, what, *_ = _rebalance_lines(
+            asdict(await cluster.ask(DescribeCluster()))["last_rebalance"]
+        )
+        assert why.endswith("because n0 had 300% of the average load:")
+        assert what.startswith("  split") and what.endswith("off log p0 for n1")
+
+    monkeypatch.setattr(features, "LEVEL", features.AUTOSCALING - (obstacle == "level"))
+    run_cluster(scenario, balance_interval_ms=3_000)
+
+
+def test_a_fixed_number_of_logs_is_not_split_unasked():
+    async def scenario(cluster):
+        await keep_busy(await grown(cluster))
+        assert await cluster.spread() == [6, 0, 0]
+
+    run_cluster(scenario, pchannels=1, balance_interval_ms=3_000)
+
+
+async def chosen(cluster):
+    return (await cluster.records.load(COUNTERS)).record.chosen
+
+
+@pytest.mark.deep
+def test_status_explains_the_bound_and_an_operator_lifts_it():
+    async def scenario(cluster):
+        for name in "ab":
+            await cluster.ask(CreateChannel(name=name, request=name, pchannel="p0"))
+        await cluster.grow()
+        await asyncio.gather(*[keep_busy(await cluster.client.open_channel(one)) for one in "ab"])
+        (notice,) = await notices(cluster)
+        assert "--more-logs" in notice.command
+        assert "--more-logs" in plan_lines(await cluster.rebalance())[-1]
+        assert (await cluster.spread(), await chosen(cluster)) == ([2, 0], 0)
+        await rebalance(cluster.client.environment, more_logs=True)
+        assert (await cluster.spread(), await chosen(cluster)) == ([1, 1], 5)
+
+    run_cluster(scenario, members=2, first_pchannels=4, balance_interval_ms=3_000)
+
+
+@pytest.mark.parametrize(("level", "logs", "count"), [(7, 2, 0), (7, 3, 3), (8, 3, 0)])
+def test_only_the_upgrade_of_a_store_beyond_its_budget_records_its_logs(
+    level, logs, count, monkeypatch
+):
+    async def scenario(cluster):
+        await raise_level(cluster.records)
+        assert await chosen(cluster) == count
+
+    monkeypatch.setattr(features, "LEVEL", level)
+    run_cluster(scenario, first_pchannels=logs)
+
+
+@pytest.mark.deep
+def test_new_partitions_use_all_busy_logs_of_a_cluster_that_has_shrunk():
+    async def scenario(cluster):
+        channel = await cluster.client.create_channel("orders", partitions=4)
+        await cluster.split("p0", n0=[1, 2])
+        for name, logs in (("idle", 1), ("busy", 2)):
+            new = await cluster.client.create_channel(name, partitions=4)
+            assert len({new.partition(index).pchannel for index in range(4)}) == logs
+            await keep_busy(channel, 4)
+
+    run_cluster(scenario)
+
+
+def test_the_command_waits_for_an_automatic_plan_and_then_makes_its_own():
+    async def scenario(cluster):
+        await grown(cluster)
+        while not (await cluster.ask(DescribeCluster())).is_rebalancing:
+            await asyncio.sleep(0.02)
+        await cluster.rebalance()
+        assert await cluster.spread() == [2, 2, 2]
+
+    run_cluster(scenario, first_pchannels=2, balance_interval_ms=2_000)
+
+
+def test_a_split_yields_to_a_backup_that_begins_while_it_is_prepared(monkeypatch):
+    async def scenario(cluster):
+        await grown(cluster)
+        leader = cluster.leaders["p0"]
+        async with cluster.store() as store, AsyncExitStack() as stack:
+            hold = holding(store.environment, "stream.p0", leader.log.log_id)
+            during(
+                monkeypatch,
+                splitting.Splitting,
+                "_seal_early",
+                before=lambda: stack.enter_async_context(hold),
+            )
+            with pytest.raises(OutcomeUnknown, match="a backup is copying"):
+                await cluster.rebalance()
+        assert cluster.leaders == {"p0": leader}
+        assert not (await cluster.layout()).attempts
 
     run_cluster(scenario)
