@@ -19,6 +19,7 @@ from woodpecker.testing.servers.certificates import make_certificates
 pytestmark = pytest.mark.integration
 
 TRIAL = "members=1,separateMachines=false,zones.spread=false"
+SCALING = "autoscaling.enabled=true"
 PROXIED = "console.enabled=true,console.behindTlsProxy=true"
 EVERYTHING = (
     "members=5,existingSecret=store,tls.existingSecret=certificate,zones.only={east},"
@@ -35,7 +36,7 @@ def rendered(values, *options):
     return objects, members, members["spec"]["template"]["spec"]
 
 
-@pytest.mark.parametrize("values", ["members=3", TRIAL, EVERYTHING])
+@pytest.mark.parametrize("values", ["members=3", TRIAL, SCALING, EVERYTHING])
 def test_helm_finds_no_problem(values):
     assert "0 chart(s) failed" in helm("lint", "--strict", "--set", values)
 
@@ -43,6 +44,26 @@ def test_helm_finds_no_problem(values):
 @pytest.mark.parametrize("path", MANIFESTS, ids=lambda path: path.name)
 def test_the_plain_manifests_are_current(path):
     assert path.read_text() == generated(path), "run `make manifests`"
+
+
+def test_the_values_of_an_older_chart_give_fixed_members():
+    assert rendered("autoscaling=null") == rendered("members=3")
+
+
+def test_an_autoscaler_owns_the_number_of_members_which_serve_without_volumes(tmp_path):
+    sizes = "members=null,autoscaling.minMembers=1,autoscaling.maxMembers=5"
+    objects, members, pod = rendered(f"{SCALING},{sizes},outside.domain=example.com")
+    (scaler,) = (one["spec"] for one in objects if one["kind"] == "HorizontalPodAutoscaler")
+    assert (scaler["minReplicas"], scaler["maxReplicas"]) == (1, 5)
+    assert scaler["scaleTargetRef"]["name"] == members["metadata"]["name"]
+    assert not {"replicas", "volumeClaimTemplates"} & members["spec"].keys()
+    assert sum(one["spec"].get("type") == "LoadBalancer" for one in objects) == 5
+    (container,) = pod["containers"]
+    assert [one["name"] for one in container["volumeMounts"]] == ["tmp"]
+    assert "--expected-nodes=1" in container["args"]
+    assert not any(word.startswith("--dir") for word in container["args"])
+    launch = pod_launch(members, 0, {"WOODPECKER_SECRET": "0123456789abcdef" * 4}, [9092])
+    check_serves_kafka([launch], tmp_path, clean_env(WOODPECKER_STORE=str(tmp_path / "store")))
 
 
 def test_an_unknown_value_is_refused_by_name():
@@ -81,6 +102,9 @@ def test_a_label_that_kubernetes_could_not_use_is_refused(values, said):
         ("oauth.userClaim=azp", "oauth.userClaim needs both"),
         ("oauth.issuer=https://127.0.0.1:1,oauth.audiences={a}", "only over TLS"),
         ("tls.http=true", "tls.http needs a certificate"),
+        ("members=null", "members is missing"),
+        (f"{SCALING},autoscaling.minMembers=9", "above autoscaling.maxMembers"),
+        (f"{SCALING},extraArgs={{--dir=/tmp}}", "cannot have --dir"),
         ("console.enabled=true", "unencrypted"),
         ("console.enabled=true,tls.existingSecret=certificate", "unencrypted"),
         ("console.write=true", "console.write needs console.enabled"),

@@ -7,6 +7,18 @@ imagePullSecrets: []
 # Drain the last member before you lower this number.
 members: 3
 
+autoscaling:
+  # Runs members without journals or volumes under a HorizontalPodAutoscaler, which replaces
+  # members and storage. Mode quorum then needs journals outside this release. Kubernetes cannot
+  # remove the volumes of an existing StatefulSet, so choose this when you install.
+  enabled: false
+  # An alert fires if fewer are running.
+  minMembers: 2
+  # With outside.domain, this many load balancers always exist.
+  maxMembers: 8
+  # The average use at which members are added, as a percentage of cpu.
+  cpuPercent: 60
+
 # The Secret whose keys become environment variables. It needs WOODPECKER_STORE and
 # WOODPECKER_SECRET, and may hold the bucket's credentials. The chart never creates it.
 existingSecret: woodpecker

@@ -1,5 +1,6 @@
 {{- if .Values.outside.domain }}
-{{- range until (int .Values.members) }}
+{{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
+{{- range until (int (ternary $scaling.maxMembers .Values.members (not (empty $scaling.enabled)))) }}
 ---
 apiVersion: v1
 kind: Service

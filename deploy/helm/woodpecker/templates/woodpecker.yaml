@@ -1,4 +1,5 @@
 {{- $http := include "woodpecker.http" . }}
+{{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
 {{- if and .Values.tls.http (not .Values.tls.existingSecret) }}
 {{- fail "tls.http needs a certificate: set tls.existingSecret" }}
 {{- end }}
@@ -49,13 +50,17 @@ kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
 spec:
-  replicas: {{ .Values.members }}
+  {{- if not $scaling.enabled }}
+  replicas: {{ required "members is missing: set it, or autoscaling.enabled" .Values.members }}
+  {{- end }}
   serviceName: {{ .Release.Name }}
   podManagementPolicy: Parallel
+  {{- if not $scaling.enabled }}
   # A journal may hold what is nowhere else yet.
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: Retain
     whenScaled: Retain
+  {{- end }}
   selector:
     matchLabels: {app: {{ .Release.Name }}}
   template:
@@ -107,12 +112,14 @@ spec:
         {{- end }}
       {{- end }}
       {{- if .Values.zones.spread }}
+      {{- if not $scaling.enabled }}
       # A volume ties its member to the zone in which it first starts, so this is a requirement too.
       # Remove it if your machines have no zone label, or the pods stay Pending.
+      {{- end }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
-          whenUnsatisfiable: DoNotSchedule
+          whenUnsatisfiable: {{ if $scaling.enabled }}ScheduleAnyway{{ else }}DoNotSchedule{{ end }}
           labelSelector:
             matchLabels: {app: {{ .Release.Name }}}
       {{- end }}
@@ -128,7 +135,11 @@ spec:
           args:
             - up
             - --name=$(POD_NAME)
+            {{- if not $scaling.enabled }}
             - --dir=/var/lib/woodpecker
+            {{- else }}
+            - --expected-nodes={{ $scaling.minMembers }}
+            {{- end }}
             - --advertise=$(POD_NAME).{{ .Release.Name }}.$(POD_NAMESPACE).svc
             - --kafka=0.0.0.0:9092
             {{- if .Values.outside.domain }}
@@ -206,7 +217,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
+            {{- if not $scaling.enabled }}
             - {name: journal, mountPath: /var/lib/woodpecker}
+            {{- end }}
             - {name: tmp, mountPath: /tmp}
             {{- if .Values.tls.existingSecret }}
             - {name: tls, mountPath: /etc/woodpecker/tls, readOnly: true}
@@ -225,6 +238,7 @@ spec:
         {{- end }}
         - name: tmp
           emptyDir: {}
+  {{- if not $scaling.enabled }}
   volumeClaimTemplates:
     - metadata:
         name: journal
@@ -236,3 +250,4 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage }}
+  {{- end }}

@@ -1,0 +1,32 @@
+{{- $scaling := include "woodpecker.autoscaling" . | fromJson }}
+{{- if $scaling.enabled }}
+{{- if gt (int $scaling.minMembers) (int $scaling.maxMembers) }}
+{{- fail "autoscaling.minMembers is above autoscaling.maxMembers: change one of them" }}
+{{- end }}
+{{- range .Values.extraArgs }}
+{{- if regexMatch "^--dir(=|$)" . }}
+{{- fail "extraArgs cannot have --dir with autoscaling, which removes members without draining their journals" }}
+{{- end }}
+{{- end -}}
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata:
+  name: {{ .Release.Name }}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ .Release.Name }}}
+  minReplicas: {{ $scaling.minMembers }}
+  maxReplicas: {{ $scaling.maxMembers }}
+  metrics:
+    - type: Resource
+      resource:
+        name: cpu
+        target: {type: Utilization, averageUtilization: {{ $scaling.cpuPercent }}}
+  behavior:
+    # Logs are split only after a minute with the same members, so steps must be further apart.
+    scaleUp:
+      stabilizationWindowSeconds: 60
+      policies: [{type: Percent, value: 100, periodSeconds: 180}]
+    scaleDown:
+      stabilizationWindowSeconds: 600
+      policies: [{type: Pods, value: 1, periodSeconds: 180}]
+{{- end }}
