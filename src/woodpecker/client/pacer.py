@@ -58,6 +58,11 @@ class Pacer:
         """Whether each block is a PUT request."""
         return self._chain.kind is Kind.OBJECT
 
+    @property
+    def cycle_ms(self) -> float:
+        """The time between two PUTs of a busy log without a spacing, or 0 if that is unknown."""
+        return self._hold.cycle_ms
+
     def space(self, spacing_ms: float) -> None:
         """Change the spacing. A shorter one also applies to the block that is waiting."""
         self.spacing_ms = spacing_ms

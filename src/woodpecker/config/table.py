@@ -280,6 +280,12 @@ _STREAMING = (
         "the service's monthly budget for bucket requests, in dollars at S3's prices; busy logs write less often to stay within it",
         None, 1, 1_000_000,
     ),
+    Setting(
+        name="streaming.put_budget",
+        text="after the cluster has shrunk, its busy logs write less often, so that the bill shrinks too",
+        default="on",
+        bounds="on, off",
+    ),
     _number(
         "streaming.metrics_limit",
         "how many topics, groups and subscriptions each metric names; the rest are summed, and 0 turns these metrics off",

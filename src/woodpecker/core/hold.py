@@ -31,6 +31,11 @@ class Hold:
         self._put_ms = 0.0
         self._missing = 0
 
+    @property
+    def cycle_ms(self) -> float:
+        """The time for one PUT and the hold after it, or 0 before the first block."""
+        return self._put_ms + (HOLD_MS if self._put_ms >= SLOW_PUT_MS else 0)
+
     def acknowledged(self, now_ms: float, *, batches: int, took_ms: float, in_flight: int) -> None:
         """Note a block that has become durable, while ``in_flight`` others have not."""
         self._put_ms += (took_ms - self._put_ms) / (SMOOTHING if self._put_ms else 1)

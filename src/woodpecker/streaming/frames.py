@@ -16,6 +16,7 @@ from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.put_budget import Spacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import Refusal
 from woodpecker.streaming.core.splits.slots import Cession
@@ -363,6 +364,7 @@ class WatchStatus:
     others: Sequence[Use] = ()
     agreed_us: int = 0
     bill: Bill | None = None  # of all other nodes together
+    spacing: Spacing | None = None  # None leaves the last orders in force
     health: HealthOrders | None = None  # None from older versions
 
 

@@ -41,6 +41,8 @@ GIVEN = {
     "streaming.mode": "object",
     "streaming.pchannels": "7",
     "streaming.linger_ms": "50",
+    "streaming.put_budget": "off",
+    "streaming.expected_nodes": "2",
     "streaming.workers": "2",
     "streaming.metrics_limit": "0",
     "streaming.session_ttl_ms": "9000",

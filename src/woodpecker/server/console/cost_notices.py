@@ -1,4 +1,4 @@
-"""Explains why the service's requests cost more than its limit allows. Pure."""
+"""Explains why the service's requests cost more than its limit allows, or are slowed. Pure."""
 
 from __future__ import annotations
 
@@ -15,12 +15,19 @@ MANUAL = "woodpecker docs members"
 
 
 def cost_notices(state: ClusterState, level: str) -> Iterator[Need]:
-    """Yield a notice if members differ in their options, or else if the limit is clearly exceeded."""
+    """Yield notices about spaced blocks, options that differ, and a limit that is exceeded."""
     members: dict[Pacing, set[str]] = {}
     for node in state.nodes:
         if node.is_alive and node.pacing is not None:
             members.setdefault(node.pacing, set()).add(member_of(node.node))
     bill = state.bill
+    if bill is not None and bill.interval_ms:
+        text = (
+            f"The cluster has shrunk, so its busy logs write only every {bill.interval_ms} ms, "
+            f"which saves up to ${bill.saved:,.0f} a month. For the lowest latency, start the "
+            "members with --put-budget off."
+        )
+        yield Need(level=level, text=text, command=MANUAL)
     if len(members) > 1:
         groups = "; ".join(
             f"{', '.join(sorted(names))} with {_options(pacing)}"

@@ -125,7 +125,7 @@ class ProcessSettings:
     console_writes: bool = False
     console_hosts: frozenset[str] = frozenset()
     schema_registry: SchemaRegistry | None = None
-    chosen: Mapping[str, int] = field(default_factory=dict)
+    chosen: Mapping[str, Any] = field(default_factory=dict)
     when_lost: str = "another process is using its name; give each node a unique name"
     kafka: KafkaSettings | None = None
     oauth: tuple[issuer.IssuerSettings, ...] = ()
@@ -140,7 +140,7 @@ def make_settings(
     *,
     coordinator: bool,
     node: bool,
-    chosen: Mapping[str, int] | None = None,
+    chosen: Mapping[str, Any] | None = None,
 ) -> ProcessSettings:
     """Build the settings from values by name, where the names have no table prefix.
 
@@ -160,11 +160,10 @@ def make_settings(
         )
     if node and values.get("max_cost_per_month") is not None:
         _check_cost_limit(values)
-    stream = None
+    stream, switches = None, {} if is_on(values, "put_budget") else {"put_budget": False}
     if chosen is None:
-        stream = _checked(
-            replace(DEFAULTS, **{name: values[name] for name in STREAM if name in values})
-        )
+        given: dict[str, Any] = {name: values[name] for name in STREAM if name in values}
+        stream = _checked(replace(DEFAULTS, **given | switches))
     elif {"beat_ms", "session_ttl_ms"} <= set(chosen):
         _checked(replace(DEFAULTS, **chosen))
     access_names = ("secret_file", "tls_ca", "tls_cert", "tls_key", "zone")
@@ -185,7 +184,7 @@ def make_settings(
         metadata=values["metadata"],
         buffer=values["buffer"],
         stream=stream,
-        chosen=chosen or {},
+        chosen={**(chosen or {}), **switches},
         access=access,
         direct_port=values.get("direct_port"),
         workers=_workers(values) if node else 1,
@@ -253,7 +252,7 @@ def with_test_settings(stream: StreamSettings, environ: Mapping[str, str]) -> St
     return replace(stream, **changes)
 
 
-def alone_with(chosen: Mapping[str, int], suited: StreamSettings) -> StreamSettings:
+def alone_with(chosen: Mapping[str, Any], suited: StreamSettings) -> StreamSettings:
     """Return the settings of a single-process service: ``suited``, overridden by ``chosen``.
 
     A session must last three heartbeats, so whichever of the two was not chosen is adjusted.

@@ -21,6 +21,7 @@ from woodpecker.streaming.core.cluster.bill import Bill, Pacing, combined
 from woodpecker.streaming.core.cluster.fleet import HEARD_MS, Fleet, NodeHealth
 from woodpecker.streaming.core.cluster.health import HealthOrders, HealthReport
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.put_budget import Spacing
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS, QuotaTotals
 from woodpecker.streaming.core.cluster.reachability import SILENT_MS, is_lost
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
@@ -77,6 +78,7 @@ class Membership:
         self._looked_ms = self._news_ms = -math.inf
         self._facts: object = None
         self.fleet = Fleet()
+        self.spacing: Spacing | None = None  # is sent to all nodes
         self.announced: Mapping[str, str] = {}  # the incarnations that hold a lease, by name
 
     async def run(self) -> None:
@@ -343,6 +345,7 @@ class Membership:
             others=self._others(frame.node),
             agreed_us=self._agreed_us(frame.node),
             bill=self.bill(without=frame.node) if has_limit else None,
+            spacing=self.spacing,
             health=None if frame.health is None else self._orders,
         )
 

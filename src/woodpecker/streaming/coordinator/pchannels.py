@@ -239,7 +239,11 @@ class Pchannels:
 
     def _wanted(self, before: Counters | None) -> Counters:
         before = before or Counters()
-        return before if before.pchannels else replace(before, pchannels=self._first_count)
+        if before.pchannels:
+            return before
+        # These logs keep their speed even if later members are started without --pchannels [C403].
+        chosen = self._first_count if self._is_fixed else 0
+        return replace(before, pchannels=self._first_count, chosen=chosen)
 
     async def _make_missing(self, count: int, *, is_own: bool = False) -> None:
         for name in (f"p{number}" for number in range(count)):

@@ -17,6 +17,7 @@ from woodpecker.streaming.codec.records import POLICY
 from woodpecker.streaming.coordinator.assigning import Assigner
 from woodpecker.streaming.coordinator.balancing import Balancer
 from woodpecker.streaming.coordinator.broadcasting import BroadcastManager
+from woodpecker.streaming.coordinator.budgeting import Budgeter
 from woodpecker.streaming.coordinator.channels import ChannelManager
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.cutting import Cuts
@@ -75,6 +76,13 @@ class CoordinatorTerm:
             context, self.membership, self.balancer, self.publisher, self.pchannels
         )
         self.forgetter = Forgetter(context, self.membership, self.assigner.records)
+        self._budgeter = Budgeter(
+            context.runtime,
+            self.membership,
+            self.pchannels,
+            self.assigner.records,
+            lambda: self.balancer.level,
+        )
         owners = Owners(context, self.assigner.record, lambda: self.pchannels.holders)
         self.channels = ChannelManager(
             context,
@@ -148,6 +156,7 @@ class CoordinatorTerm:
             "nodes": self.membership.run(),
             "health": self.examiner.run(),
             "departures": self.forgetter.run(),
+            "budget": self._budgeter.run(),
             "map": self.publisher.run(),
             "assignment": self.assigner.run(),
             "channels": self.channels.run(),

@@ -14,7 +14,8 @@ from woodpecker.core.costs import MONTH_S, RequestPrices
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.streaming.core.cluster.bill import Bill, Pacing, share, spacing_ms
+from woodpecker.streaming.core.cluster.bill import Bill, Pacing, share, spacing_ms, usual_cycle_ms
+from woodpecker.streaming.core.cluster.put_budget import Spacing, cost_of
 from woodpecker.streaming.node.owner import PchannelOwner
 from woodpecker.streaming.settings import StreamSettings
 
@@ -40,7 +41,7 @@ class _Sample:
 class Billing:
     """Applies ``linger_ms`` and ``max_cost_per_month`` to the logs that one node leads.
 
-    Use it on one event loop.
+    Without those options, it applies the coordinator's budget of PUTs. Use it on one event loop.
 
     Args:
         spent: None if requests to the store are free.
@@ -61,6 +62,8 @@ class Billing:
         self._runtime = runtime
         self._linger_ms = settings.linger_ms
         self._limit = settings.max_cost_per_month or 0
+        self._has_budget = settings.put_budget and not (self._linger_ms or self._limit)
+        self._intervals: dict[str, int] = {}  # by pchannel
         self._owners = owners
         self._spent = spent
         self._samples: deque[_Sample] = deque(maxlen=SAMPLES + 1)
@@ -82,9 +85,15 @@ class Billing:
         """Stop measuring."""
         await cancel_and_wait(self._task)
 
+    def hear(self, others: Bill | None, spacing: Spacing | None) -> None:
+        """Note the coordinator's news, which takes effect with the next measurement."""
+        self.others = others
+        if spacing is not None and self._has_budget:
+            self._intervals = {one.pchannel: one.interval_ms for one in spacing.intervals}
+
     def apply(self) -> None:
         """Set the spacing of every log. One that is opening or closing gets none."""
-        if not (self._linger_ms or self._limit):
+        if self.own is None and not self._linger_ms:
             return
         for name, owner in self._owners.items():
             if owner.leader is not None:
@@ -95,6 +104,8 @@ class Billing:
                 pacer.space(self._spacing_ms(name, pacer) if is_spaced else 0)
 
     def _spacing_ms(self, name: str, pacer: Pacer) -> float:
+        if self._has_budget:
+            return self._intervals.get(name, 0) if pacer.writes_objects else 0
         if not self._limit or self.own is None:
             return spacing_ms(self._linger_ms, None)
         if not pacer.writes_objects:
@@ -132,4 +143,19 @@ class Billing:
         blocks = last.blocks - first.blocks
         self._costs = {name: count * BLOCK_DOLLARS * per_month for name, count in blocks.items()}
         other = (last.dollars - first.dollars) * per_month - sum(self._costs.values())
-        self.own = Bill(blocks=list(self._costs.values()), other=max(0.0, other), limit=self._limit)
+        pacers = {
+            name: pacer_of(owner.serving.writer)
+            for name, owner in self._owners.items()
+            if owner.serving is not None and name in self._costs
+        }
+        cycle_ms = usual_cycle_ms(pacer.cycle_ms for pacer in pacers.values())
+        spaced = [self._intervals[name] for name in pacers if name in self._intervals]
+        self.own = Bill(
+            blocks=list(self._costs.values()),
+            other=max(0.0, other),
+            limit=self._limit,
+            pchannels=list(self._costs),
+            cycle_ms=cycle_ms,
+            interval_ms=max(spaced, default=0),
+            saved=sum(cost_of(cycle_ms) - cost_of(one) for one in spaced if 0 < cycle_ms < one),
+        )

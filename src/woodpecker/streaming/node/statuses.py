@@ -117,7 +117,7 @@ class Statuses:
             while (frame := await stream.receive()) is not None:
                 self._context.quotas.hear(frame.others)
                 self._context.clock.hear(frame.agreed_us)
-                self._billing.others = frame.bill
+                self._billing.hear(frame.bill, frame.spacing)
                 if self._checkups is not None:
                     self._checkups.hear(frame)
         except Refused:

@@ -26,7 +26,7 @@ from msgspec import Struct, structs
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming import frames, requests, work_frames
 from woodpecker.streaming.core import refusals, values
-from woodpecker.streaming.core.cluster import health
+from woodpecker.streaming.core.cluster import health, put_budget
 from woodpecker.streaming.core.queues.records import Disposition
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import EndForm, StartForm
@@ -142,6 +142,7 @@ def _named() -> dict[str, type[Any]]:
             values,
             refusals,
             health,
+            put_budget,
             frames,
             requests,
             retention_requests,

@@ -23,28 +23,52 @@ class StatusDown(_message.Message):
     def __init__(self, node_status: _Optional[_Union[NodeStatus, _Mapping]] = ..., required: bool = ...) -> None: ...
 
 class WatchStatus(_message.Message):
-    __slots__ = ("epoch", "others", "agreed_us", "bill", "health")
+    __slots__ = ("epoch", "others", "agreed_us", "bill", "spacing", "health")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     OTHERS_FIELD_NUMBER: _ClassVar[int]
     AGREED_US_FIELD_NUMBER: _ClassVar[int]
     BILL_FIELD_NUMBER: _ClassVar[int]
+    SPACING_FIELD_NUMBER: _ClassVar[int]
     HEALTH_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     others: _containers.RepeatedCompositeFieldContainer[Use]
     agreed_us: int
     bill: Bill
+    spacing: Spacing
     health: HealthOrders
-    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., agreed_us: _Optional[int] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., health: _Optional[_Union[HealthOrders, _Mapping]] = ...) -> None: ...
+    def __init__(self, epoch: _Optional[int] = ..., others: _Optional[_Iterable[_Union[Use, _Mapping]]] = ..., agreed_us: _Optional[int] = ..., bill: _Optional[_Union[Bill, _Mapping]] = ..., spacing: _Optional[_Union[Spacing, _Mapping]] = ..., health: _Optional[_Union[HealthOrders, _Mapping]] = ...) -> None: ...
+
+class Spacing(_message.Message):
+    __slots__ = ("intervals",)
+    INTERVALS_FIELD_NUMBER: _ClassVar[int]
+    intervals: _containers.RepeatedCompositeFieldContainer[Interval]
+    def __init__(self, intervals: _Optional[_Iterable[_Union[Interval, _Mapping]]] = ...) -> None: ...
+
+class Interval(_message.Message):
+    __slots__ = ("pchannel", "interval_ms")
+    PCHANNEL_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
+    pchannel: str
+    interval_ms: int
+    def __init__(self, pchannel: _Optional[str] = ..., interval_ms: _Optional[int] = ...) -> None: ...
 
 class Bill(_message.Message):
-    __slots__ = ("blocks", "other", "limit")
+    __slots__ = ("blocks", "other", "limit", "pchannels", "cycle_ms", "interval_ms", "saved")
     BLOCKS_FIELD_NUMBER: _ClassVar[int]
     OTHER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
+    PCHANNELS_FIELD_NUMBER: _ClassVar[int]
+    CYCLE_MS_FIELD_NUMBER: _ClassVar[int]
+    INTERVAL_MS_FIELD_NUMBER: _ClassVar[int]
+    SAVED_FIELD_NUMBER: _ClassVar[int]
     blocks: _containers.RepeatedScalarFieldContainer[float]
     other: float
     limit: int
-    def __init__(self, blocks: _Optional[_Iterable[float]] = ..., other: _Optional[float] = ..., limit: _Optional[int] = ...) -> None: ...
+    pchannels: _containers.RepeatedScalarFieldContainer[str]
+    cycle_ms: float
+    interval_ms: int
+    saved: float
+    def __init__(self, blocks: _Optional[_Iterable[float]] = ..., other: _Optional[float] = ..., limit: _Optional[int] = ..., pchannels: _Optional[_Iterable[str]] = ..., cycle_ms: _Optional[float] = ..., interval_ms: _Optional[int] = ..., saved: _Optional[float] = ...) -> None: ...
 
 class Pacing(_message.Message):
     __slots__ = ("linger_ms", "max_cost_per_month")

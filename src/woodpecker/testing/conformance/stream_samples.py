@@ -8,6 +8,7 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.put_budget import Interval, Spacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
 from woodpecker.streaming.core.splits.slots import Cession
@@ -194,7 +195,15 @@ USE = Use(
     readers_waiting=7,
     read_bytes_s=8,
 )
-BILL = Bill(blocks=[12.5, 3.0], other=4.25, limit=200)
+BILL = Bill(
+    blocks=[12.5, 3.0],
+    other=4.25,
+    limit=200,
+    pchannels=["p0", "p1"],
+    cycle_ms=72.5,
+    interval_ms=145,
+    saved=9.5,
+)
 PACING = Pacing(linger_ms=250, max_cost_per_month=200)
 HELD = HeldProducer(
     client="c", host="h", topic="t", cause="small_batches", requests=5, batch_bytes=9
@@ -202,6 +211,10 @@ HELD = HeldProducer(
 STATUS_UP: tuple[frames.WatchStatus, ...] = (
     frames.WatchStatus(epoch=2),
     frames.WatchStatus(epoch=2, others=[USE], agreed_us=19, bill=BILL),
+    frames.WatchStatus(epoch=2, spacing=Spacing(intervals=[])),
+    frames.WatchStatus(
+        epoch=2, spacing=Spacing(intervals=[Interval(pchannel="p0", interval_ms=9)])
+    ),
 )
 STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
     frames.NodeStatus(

@@ -26,11 +26,19 @@ class Bill:
         blocks: the cost of writing blocks, for each log that wrote any.
         other: the cost of all other requests.
         limit: the ``max_cost_per_month`` that was set, or 0.
+        pchannels: the names of the logs in ``blocks``. Older versions give none.
+        cycle_ms: the time between the blocks of a log at full speed, or 0 if none is written.
+        interval_ms: the longest interval of ``put_budget.py`` that is applied, or 0.
+        saved: how much more the logs with such an interval would cost at full speed.
     """
 
     blocks: Sequence[float] = ()
     other: float = 0.0
     limit: int = 0
+    pchannels: Sequence[str] = ()
+    cycle_ms: float = 0.0
+    interval_ms: int = 0
+    saved: float = 0.0
 
     @property
     def total(self) -> float:
@@ -55,7 +63,17 @@ def combined(bills: Iterable[Bill | None]) -> Bill | None:
         blocks=[cost for bill in found for cost in bill.blocks],
         other=sum(bill.other for bill in found),
         limit=max(bill.limit for bill in found),
+        pchannels=[name for bill in found for name in bill.pchannels or [""] * len(bill.blocks)],
+        cycle_ms=usual_cycle_ms(bill.cycle_ms for bill in found),
+        interval_ms=max(bill.interval_ms for bill in found),
+        saved=sum(bill.saved for bill in found),
     )
+
+
+def usual_cycle_ms(cycles_ms: Iterable[float]) -> float:
+    """Return the median of the known cycles, so that one slow log does not slow the others."""
+    known = sorted(filter(None, cycles_ms))
+    return known[(len(known) - 1) // 2] if known else 0.0
 
 
 def share(limit: float, other: float, rivals: Sequence[float]) -> float:
