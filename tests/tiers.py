@@ -46,6 +46,7 @@ FOLDERS = {
     "simulation": "deep",
     "kill": "kill",
     "partial": "kill",
+    "elastic": "kill",
 }
 
 # The longest files are here. Started last, they would keep one worker busy after the others.

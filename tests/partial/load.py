@@ -62,6 +62,9 @@ class Load:
         errors: what made a client give up.
     """
 
+    partitions = LOGS
+    transaction_pace_s = TRANSACTION_PACE_S
+
     def __init__(self, brokers):
         self._options = {"bootstrap.servers": ",".join(brokers)}
         self.errors = []
@@ -73,9 +76,8 @@ class Load:
         self._ending = threading.Event()
         admin = AdminClient(self._options)
         for topic in (ORDERS, LEDGER, SCRATCH):
-            admin.create_topics([NewTopic(topic, LOGS, 1)], operation_timeout=CALL_S)[
-                topic
-            ].result()
+            new = NewTopic(topic, self.partitions if topic == ORDERS else LOGS, 1)
+            admin.create_topics([new], operation_timeout=CALL_S)[topic].result()
         self._writers = [self._start(self._produce)]
         for log in range(LOGS):
             self._writers.append(self._start(self._transact, log))
@@ -87,7 +89,7 @@ class Load:
 
     def behind(self, moment):
         """Return the kinds of client that have not yet finished work that began after ``moment``."""
-        due = set(range(sum(at <= moment for at in self._sent_at) + LOGS))
+        due = set(range(sum(at <= moment for at in self._sent_at) + self.partitions))
         are_done = (
             due <= set(self._acked),
             min(self._last_began) > moment,
@@ -130,12 +132,13 @@ class Load:
             thread.join(CALL_S)
             assert not thread.is_alive(), "a producer does not end"
         assert not self.errors, f"clients gave up: {self.errors[:3]}"
-        wanted = sorted((n % LOGS, n // LOGS, n) for n in range(len(self._sent_at)))
+        count = self.partitions
+        wanted = sorted((n % count, n // count, n) for n in range(len(self._sent_at)))
         assert sorted(self._acked.values()) == wanted, "the acknowledgements name wrong offsets"
-        assert self._read(ORDERS) == wanted, "messages are lost or doubled"
+        assert self._read(ORDERS, count) == wanted, "messages are lost or doubled"
         for seen in self._seen:
             assert set(seen.copy().values()) <= set(wanted), "a group read what is not stored"
-        ledger = self._read(LEDGER)
+        ledger = self._read(LEDGER, LOGS)
         for log, committed in enumerate(self._committed):
             found = [(partition, n) for partition, _, n in ledger if n % LOGS == log]
             assert found == list(itertools.product(range(LOGS), committed)), "transactions differ"
@@ -159,7 +162,7 @@ class Load:
         waited_s = time.monotonic() - max(since, self._counted_from)
         self.pauses[kind] = max(self.pauses[kind], waited_s)
 
-    def _produce(self):
+    def _send(self, producer):
         def delivered(error, message):
             if error:
                 self.errors.append(error)
@@ -168,11 +171,15 @@ class Load:
                 self._note("messages", self._sent_at[row[2]])
                 self._acked[row[2]] = row
 
+        number = len(self._sent_at)
+        self._sent_at.append(time.monotonic())
+        partition = number % self.partitions
+        producer.produce(ORDERS, _value(number), partition=partition, on_delivery=delivered)
+
+    def _produce(self):
         producer = Producer(self._options | {"enable.idempotence": True})
         while not self._ending.is_set():
-            number = len(self._sent_at)
-            self._sent_at.append(time.monotonic())
-            producer.produce(ORDERS, _value(number), partition=number % LOGS, on_delivery=delivered)
+            self._send(producer)
             self._ending.wait(MESSAGE_PACE_S)
             producer.poll(0)
         producer.flush(CALL_S)
@@ -212,14 +219,14 @@ class Load:
             self._note("transactions", began)
             self._committed[log].append(number)
             self._last_began[log] = began
-            self._ending.wait(TRANSACTION_PACE_S)
+            self._ending.wait(self.transaction_pace_s)
 
-    def _read(self, topic):
+    def _read(self, topic, count):
         options = {"group.id": "again", "enable.auto.commit": False, "enable.partition.eof": True}
         rows, ended, until = [], set(), time.monotonic() + CALL_S
         with closing(Consumer(self._options | options)) as reader:
-            reader.assign([TopicPartition(topic, log, OFFSET_BEGINNING) for log in range(LOGS)])
-            while len(ended) < LOGS:
+            reader.assign([TopicPartition(topic, n, OFFSET_BEGINNING) for n in range(count)])
+            while len(ended) < count:
                 assert time.monotonic() < until, f"{topic} cannot be read to its end"
                 for message in reader.consume(1_000, 0.2):
                     if not message.error():
