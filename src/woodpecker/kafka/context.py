@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import field
 from typing import Protocol
@@ -89,6 +90,7 @@ class RequestContext:
 
     ``feature_level`` returns the store's level, which may be a moment old, and never raises.
     ``report_producers`` tells the cluster which producers their own settings hold back at present.
+    ``since_departure_ms`` returns how long ago the logs of a member that left got new leaders.
     ``has_stepped_aside`` returns whether this member is sick or cut off, and serves no log.
     """
 
@@ -108,6 +110,7 @@ class RequestContext:
     settings: BrokerSettings = DEFAULTS
     feature_level: Callable[[], Awaitable[int]] = _newest_level
     report_producers: Callable[[Sequence[HeldProducer]], None] = lambda _: None
+    since_departure_ms: Callable[[], float] = lambda: math.inf
     has_stepped_aside: Callable[[], bool] = lambda: False
     limit_log: LimitLog = field(default_factory=LimitLog)
     connection_order: ConnectionOrder = field(default_factory=ConnectionOrder)

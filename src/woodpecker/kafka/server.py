@@ -33,6 +33,9 @@ HEALTH_CHECK_MS = 1_000
 # coordinator. It waits in the same way after three lookups that found none. Other clients just
 # reconnect.
 OFFSETS_IDLE_MS = 10_000
+# Just after a member has left, such a wait is likely, and is ended sooner [C422]. librdkafka looks
+# at most once a second, so closing the connection even earlier would waste the only chance.
+DEPARTURE_MS, DEPARTURE_IDLE_MS, DEPARTURE_CHECK_MS = 15_000, 1_500, 500
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,15 +165,22 @@ class KafkaServer:
 
         Counting rounds instead of reading a clock keeps that cost out of each request.
         """
+        passed_ms = 0
         while True:
-            await self._runtime.sleep_ms(IDLE_CHECK_MS)
+            await self._runtime.sleep_ms(DEPARTURE_CHECK_MS)
+            passed_ms += DEPARTURE_CHECK_MS
+            since_ms = self._context.since_departure_ms()
+            if passed_ms < IDLE_CHECK_MS and since_ms >= DEPARTURE_MS:
+                continue
+            is_likely = DEPARTURE_IDLE_MS <= since_ms < DEPARTURE_MS
+            stall_ms = DEPARTURE_IDLE_MS if is_likely else OFFSETS_IDLE_MS
             for connection in list(self._connections):
                 connection.look_after()
                 session = connection.session
                 may_stall = session.has_added_offsets or session.lacks_coordinator
-                most_ms = OFFSETS_IDLE_MS if may_stall else IDLE_MS
-                if connection.count_idle(IDLE_CHECK_MS) > most_ms:
+                if connection.count_idle(passed_ms) > (stall_ms if may_stall else IDLE_MS):
                     connection.abort()
+            passed_ms = 0
 
     async def _turn_away(self) -> None:
         """Disconnect all clients while this member has stepped aside [C355].
@@ -208,13 +218,17 @@ class KafkaServer:
         """The number of open connections."""
         return len(self._connections)
 
-    async def close(self) -> None:
-        """Stop listening and close all connections."""
-        self._unwatch()
+    async def dismiss_clients(self) -> None:
+        """Stop listening, answer the requests that have begun, and close all connections."""
         for server in self._servers:
             server.close()
         await cancel_and_wait(self._closing_idle, self._watching, self._turning_away)
         await self._disconnect_all()
+
+    async def close(self) -> None:
+        """Dismiss all clients, and end the work that they have left running."""
+        self._unwatch()
+        await self.dismiss_clients()
         if self._closing_idle is not None:
             # Heartbeats leave this work running when it takes too long for them.
             await self._context.topic_matcher.close()

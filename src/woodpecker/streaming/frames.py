@@ -351,6 +351,7 @@ class NodeStatus:
     traffic: Sequence[LogTraffic] = ()  # of each log that is not idle; none from older versions
     held_producers: Sequence[HeldProducer] = ()
     health: HealthReport | None = None  # None from older versions and from a single server
+    is_stopping: bool = False  # it accepts no more pchannels
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -228,6 +228,8 @@ class Member:
 
         The coordinator stops first, so that it makes no decisions during the shutdown.
         """
+        if self.node is not None:
+            self.node.refuse_assignments()
         try:
             if self.coordinator is not None:
                 await self.coordinator.stop()

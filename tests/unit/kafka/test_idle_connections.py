@@ -65,6 +65,23 @@ async def test_a_producer_that_stalls_after_adding_offsets_is_disconnected_and_c
         assert await state_of(cluster) == ([b"x"], [b"x"], 7)
 
 
+@pytest.mark.parametrize("has_left", [True, False])
+@on_virtual_time
+async def test_that_stall_is_ended_sooner_only_after_a_member_has_left(has_left):
+    async with a_cluster() as cluster:
+        await cluster.runtime.sleep_ms(MINUTE_MS)
+        stalled = await a_producer(cluster)
+        assert not await stalled.add_group()
+        if has_left:
+            [broker] = [one for one in cluster.brokers.values() if one.node and one.leader("p3")]
+            await broker.node.release_all()
+        await cluster.runtime.sleep_ms(1_200)
+        assert not any(wire.is_closed for wire in stalled.wires.values())
+        await cluster.runtime.sleep_ms(1_800)
+        assert any(wire.is_closed for wire in stalled.wires.values()) == has_left
+        assert not await stalled.end()
+
+
 @on_virtual_time
 async def test_a_request_for_offsets_is_not_retried_after_its_client_has_left():
     async with a_service() as service:

@@ -29,6 +29,7 @@ from woodpecker.metadata.memory import MemoryRecords
 from woodpecker.storage.memory import MemoryBucket
 from woodpecker.streaming import requests, standalone
 from woodpecker.streaming.client.client import StreamingClient
+from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.member import Member, Roles
 from woodpecker.streaming.metadata.features import KnownLevel
@@ -109,6 +110,7 @@ class Broker:
             authorizer=self.member.authorizer,
             transactions=LedTransactions(self.node, partitions),
             feature_level=KnownLevel(records, runtime).get,
+            since_departure_ms=Moves(env.routing, runtime).since_departure_ms,
         )
         groups.start()
         self.context.coordinator.start()

@@ -184,3 +184,26 @@ def test_requests_to_a_former_leader_share_a_read_of_the_bucket():
             return now() - began
 
     assert run_model(ask_elsewhere, Distance(put_ms=60, sigma=0)) < 0.1
+
+
+@pytest.mark.parametrize("apart_s", [0, 0.03, 0.15])
+@pytest.mark.parametrize("stays", range(3))
+def test_the_logs_of_members_that_stop_together_go_to_the_one_that_stays(stays, apart_s, caplog):
+    async def stop_two(bucket):
+        async with running(bucket) as (cluster, _):
+            names = sorted(NAMES, key=lambda name: name != cluster.coordinator)
+            node, pauses = cluster.members[names.pop(stays)].node, []
+            users = [asyncio.ensure_future(cluster.use(n, pauses)) for n in range(PARTITIONS)]
+            await asyncio.sleep(1)
+            first = asyncio.ensure_future(cluster.stop(names[0]))
+            await asyncio.sleep(apart_s)
+            await asyncio.gather(first, cluster.stop(names[1]))
+            await asyncio.sleep(5)
+            await cancel_and_wait(*users)
+            return sorted(owner.serving.term for owner in node.owners.values()), max(pauses)
+
+    terms, pause_s = run_model(stop_two, Distance(put_ms=60, sigma=0))
+    # The first member's log may be on its way to the second when that one begins to stop.
+    assert terms == [1, 2, 2] or (apart_s and terms == [1, 2, 3])
+    assert pause_s < 1.35
+    assert [one.message for one in caplog.records if one.levelno >= logging.WARNING] == []

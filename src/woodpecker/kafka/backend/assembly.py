@@ -15,6 +15,7 @@ from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.context import Brokers, RequestContext
 from woodpecker.kafka.coordinator import GroupCoordinator
 from woodpecker.kafka.session import KafkaConnectionState
+from woodpecker.streaming.client.connection.moves import Moves
 from woodpecker.streaming.client.environment import Environment
 from woodpecker.streaming.member import Member
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -59,6 +60,7 @@ def start_backend(
         access=member.access,
         quotas=node.quotas,
         report_producers=node.report_producers,
+        since_departure_ms=Moves(env.routing, env.runtime).since_departure_ms,
         has_stepped_aside=functools.partial(_has_stepped_aside, node),
         settings=settings,
     )

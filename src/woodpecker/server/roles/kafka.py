@@ -101,8 +101,10 @@ class KafkaRole:
         self._log_start(is_open=member.authorizer.is_open)
 
         async def leave() -> None:
-            if server.connections and process.error is None:
-                await hand_over(member, brokers, env)
+            is_planned = server.connections and process.error is None
+            if is_planned and await hand_over(member, brokers, env):
+                # Requests that wait for the new leaders need the routing, which closes next.
+                await server.dismiss_clients()
 
         parts.push_async_callback(leave)
 

@@ -188,6 +188,7 @@ class Membership:
             is_heard=node.is_heard(self._runtime.monotonic_ms()),
             status=self._statuses.get(owner.node, {}).get(pchannel),
             is_sick=bool(self.fleet.sickness(owner.node)),
+            is_stopping=node.is_stopping,
         )
 
     def statuses(self, node: str) -> dict[str, PchannelStatus]:
@@ -374,6 +375,7 @@ class Membership:
             now_ms,
             clock_off_us=off_us,
             health=frame.health,
+            is_stopping=frame.is_stopping,
         )
         if frame.health is not None:
             self._on_health(frame.health)
@@ -387,7 +389,7 @@ class Membership:
             self._statuses[frame.node] = changed
         else:
             self._statuses.setdefault(frame.node, {}).update(changed)
-        if frame.is_full or not was_heard:
+        if frame.is_full or not was_heard or frame.is_stopping != node.is_stopping:
             self._on_change(None)
         for name in changed:
             self._on_change(name)

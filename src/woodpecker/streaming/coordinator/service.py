@@ -121,6 +121,8 @@ class Coordinator:
         self._asked_ms = self._early_ms = -math.inf
         self._is_missed = asyncio.Event()  # set when a client looks for the leader here
         self._leadership: CoordinatorTerm | None = None
+        self._has_resigned = False
+        self._term_ends = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self.fault: WoodpeckerError | None = None
         self.has_stood_by = False
@@ -138,6 +140,11 @@ class Coordinator:
     def start(self) -> None:
         """Stand, and lead when elected, until ``stop``."""
         self._task = self._runtime.spawn(self._run(), f"coordinator at {self._address}")
+
+    def resign(self) -> None:
+        """Abdicate and never stand again, but keep telling clients who leads [C421]."""
+        self._has_resigned = True
+        self._term_ends.set()
 
     async def stop(self) -> None:
         """End in good order: a leader abdicates, and a stand-by follows at once."""
@@ -195,7 +202,7 @@ class Coordinator:
                 self.fault = None
                 is_free = await self._may_stand()
                 may_stand = is_free or await self._may_stand_early()
-                if may_stand and await self._knows_features():
+                if may_stand and await self._knows_features() and not self._has_resigned:
                     await self._lead(beats_count=is_free)
             except _Overtaken:
                 continue
@@ -312,12 +319,14 @@ class Coordinator:
         ``beats_count``: a beat of its holder since then keeps it. Not if nobody hears that one, though it may write.
         """
         seen, deposed = self._seen, asyncio.Event()
+        ends = self._term_ends = asyncio.Event()
         epoch = 1 if seen.record is None else seen.record.epoch + 1
 
         def end(reason: str) -> None:
             if not deposed.is_set():
                 _log.warning("coordinator %d at %s steps down: %s", epoch, self._address, reason)
             deposed.set()
+            ends.set()
 
         hold = HeartbeatSession(
             self._records,
@@ -335,6 +344,9 @@ class Coordinator:
         )
         won = await hold.take(lambda before: self._elected(before, epoch, beats_count=beats_count))
         self._seen = Seen(record=won, version=None)
+        if self._has_resigned:
+            await hold.stop(election.abdicated)
+            return
         context = CoordinatorContext(
             records=self._records,
             runtime=self._runtime,
@@ -362,7 +374,7 @@ class Coordinator:
         self._leadership = leadership
         leadership.start()
         try:
-            await deposed.wait()
+            await ends.wait()
         finally:
             self._leadership, self._sighting = None, None
             try:

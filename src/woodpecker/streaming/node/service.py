@@ -178,7 +178,6 @@ class StreamingNode:
         self._billing = Billing(runtime, settings, self._owners, spent)
         self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)
-        self._is_stopping = False
 
     def _new_checkups(self, links: LinkProbe | None) -> Checkups | None:
         return Checkups(self._context, self._owners, links, self._has_fault) if links else None
@@ -288,8 +287,9 @@ class StreamingNode:
         return record
 
     def refuse_assignments(self) -> None:
-        """Accept no further pchannels, because the process is about to stop."""
-        self._is_stopping = True
+        """Accept no further pchannels, and tell the coordinator that this node stops [C420]."""
+        self._statuses.is_stopping = True
+        self._statuses.wake()
 
     async def release_all(self) -> None:
         """Release all pchannels gracefully, and accept no others."""
@@ -307,7 +307,7 @@ class StreamingNode:
 
     async def abandon(self) -> None:
         """Stop at once without releasing anything or notifying the coordinator, as in a crash."""
-        self._is_stopping = True
+        self._statuses.is_stopping = True
         await self._session.abandon()
         await self._close_owners()
 
@@ -481,7 +481,7 @@ class StreamingNode:
     def _assign(self, request: requests.Assign) -> frames.PchannelStatus:
         """Record the assignment and return the current status without waiting for the opening."""
         self._check_incarnation(request.incarnation)
-        if self._is_stopping:
+        if self._statuses.is_stopping:
             raise Refused(moved(f"node {self.node} is shutting down"))
         owner = self._owners.get(request.pchannel)
         if owner is None:

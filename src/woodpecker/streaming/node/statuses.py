@@ -24,6 +24,7 @@ class Statuses:
 
     Attributes:
         is_known: whether a coordinator has asked for the status since the node started.
+        is_stopping: whether the node accepts no more pchannels.
         held_producers: the Kafka producers here that their own settings hold back.
     """
 
@@ -40,7 +41,7 @@ class Statuses:
         self._owners = owners
         self._changed: dict[int, asyncio.Event] = {}
         self._streams = 0
-        self.is_known = False
+        self.is_known = self.is_stopping = False
         self.held_producers: Sequence[HeldProducer] = ()
 
     def wake(self) -> None:
@@ -105,6 +106,7 @@ class Statuses:
             traffic=[traffic for owner in self._owners.values() if (traffic := owner.traffic)],
             held_producers=self.held_producers,
             health=None if self._checkups is None else self._checkups.report,
+            is_stopping=self.is_stopping,
         )
 
     async def _hear(

@@ -228,6 +228,7 @@ STATUS_DOWN: tuple[frames.NodeStatus, ...] = (
         bill=BILL,
         pacing=PACING,
         held_producers=[HELD],
+        is_stopping=True,
         traffic=[LogTraffic(pchannel="p0", vcids=[7, 300], bytes_s=[1 << 33, 1])],
     ),
     frames.NodeStatus(node="n1", incarnation="f" * 32, is_full=False, pchannels=[], clock_us=18),

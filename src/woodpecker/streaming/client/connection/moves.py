@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from contextlib import suppress
 
 from woodpecker.runtime.runtime import Runtime
@@ -22,9 +23,15 @@ class Moves:
         self._runtime = runtime
         self._served: set[str] = set()
         self._began_ms: dict[str, float] = {}
+        self._leaders: set[str] = set()  # the incarnations that led when nothing last moved
+        self._replaced_ms = -math.inf
         self._changed = asyncio.Event()
         routing.watch(self._note_map)
         self._note_map()
+
+    def since_departure_ms(self) -> float:
+        """Return the time since a process's last pchannel got a new leader, or infinity in a move."""
+        return math.inf if self._began_ms else self._runtime.monotonic_ms() - self._replaced_ms
 
     async def wait(self) -> None:
         """Wait for the moves that are older than ``EARLY_MS``, until they are ``MOVE_MS`` old."""
@@ -46,5 +53,10 @@ class Moves:
         moving = (known | children) - served
         self._began_ms = {name: self._began_ms.get(name, now_ms) for name in sorted(moving)}
         self._served = served
+        if not moving:
+            leaders = {self._routing.map.entries[name].incarnation for name in served}
+            if self._leaders - leaders:
+                self._replaced_ms = now_ms
+            self._leaders = leaders
         self._changed.set()
         self._changed = asyncio.Event()

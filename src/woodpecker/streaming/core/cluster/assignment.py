@@ -69,12 +69,14 @@ class OwnerObservation:
         status: that incarnation's newest report on the pchannel. It is None if the node does not
             have the pchannel or has never reported.
         is_sick: whether its member has been judged sick.
+        is_stopping: whether it has said that it is shutting down.
     """
 
     standing: NodeHealth
     is_heard: bool
     status: PchannelStatus | None = None
     is_sick: bool = False
+    is_stopping: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,6 +166,8 @@ Act = Write | Ask | Release | Reread | Wait
 
 def step(record: PchannelRecord, memory: Memory, view: View, timing: Timing) -> tuple[Memory, Act]:
     """What to do next, and what to remember once it is being done."""
+    if view.owner is not None and view.owner.is_stopping:
+        view = replace(view, leave=True)
     memory = _observed(record, memory, view)
     owner = view.owner
     if record.owner is None or owner is None:
@@ -187,7 +191,7 @@ def step(record: PchannelRecord, memory: Memory, view: View, timing: Timing) -> 
 
 
 def _if_lost(record: PchannelRecord, owner: OwnerObservation, view: View) -> Act | None:
-    """What follows when the owner does not live, or nobody knows; None: it lives."""
+    """Return what to do if the owner cannot serve this term or is in doubt, and otherwise None."""
     assert record.owner is not None
     if owner.standing is NodeHealth.GONE:
         return _assign_anew(record, view, avoid=(), whom=A_FIT_NODE)
@@ -197,6 +201,9 @@ def _if_lost(record: PchannelRecord, owner: OwnerObservation, view: View) -> Act
         return Wait(whom=f"a report from node {record.owner.node}")
     if owner.status is not None and owner.status.term > record.term:
         return Reread()
+    if owner.is_stopping and (owner.status is None or owner.status.term < record.term):
+        # It would refuse this term [C420].
+        return _assign_anew(record, view, avoid=(record.owner.node,), whom=A_FIT_NODE)
     return None
 
 

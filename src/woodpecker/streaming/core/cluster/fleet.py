@@ -53,6 +53,7 @@ class Node:
         lapsed_ms: since when its session has counted as expired.
         buried: whether it was declared GONE and has not been seen alive since.
         health: what its newest Status frame said about its probes.
+        is_stopping: whether that frame said that its process is shutting down.
     """
 
     record: NodeRecord
@@ -65,6 +66,7 @@ class Node:
     deserted: bool = False  # its address refuses connections, or no member reaches it
     clock_off_us: int = 0
     health: HealthReport | None = None
+    is_stopping: bool = False
 
     @property
     def runs_unheard(self) -> bool:
@@ -138,7 +140,7 @@ class Fleet:
             for name, seen in self.nodes.items()
             if seen.is_heard(now_ms)
             and (record := seen.record).is_up
-            and not (record.draining or record.frozen)
+            and not (record.draining or record.frozen or seen.is_stopping)
             and record.features_min <= level <= record.features_max
             and abs(seen.clock_off_us - usual_us) <= CLOCK_LIMIT_US
         }
@@ -194,6 +196,7 @@ def heard(
     *,
     clock_off_us: int = 0,
     health: HealthReport | None = None,
+    is_stopping: bool = False,
 ) -> Fleet:
     """Return the fleet after a Status frame from that incarnation of the node."""
     seen = before.nodes.get(node)
@@ -207,6 +210,7 @@ def heard(
         deserted=False,
         clock_off_us=clock_off_us,
         health=health,
+        is_stopping=is_stopping,
     )
     return replace(before, nodes={**before.nodes, node: seen})
 
