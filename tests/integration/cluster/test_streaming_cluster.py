@@ -88,6 +88,9 @@ async def test_whatever_befalls_it_nothing_is_lost(cluster: DevCluster) -> None:
         victim = cluster["stream-1"]
         assert set((await owners(cluster)).values()) == {"stream-1", "stream-2", "stream-3"}
         await victim.kill()
+        # It has no journal, so it is listed for only a minute.
+        nodes = {n["node"]: n for n in json.loads(await shell(cluster, "node", "list"))}
+        assert nodes["stream-1"]["answers"] is False
         await all_more(senders)
 
         kept = {p: n for p, n in (await owners(cluster)).items() if n != "stream-1"}
@@ -118,5 +121,4 @@ async def test_whatever_befalls_it_nothing_is_lost(cluster: DevCluster) -> None:
             judge(await payloads(channel), sender)
     nodes = {n["node"]: n for n in json.loads(await shell(cluster, "node", "list"))}
     assert (nodes["stream-4"]["role"], nodes["stream-4"]["answers"]) == ("streaming", True)
-    assert nodes["stream-1"]["answers"] is False
     assert nodes["node-1"]["role"] == "logstore"
