@@ -35,7 +35,7 @@ def streaming_within(
 ) -> StreamSettings:
     """The settings of channels with as much as fits."""
     share = _share(pchannels, available, has_journal=has_journal)
-    less = {
+    less: dict[str, Any] = {
         name: max(LEAST_BYTES, int(share * usual))
         for name in ("tail_bytes", "queue_bytes")
         if getattr(settings, name) == (usual := getattr(DEFAULTS, name))

@@ -6,17 +6,15 @@ import logging
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from woodpecker.core.membership import NodeState
-from woodpecker.errors import Conflict, Corrupt, InvalidRequest, WoodpeckerError
+from woodpecker.errors import Conflict, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.membership import LOOK_MS, Membership
 from woodpecker.streaming.core.cluster import forgetting
 from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.workers import member_of
 from woodpecker.streaming.core.records import PchannelRecord
-from woodpecker.streaming.metadata.node_session import forget_addresses, forget_node
+from woodpecker.streaming.metadata.node_session import forget_addresses, forget_node, has_journal
 
 _log = logging.getLogger("woodpecker.streaming")
 
@@ -47,7 +45,6 @@ class Forgetter:
         self._runtime = context.runtime
         self._membership = membership
         self._pchannels = pchannels
-        self._journals = NodeRecords(context.records.store, context.runtime)
         self._watches: dict[str, _Watch] = {}
         self._has_leftovers = False
 
@@ -89,14 +86,6 @@ class Forgetter:
             watch.node = node
             self._watches[name] = watch
 
-    async def _has_journal(self, name: str) -> bool:
-        """Read the journal's own record, because a listing leaves out those that are unreadable."""
-        try:
-            stored = await self._journals.load(member_of(name))
-        except (Corrupt, InvalidRequest):
-            return True
-        return stored is not None and stored.record.state is not NodeState.FORGOTTEN
-
     def _absence(self, watch: _Watch) -> forgetting.Absence:
         now_ms, record = self._runtime.monotonic_ms(), watch.node.record
         owners = [one.owner for one in self._pchannels().values()]
@@ -119,7 +108,7 @@ class Forgetter:
         if watch.has_journal is not None and not self._is_due(watch):
             return
         record = watch.node.record
-        watch.has_journal = await self._has_journal(record.node)
+        watch.has_journal = await has_journal(self._context.records, member_of(record.node))
         if self._is_due(watch):
             self._has_leftovers = True
             # A conflict means that it has just come back.

@@ -6,7 +6,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from woodpecker.errors import Conflict
+from woodpecker.codec import keys
+from woodpecker.codec.records import decode_node
+from woodpecker.core.membership import NodeState
+from woodpecker.errors import Conflict, Corrupt, InvalidRequest
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.cluster.workers import INFIX, split_name
@@ -136,6 +139,20 @@ class StreamNodeSession:
     async def abandon(self) -> None:
         """End the beats without a word, as a crash would."""
         await self._hold.stop()
+
+
+async def has_journal(records: StreamRecords, member: str) -> bool:
+    """Return whether a member may have a journal that no operator has given up.
+
+    It reads the journal's own record, because the list of journals leaves out unreadable ones.
+
+    Raises: Unavailable.
+    """
+    try:
+        found = await records.store.get(keys.node(member))
+        return found is not None and decode_node(found.value).state is not NodeState.FORGOTTEN
+    except (Corrupt, InvalidRequest):
+        return True
 
 
 async def forget_node(records: StreamRecords, record: NodeRecord, version: str) -> None:
