@@ -37,7 +37,12 @@ def _faults(call: str) -> Iterator[str]:
     flags |= {"--store", "--metadata", "--buffer", "--output", "-o", "--debug", "--help"}
     for word in words:
         if word.startswith("--"):
-            known = {flag for command in found for param in command.params for flag in param.opts}
+            known = {
+                flag
+                for command in found
+                for param in command.params
+                for flag in (*param.opts, *param.secondary_opts)
+            }
             if word.partition("=")[0] not in known | flags:
                 yield f"{word} in: woodpecker {call}"
         elif commands := getattr(found[0], "commands", None):  # a group

@@ -52,6 +52,7 @@ class Elastic:
         self.cluster = cluster
         self.bytes_s = [10_000] * PARTITIONS
         self.may_space, self.largest = False, 1
+        self._pace_s = PACE_S
         self._is_ending = False
 
     async def state(self):
@@ -63,6 +64,18 @@ class Elastic:
     def spacing_ms(self):
         leaders = self.cluster.leaders.values()
         return max((pacer_of(one.writer).spacing_ms for one in leaders), default=0)
+
+    async def rush(self):
+        """Keep every log busy for a while, as only busy logs are spaced, and return the spacing."""
+        lines = [machine.lines[0] for machine in self.cluster.machines.values()]
+        for line in lines:
+            line.harm = lambda _, request: 150 * request.is_write
+        self._pace_s = 0.1
+        await asyncio.sleep(15)
+        self._pace_s = PACE_S
+        for line in lines:
+            line.harm = None
+        return self.spacing_ms()
 
     async def check_spread(self, within_s=SPREAD_S):
         await asyncio.sleep(within_s)
@@ -84,6 +97,7 @@ class Elastic:
             terms = self.cluster.town.witness.terms()
             await asyncio.sleep(REST_S)
             assert self.cluster.town.witness.terms() == terms, (await self.state()).last_rebalance
+            await self.rush()
             self._is_ending = True
 
     async def _watch(self):
@@ -102,10 +116,10 @@ class Elastic:
         count, rng = 0, self.cluster.town.runtime
         async with partition.producer() as producer:
             while not self._is_ending:
-                size = int(self.bytes_s[index] * PACE_S * (0.7 + 0.6 * rng.random()))
+                size = int(self.bytes_s[index] * self._pace_s * (0.7 + 0.6 * rng.random()))
                 await producer.send((b"%d" % count).ljust(size))
                 count += 1
-                await asyncio.sleep(PACE_S)
+                await asyncio.sleep(self._pace_s)
         found = [int(one.payload) async for one in partition.consume(end="tail")]
         assert found == list(range(count))
 

@@ -97,3 +97,25 @@ def test_only_the_member_without_a_journal_is_forgotten(seed):
         assert await journals() == before
 
     simulate(scenario, members=4, seed=seed)
+
+
+def test_a_cluster_is_slowed_only_while_it_has_shrunk_and_reuses_its_logs(seed):
+    async def scenario(elastic):
+        cluster = elastic.cluster
+        async with elastic.running():
+            await cluster.grow()
+            await elastic.check_spread()
+            splits = await elastic.splits()
+            for name in random.Random(seed).sample(list(cluster.nodes), 3):
+                cluster.kill(name)
+            await asyncio.sleep(30)
+            assert not await elastic.rush()
+            elastic.may_space = True
+            await asyncio.sleep(45)
+            assert await elastic.rush()
+            await cluster.grow()
+            await elastic.check_spread(within_s=30)
+            elastic.may_space = False
+        assert await elastic.splits() == splits
+
+    simulate(scenario, members=4, seed=seed)

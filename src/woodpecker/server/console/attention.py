@@ -12,9 +12,10 @@ from woodpecker.server.console.health_notices import health_notices
 from woodpecker.server.console.producer_notices import producer_notices
 from woodpecker.streaming.core.channels.modes import RESUME
 from woodpecker.streaming.core.cluster.draining import with_journals
+from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.cluster.mixture import Part
 from woodpecker.streaming.core.cluster.workers import member_of
-from woodpecker.streaming.requests import ClusterState, HotPartition, NodeInfo, PchannelInfo
+from woodpecker.streaming.requests import ClusterState, NodeInfo, PchannelInfo
 
 PROBLEM, NOTICE = "problem", "notice"
 YES, NO = "yes", "no"

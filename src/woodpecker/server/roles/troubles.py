@@ -12,8 +12,8 @@ from prometheus_client.registry import Collector
 
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.events import Event
+from woodpecker.streaming.core.cluster.load_reports import PastRebalance
 from woodpecker.streaming.member import Member
-from woodpecker.streaming.requests import PastRebalance
 
 METRIC = "woodpecker_stream_trouble"
 LOOK_MS = 1_000.0

@@ -22,6 +22,7 @@ from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.channels.modes import asked_mode
 from woodpecker.streaming.core.channels.topic_attributes import ACTIVE_PREFIX, POLICY, PREFIX
 from woodpecker.streaming.core.channels.topic_policy import policy_of
+from woodpecker.streaming.core.cluster.load_reports import HotPartition
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.ports import HANDLER_REQUESTS
@@ -144,7 +145,7 @@ def _visible_part(authorizer: Authorizer, principal: Principal, reply: object) -
         may_write = permissions.allow(Action.WRITE, channel.name, channel.topic)
         return without_settings(channel, may_write=may_write)
 
-    def named_if_seen(hot: requests.HotPartition) -> requests.HotPartition:
+    def named_if_seen(hot: HotPartition) -> HotPartition:
         is_seen = authorizer.permissions(principal).allow(Action.SEE, hot.channel, "")
         return hot if is_seen else replace(hot, channel="", partition=0)
 

@@ -21,13 +21,13 @@ from woodpecker.streaming.coordinator.membership import Membership
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core.cluster import rebalancing, spreading
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
+from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
 from woodpecker.streaming.core.cluster.rebalancing import LogLoad
 from woodpecker.streaming.core.features import AUTOSCALING, SPLITS
 from woodpecker.streaming.core.records import Life
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.layout import MOST_SPLITS
 from woodpecker.streaming.metadata.features import find_level
-from woodpecker.streaming.requests import HotPartition, PastRebalance
 from woodpecker.streaming.requests.splits import (
     Portion,
     Rebalance,

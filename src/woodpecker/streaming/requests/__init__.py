@@ -13,6 +13,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.health import BrokenLink
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.load_reports import HotPartition, PastRebalance
 from woodpecker.streaming.core.values import ANYTHING, Position, Start, Where
 from woodpecker.streaming.frames import PchannelStatus
 
@@ -432,43 +433,6 @@ class PchannelInfo:
     waits_for: str = ""
     status: PchannelStatus | None = None
     mode: str = ""  # the mode that it is pinned to, if any
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class HotPartition:
-    """A partition that is busier than a whole process should be.
-
-    Attributes:
-        channel: the channel that it belongs to, or "" if the caller may not see that.
-        bytes_s: what it receives and serves, together with any others in its slot.
-    """
-
-    channel: str
-    partition: int
-    node: str
-    bytes_s: int
-
-    def __str__(self) -> str:
-        what = f"Partition {self.partition} of {self.channel}" if self.channel else "One partition"
-        return (
-            f"{what} receives and serves {self.bytes_s / 1e6:,.1f} MB/s on {self.node}. "
-            "Rebalancing cannot divide a partition, so spread its messages over more keys or "
-            "partitions if that process is too busy."
-        )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PastRebalance:
-    """What a finished plan has done, and why.
-
-    Attributes:
-        at_ms: when it ended, in Unix time.
-        changes: one phrase for each move and split that succeeded.
-    """
-
-    at_ms: int
-    reason: str
-    changes: Sequence[str]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

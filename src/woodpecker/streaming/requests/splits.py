@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from woodpecker.lazy_dataclasses import dataclass
-from woodpecker.streaming.requests import Done, HotPartition, Request
+from woodpecker.streaming.core.cluster.load_reports import HotPartition
+from woodpecker.streaming.requests import Done, Request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from woodpecker.streaming.requests import Done, HotPartition, Request
+from woodpecker.streaming.core.cluster.load_reports import HotPartition
+from woodpecker.streaming.requests import Done, Request
 from woodpecker.streaming.requests.splits import (
     Portion,
     ProcessShare,

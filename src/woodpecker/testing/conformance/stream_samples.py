@@ -8,6 +8,7 @@ from woodpecker.streaming import frames, requests
 from woodpecker.streaming.core.access.quotas import Use
 from woodpecker.streaming.core.cluster.bill import Bill, Pacing
 from woodpecker.streaming.core.cluster.held_producers import HeldProducer
+from woodpecker.streaming.core.cluster.load_reports import PastRebalance
 from woodpecker.streaming.core.cluster.put_budget import Interval, Spacing
 from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -310,7 +311,7 @@ _CLUSTER = requests.ClusterState(
     rebalance_fault="why",
     hot_partitions=[HOT],
     needs_more_logs=True,
-    last_rebalance=requests.PastRebalance(at_ms=5, reason="why", changes=["moved log p0"]),
+    last_rebalance=PastRebalance(at_ms=5, reason="why", changes=["moved log p0"]),
     bill=BILL,
     pchannels=[
         _PCHANNEL,

@@ -1,4 +1,4 @@
-"""Decides when the coordinator rebalances by itself [C410 to C413]. ``rebalancing.py`` says how.
+"""Decides when the coordinator moves logs [C410] and splits them [C411] by itself.
 
 Every move pauses producers and every split is permanent, so an imbalance must last. It is timed for
 each process, because bursts that hit the processes in turn are no imbalance. A *share* is the load
