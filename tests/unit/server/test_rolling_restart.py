@@ -121,7 +121,7 @@ async def running(bucket):
 async def restart_the_coordinator_twice(bucket):
     async with running(bucket) as (cluster, channel):
         pauses = []
-        native = asyncio.ensure_future(send_steadily(channel, 30, rate=5))
+        native = asyncio.ensure_future(send_steadily(channel, 38, rate=5))
         users = [asyncio.ensure_future(cluster.use(index, pauses)) for index in range(PARTITIONS)]
         for _ in range(2):
             await asyncio.sleep(2)
@@ -129,7 +129,8 @@ async def restart_the_coordinator_twice(bucket):
             await cluster.stop(name)
             await asyncio.sleep(1)
             await cluster.start(name)
-            await asyncio.sleep(12)
+            # The members settle for ten seconds. Two polls and the move take about a second each.
+            await asyncio.sleep(14)
             assert {await cluster.leader_of(index) for index in range(PARTITIONS)} == set(NAMES)
         delays = await native
         assert not any(user.done() for user in users)
