@@ -18,6 +18,7 @@ from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 from woodpecker.testing.servers.relay import Relay
 
 DOWN = re.compile(r'^woodpecker_stream_member_down\{member="(.*?)"\} 1', re.MULTILINE)
+GONE = re.compile(r'^woodpecker_stream_nodes\{standing="gone"\} (\d+)', re.MULTILINE)
 
 
 class Member(ServerProcess):
@@ -42,6 +43,11 @@ class Member(ServerProcess):
     async def reported_down(self):
         """Return the members for which it meets the condition of WoodpeckerMemberDown."""
         return DOWN.findall(await asyncio.to_thread(self._page, "metrics"))
+
+    async def count_gone(self):
+        """Return how many departed members this coordinator still remembers."""
+        [count] = GONE.findall(await asyncio.to_thread(self._page, "metrics"))
+        return int(count)
 
     def _page(self, path):
         with open_directly(f"http://{self._http}/{path}", timeout_s=60) as response:

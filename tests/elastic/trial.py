@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack
 
 from tests.elastic.cluster import Cluster
 from tests.elastic.load import EvenLoad, Queue
-from tests.partial.load import LOGS
+from tests.partial.load import CALL_S, LOGS
 from tests.processes import clean_env
 
 from woodpecker.bench.distant.distance import Distance
@@ -17,13 +17,12 @@ from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.distant.server import PUT_MS
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming import connect
+from woodpecker.streaming.coordinator.term import GAUGES_MS
 
 PEAK = 4
 SPREAD_S, MOST_SHARES = 120, 1.5
-BILL_S, MOST_PUTS, RATE_WINDOW_S = 180, 1.15, 15
+SETTLE_S, MOST_PUTS, RATE_WINDOW_S = 180, 1.15, 15
 PAUSE_S = 3
-# WoodpeckerMemberDown fires when its condition has held for this long.
-ALERT_S = 120
 # This only ends a run that hangs.
 PATIENCE_S = 300
 
@@ -43,7 +42,7 @@ async def run_phases(phases, store, directory):
         cluster = Cluster(bucket.url, directory, clean_env(XDG_STATE_HOME=str(directory)))
         await stack.enter_async_context(cluster.running())
         await cluster.grow_to(PHASES[phases[0]])
-        client = await stack.enter_async_context(connect(cluster.address, timeout_s=PATIENCE_S))
+        client = await stack.enter_async_context(connect(cluster.address, timeout_s=CALL_S))
         queue = Queue(await client.create_channel("jobs", partitions=PEAK))
         tasks = [asyncio.create_task(work) for work in (queue.produce(), queue.work())]
         stack.push_async_callback(cancel_and_wait, *tasks)
@@ -127,21 +126,27 @@ class Trial:
 
     async def _settle(self, began):
         await self._pauses()
-        await asyncio.gather(self._alerts_end(began), self._bill_returns(began))
+        await asyncio.gather(self._departed_vanish(began), self._bill_returns(began))
         await self._pauses()
 
-    async def _alerts_end(self, began):
+    async def _departed_vanish(self, began):
         [member] = self._cluster.members
-        async for _ in self._seconds("departed members are still reported as down"):
-            if (await member.status())["leader"] and not await member.reported_down():
+        # The gauge is refreshed only now and then, so a new coordinator's first value says nothing.
+        await asyncio.sleep(2 * GAUGES_MS / 1000)
+        async for _ in self._seconds("departed members are not forgotten"):
+            assert not await member.reported_down(), "a departed member would raise an alert"
+            if not await member.count_gone():
                 break
-        self._judge("seconds until nobody is reported down", time.monotonic() - began, ALERT_S)
+        self._judge("seconds until the departed are forgotten", time.monotonic() - began, SETTLE_S)
 
     async def _bill_returns(self, began):
         if self._first_rate is None:
             return
         most = MOST_PUTS * self._first_rate
-        rate = await self._put_rate(lambda one: one <= most or time.monotonic() - began > BILL_S)
+        latest = began + SETTLE_S - RATE_WINDOW_S
+        await self._put_rate(lambda rate: rate <= most or time.monotonic() > latest)
+        # That window was chosen for being low, so a fresh one is judged.
+        rate = await self._put_rate(lambda _: True)
         took_s, logs = time.monotonic() - began, len(await self._cluster.terms())
         self._judge(f"PUTs a second on {logs} logs after {took_s:.0f} s", rate, most)
 
