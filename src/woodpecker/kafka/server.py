@@ -174,10 +174,13 @@ class KafkaServer:
                 continue
             is_likely = DEPARTURE_IDLE_MS <= since_ms < DEPARTURE_MS
             stall_ms = DEPARTURE_IDLE_MS if is_likely else OFFSETS_IDLE_MS
+            recent_ms = self._runtime.monotonic_ms() - DEPARTURE_MS
             for connection in list(self._connections):
                 connection.look_after()
                 session = connection.session
                 may_stall = session.has_added_offsets or session.lacks_coordinator
+                # A producer that looked for its coordinator may have dropped the marked connection.
+                may_stall = may_stall or (is_likely and session.txn_lookup_ms > recent_ms)
                 if connection.count_idle(passed_ms) > (stall_ms if may_stall else IDLE_MS):
                     connection.abort()
             passed_ms = 0

@@ -47,6 +47,7 @@ class KafkaConnectionState:
             commits offsets without being a group member.
         has_added_offsets: Whether an AddOffsetsToTxn has succeeded, and no EndTxn has followed.
         lacks_coordinator: Whether the last FindCoordinator for a group found none available.
+        txn_lookup_ms: When it last asked for the coordinator of a transactional id.
         free_connection: Lets later requests start as soon as the calling handler has to wait. The
             responses keep their order. A handler calls it in its own task, and awaits nothing
             between that and its last change. Afterwards, ``version`` may be another request's.
@@ -82,6 +83,7 @@ class KafkaConnectionState:
     set_offsets: set[tuple[str, str]] = field(default_factory=set)
     has_added_offsets: bool = False
     lacks_coordinator: bool = False
+    txn_lookup_ms: float = float("-inf")
     free_connection: Callable[[], None] = lambda: None
     tasks: set[asyncio.Task[Any]] = field(default_factory=set)
     changes: RunningChanges = field(default_factory=RunningChanges)

@@ -7,11 +7,11 @@ import socket
 
 import pytest
 from tests.unit.kafka.service_kit import a_service, bare_connection, batch, produce_request
-from tests.unit.kafka.txn_kit import a_cluster, a_producer, state_of
+from tests.unit.kafka.txn_kit import ID, a_cluster, a_producer, state_of
 
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
-from woodpecker.kafka.wire.groups_api import OffsetFetchRequest
+from woodpecker.kafka.wire.groups_api import FindCoordinatorRequest, OffsetFetchRequest
 from woodpecker.kafka.wire.records_api import ProduceRequest
 from woodpecker.testing.virtual import on_virtual_time
 
@@ -80,6 +80,20 @@ async def test_that_stall_is_ended_sooner_only_after_a_member_has_left(has_left)
         await cluster.runtime.sleep_ms(1_800)
         assert any(wire.is_closed for wire in stalled.wires.values()) == has_left
         assert not await stalled.end()
+
+
+@pytest.mark.parametrize("has_left", [True, False])
+@on_virtual_time
+async def test_a_producer_that_looks_for_its_coordinator_after_a_departure_is_woken(has_left):
+    async with a_cluster() as cluster:
+        await cluster.runtime.sleep_ms(MINUTE_MS)
+        staying, *_, leaving = [one for one in cluster.brokers.values() if one.node]
+        if has_left:
+            await leaving.node.release_all()
+        looking, other = staying.connect(), staying.connect()
+        looking.send(FindCoordinatorRequest(key=ID, key_type=1))
+        await cluster.runtime.sleep_ms(20_000)
+        assert (looking.is_closed, other.is_closed) == (has_left, False)
 
 
 @on_virtual_time

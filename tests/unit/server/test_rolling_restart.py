@@ -208,3 +208,21 @@ def test_the_logs_of_members_that_stop_together_go_to_the_one_that_stays(stays, 
     assert terms == [1, 2, 2] or (apart_s and terms == [1, 2, 3])
     assert pause_s < 1.35
     assert [one.message for one in caplog.records if one.levelno >= logging.WARNING] == []
+
+
+def test_a_partition_keeps_its_epoch_while_it_is_between_two_leaders():
+    async def watch_a_move(bucket):
+        async with running(bucket) as (cluster, _):
+            leader, seen = await cluster.leader_of(0), {}
+            topics = cluster.brokers[min({*NAMES} - {leader})].topics
+            stopping = asyncio.ensure_future(cluster.stop(leader))
+            for _ in range(100):
+                first = (await topics.find([TOPIC]))[0].partitions[0]
+                seen[bool(first.leader), first.leader_epoch] = None
+                await asyncio.sleep(0.05)
+            await stopping
+            return list(seen)
+
+    *_, between, (has_leader, epoch) = run_model(watch_a_move, Distance(put_ms=60, sigma=0))
+    assert has_leader
+    assert between == (False, epoch - 1)

@@ -64,6 +64,8 @@ async def find_coordinator(
         is_missing = answer.error_code == Error.COORDINATOR_NOT_AVAILABLE
         if request.key_type == GROUP:
             context.session.lacks_coordinator = is_missing
+        else:
+            context.session.txn_lookup_ms = context.runtime.monotonic_ms()
         if not is_missing:
             return answer
         if context.runtime.monotonic_ms() >= until_ms:

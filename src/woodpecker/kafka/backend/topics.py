@@ -231,12 +231,17 @@ class ChannelTopics:
 
     def _partition(self, index: int, channel: Channel) -> PartitionInfo:
         routing = self._env.routing
-        owner = routing.owner(routing.holder(channel.pchannel, channel.vcid))
+        holder = routing.holder(channel.pchannel, channel.vcid)
+        owner, entry = routing.owner(holder), routing.map.entries.get(holder)
+        term = 0 if entry is None else entry.term
+        if owner is None:
+            # Clients ignore an epoch below their last leader's, and would keep backing off there.
+            term = max(0, term - 1)
         return PartitionInfo(
             index=index,
             vcid=channel.vcid,
             leader="" if owner is None else owner.node,
-            leader_epoch=channel.epoch + (0 if owner is None else owner.term),
+            leader_epoch=channel.epoch + term,
         )
 
     async def _served(self, head: Channel) -> Topic:

@@ -328,20 +328,7 @@ class Coordinator:
             deposed.set()
             ends.set()
 
-        hold = HeartbeatSession(
-            self._records,
-            self._runtime,
-            COORDINATOR,
-            what=f"coordinator {epoch} at {self._address}",
-            holder=self._token,
-            ttl_ms=self._settings.session_ttl_ms,
-            is_mine=lambda record: self._is_mine(record, epoch),
-            beaten=election.beaten,
-            on_change=lambda _: None,
-            on_lost=end,
-            beat_ms=self._settings.beat_ms,
-            slow_ttl_ms=slow_ttl_ms(self._settings, self._records.store.url),
-        )
+        hold = self._new_session(epoch, end)
         won = await hold.take(lambda before: self._elected(before, epoch, beats_count=beats_count))
         self._seen = Seen(record=won, version=None)
         if self._has_resigned:
@@ -381,6 +368,24 @@ class Coordinator:
                 await leadership.stop()
             finally:  # the end of the process may come while an office is laid down
                 await hold.stop(None if deposed.is_set() else election.abdicated)
+
+    def _new_session(
+        self, epoch: int, on_lost: Callable[[str], None]
+    ) -> HeartbeatSession[CoordinatorRecord]:
+        return HeartbeatSession(
+            self._records,
+            self._runtime,
+            COORDINATOR,
+            what=f"coordinator {epoch} at {self._address}",
+            holder=self._token,
+            ttl_ms=self._settings.session_ttl_ms,
+            is_mine=lambda record: self._is_mine(record, epoch),
+            beaten=election.beaten,
+            on_change=lambda _: None,
+            on_lost=on_lost,
+            beat_ms=self._settings.beat_ms,
+            slow_ttl_ms=slow_ttl_ms(self._settings, self._records.store.url),
+        )
 
     def _elected(
         self, before: CoordinatorRecord | None, epoch: int, *, beats_count: bool
