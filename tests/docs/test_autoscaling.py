@@ -49,7 +49,9 @@ def test_a_stopped_member_disappears_and_its_name_is_used_again(seaweed, shell: 
 
 
 def test_the_chart_leaves_the_number_of_members_to_an_autoscaler() -> None:
-    [command] = re.findall(r"^helm install (.*?)```", (ROOT / GUIDE).read_text(), re.M | re.S)
+    [command] = re.findall(
+        r"^helm install (.*?)```", (ROOT / GUIDE).read_text(), re.MULTILINE | re.DOTALL
+    )
     name, chart, *options = shlex.split(command.replace("\\\n", ""))
     assert (ROOT / chart / "Chart.yaml").exists()
     objects = {one["kind"]: one for one in yaml.safe_load_all(helm("template", name, *options))}
