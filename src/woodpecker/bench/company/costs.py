@@ -71,6 +71,8 @@ def company_costs(
         bucket = ModelBucket(Distance(put_ms=PUT_MS, seed=seed))
         cluster = SimulatedCluster(bucket, replace(DEFAULTS, pchannels=members))
         await together(cluster.start, [f"member-{n}" for n in range(1, members + 1)])
+        # A log that is still being created would get no topic.
+        await _until_all_lead(cluster)
         clients = await _move_in(cluster, tenants)
         await asyncio.sleep(settle_s)
         return await _measure(cluster, clients, idle_s)
@@ -87,6 +89,12 @@ def company_costs(
             return costs
     finally:
         logging.disable(level)
+
+
+async def _until_all_lead(cluster: SimulatedCluster) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while not all(one.logs for one in cluster.members.values()):  # noqa: ASYNC110  nothing signals it
+            await asyncio.sleep(POLL_S)
 
 
 async def _move_in(cluster: SimulatedCluster, count: int) -> list[Tenant]:
@@ -124,10 +132,8 @@ async def _outage_s(
 ) -> float:
     """Kill a member, and return the time until each of its logs has taken a message. Restart it."""
     now = asyncio.get_running_loop().time
-    async with asyncio.timeout(PATIENCE_S):
-        # A member that was restarted gets its logs back after a while.
-        while not all(one.logs for one in cluster.members.values()):  # noqa: ASYNC110  nothing signals it
-            await asyncio.sleep(POLL_S)
+    # A member that was restarted gets its logs back after a while.
+    await _until_all_lead(cluster)
     await asyncio.sleep(RECOVER_S)
     victim = next(one for one in cluster.members.values() if one.is_coordinator == is_coordinator)
     affected, begin = _one_tenant_of_each_log(victim, tenants), now()
