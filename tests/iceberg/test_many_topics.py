@@ -146,6 +146,23 @@ async def test_a_renamed_table_is_not_filled_again_under_its_old_name(shop, monk
     assert not shop.catalog.table_exists("shop.orders")
 
 
+async def test_an_error_that_only_sounds_like_a_dropped_table_is_retried(shop, monkeypatch):
+    monkeypatch.setattr(iceberg_many, "FIRST_PAUSE_MS", 1.0)
+    told = []
+    monkeypatch.setattr(iceberg_many, "warn", told.append)
+
+    async def copy(_name):
+        raise wp.Unavailable("the catalog says that its database was dropped or renamed")
+
+    task = asyncio.create_task(iceberg_many.keep_copying(shop.client, Selection(), copy))
+    try:
+        await shop.wait_for(lambda: len(told) >= 2)
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+    assert all("has stopped" in line for line in told)
+
+
 async def test_sinks_that_hang_keep_their_turns_only_for_a_while(monkeypatch):
     monkeypatch.setattr(room, "TURN_S", 0.01)
     with room.shared_room() as shared, room.shared_room() as same:

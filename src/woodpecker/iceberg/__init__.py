@@ -7,11 +7,15 @@ from __future__ import annotations
 
 from importlib import import_module
 
-from woodpecker.errors import InvalidRequest
+from woodpecker.errors import InvalidRequest, NotFound
 from woodpecker.lazy_dataclasses import dataclass
 
 COMMIT_BYTES = 512 << 20
 COMMIT_AFTER_S = 300.0
+
+
+class TableGone(NotFound):
+    """The table was dropped or renamed while its sink was running."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

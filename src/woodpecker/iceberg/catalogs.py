@@ -18,8 +18,7 @@ from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.utils.config import Config
 
 from woodpecker.errors import Conflict, InvalidRequest, NotFound, Unavailable, WoodpeckerError
-from woodpecker.iceberg import rest
-from woodpecker.iceberg.core.reports import TABLE_GONE
+from woodpecker.iceberg import TableGone, rest
 from woodpecker.iceberg.ports import StartOver
 from woodpecker.iceberg.storage import sync_local
 
@@ -129,8 +128,8 @@ def translated(table: str) -> Iterator[None]:
     except (WoodpeckerError, StartOver, *_BUGS):
         raise
     except exceptions.NoSuchTableError as error:
-        raise NotFound(
-            f"table {table} {TABLE_GONE}: start the sink with the name that it has now"
+        raise TableGone(
+            f"table {table} was dropped or renamed: start the sink with the name that it has now"
         ) from error
     except exceptions.CommitFailedException as error:
         raise Conflict(f"table {table} was changed by another writer") from error

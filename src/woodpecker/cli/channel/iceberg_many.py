@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from woodpecker.cli.common.exits import in_shell_words
 from woodpecker.cli.common.output import counted, warn
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
-from woodpecker.iceberg.core.reports import TABLE_GONE
+from woodpecker.iceberg import TableGone
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.tasks import cancel_and_wait
 
@@ -55,7 +55,7 @@ async def keep_copying(client: StreamingClient, selection: Selection, copy: Copy
         backoff = Backoff(runtime, first_ms=FIRST_PAUSE_MS, limit_ms=MAX_PAUSE_MS)
         while True:
             # Another try would create the table again, and copy the whole channel into it.
-            if TABLE_GONE in str(await _failure_of(copy, name)):
+            if isinstance(await _failure_of(copy, name), TableGone):
                 warn(f"channel {name!r} is left out until this command is started again")
                 return
             await backoff.pause()

@@ -10,7 +10,6 @@ from typing import Literal, cast
 
 from msgspec import Struct
 
-TABLE_GONE = "was dropped or renamed"
 RECENT_ROWS = 100
 # Fewer misfits than this, or a smaller rise of their share, may be chance.
 LEAST_MISFITS = 5
