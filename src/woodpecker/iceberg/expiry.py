@@ -15,10 +15,11 @@ from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.refs import SnapshotRefType
 from pyiceberg.table.snapshots import Operation, Snapshot
+from pyiceberg.table.update import RemoveSnapshotsUpdate, _apply_table_update
 
 from woodpecker.iceberg import orphans
 from woodpecker.iceberg.commits import updates
-from woodpecker.iceberg.core import upkeep
+from woodpecker.iceberg.core import snapshot_log, upkeep
 from woodpecker.iceberg.core.progress import PROPERTY
 from woodpecker.iceberg.orphans import Step
 
@@ -26,14 +27,24 @@ from woodpecker.iceberg.orphans import Step
 MOST_AT_ONCE = 10_000
 
 
-def expired_in(metadata: TableMetadata, now_ms: int) -> list[int]:
-    """Return the ids of the snapshots that have expired. Raises: InvalidRequest."""
-    snapshots = {
+def _snapshots_of(metadata: TableMetadata) -> dict[int, upkeep.Snapshot]:
+    return {
         one.snapshot_id: upkeep.Snapshot(
-            one.parent_snapshot_id, one.timestamp_ms, bool(one.summary and one.summary[PROPERTY])
+            one.parent_snapshot_id,
+            one.timestamp_ms,
+            bool(one.summary and one.summary[PROPERTY]),
+            one.sequence_number or 0,
         )
         for one in metadata.snapshots
     }
+
+
+def _log_of(metadata: TableMetadata) -> list[upkeep.LogEntry]:
+    return [upkeep.LogEntry(one.snapshot_id, one.timestamp_ms) for one in metadata.snapshot_log]
+
+
+def expired_in(metadata: TableMetadata, now_ms: int) -> list[int]:
+    """Return the ids of the snapshots that have expired. Raises: InvalidRequest."""
     refs = {
         name: upkeep.Ref(
             ref.snapshot_id,
@@ -43,13 +54,17 @@ def expired_in(metadata: TableMetadata, now_ms: int) -> list[int]:
         )
         for name, ref in metadata.refs.items()
     }
-    return upkeep.expired(snapshots, refs, metadata.properties, now_ms)
+    return upkeep.expired(
+        _snapshots_of(metadata), refs, metadata.properties, now_ms, _log_of(metadata)
+    )
 
 
 def expire(table: Table, load: Callable[[], Table], now_ms: int, token: str, step: Step) -> None:
-    """Do nothing unless enough snapshots are due. Raises: Conflict: try after the next commit."""
+    """Expire only if enough snapshots are due. Raises: Conflict: try after the next commit."""
     due = expired_in(table.metadata, now_ms)
     if not upkeep.is_expiry_due(len(due), len(table.snapshots())):
+        if has_gap_in_log(table):
+            repair_log(load())
         return
     ids = set(due[:MOST_AT_ONCE])
     paths = sorted(orphans.own_files(table, _files_only_in(table, ids, step)))
@@ -58,12 +73,48 @@ def expire(table: Table, load: Callable[[], Table], now_ms: int, token: str, ste
     if not ids.issubset(expired_in(newest.metadata, now_ms)):
         return
     note = orphans.write_note(newest, newest.io, token, paths)
-    change = updates.RemoveSnapshotsUpdate(snapshot_ids=sorted(ids))
-    newest._do_commit((change,), _requirements(newest))  # noqa: SLF001  it takes requirements
+    _remove(newest, ids)
     # A snapshot that is new since the search may use the files. Then they wait for the sweep.
     known = {one.snapshot_id for one in table.snapshots()} - ids
     if all(one.snapshot_id in known for one in newest.snapshots()):
         orphans.delete(newest.io, [*paths, note], step)
+
+
+def has_gap_in_log(table: Table) -> bool:
+    """Return whether ``repair_log`` is needed. A REST catalog keeps the snapshot log itself."""
+    return _is_in_metastore(table) and _first_to_keep(table.metadata, ()) > 0
+
+
+def repair_log(table: Table) -> None:
+    """Drop the part of the snapshot log that would mislead a query. Raises: Conflict."""
+    _remove(table, ())
+
+
+def _remove(table: Table, ids: Iterable[int]) -> None:
+    kind: Any = _Removal if _is_in_metastore(table) else RemoveSnapshotsUpdate
+    change = kind(snapshot_ids=sorted(ids))
+    table._do_commit((change,), _requirements(table))  # noqa: SLF001  it takes requirements
+
+
+def _is_in_metastore(table: Table) -> bool:
+    return getattr(table.catalog, "is_metastore", False)
+
+
+def _first_to_keep(metadata: TableMetadata, ids: Iterable[int]) -> int:
+    return snapshot_log.first_to_keep(
+        _log_of(metadata), _snapshots_of(metadata), metadata.last_sequence_number, set(ids)
+    )
+
+
+class _Removal(RemoveSnapshotsUpdate):
+    """Also cuts the snapshot log, in which pyiceberg's own update leaves gaps."""
+
+
+@_apply_table_update.register(_Removal)
+def _apply_removal(update: _Removal, metadata: TableMetadata, context: object) -> TableMetadata:
+    log = metadata.snapshot_log[_first_to_keep(metadata, update.snapshot_ids) :]
+    remove = _apply_table_update.dispatch(RemoveSnapshotsUpdate)
+    return remove(update, metadata.model_copy(update={"snapshot_log": log}), context)
 
 
 class _Unchanged:
@@ -82,12 +133,12 @@ class _Unchanged:
 
 
 def _requirements(table: Table) -> tuple[Any, ...]:
-    metadata, catalog = table.metadata, table.catalog
+    metadata = table.metadata
     refs = (
         updates.AssertRefSnapshotId(ref=name, snapshot_id=ref.snapshot_id)
         for name, ref in metadata.refs.items()
     )
-    own = [_Unchanged(metadata)] if getattr(catalog, "is_metastore", False) else []
+    own = [_Unchanged(metadata)] if _is_in_metastore(table) else []
     return (updates.AssertTableUUID(uuid=metadata.table_uuid), *refs, *own)
 
 

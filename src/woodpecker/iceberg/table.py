@@ -114,6 +114,7 @@ class BlockingTable:
             if not may_create:
                 raise exceptions.NoSuchTableError from None
             table = self._create()
+        has_gap = table.format_version == FORMAT_VERSION and expiry.has_gap_in_log(table)
         progress = self._use(table)
         check_given(wanted.given, self.layout.fields)
         terms = partitioning.terms_of(table.spec(), table.schema())
@@ -127,7 +128,17 @@ class BlockingTable:
                 "it has rows, but no positions that say which messages they are: "
                 "name a new or an empty table"
             )
+        if has_gap:
+            self._repair_log()
         return progress
+
+    def _repair_log(self) -> None:
+        """Do not wait for the upkeep after a commit, which a quiet topic may never make."""
+        try:
+            with translated(self._wanted.name):
+                expiry.repair_log(self._load())
+        except WoodpeckerError as error:
+            _log.warning("%s. Until its next commit, a query of a past time may be wrong", error)
 
     def _create(self) -> Table:
         wanted, catalog = self._wanted, self._catalog

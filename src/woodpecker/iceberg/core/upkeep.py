@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 from woodpecker.errors import InvalidRequest
@@ -27,6 +28,14 @@ class Snapshot(NamedTuple):
     parent: int | None
     time_ms: int
     is_of_sink: bool = False
+    sequence: int = 0
+
+
+class LogEntry(NamedTuple):
+    """Says when a snapshot became the table's current one."""
+
+    snapshot: int
+    time_ms: int
 
 
 class Ref(NamedTuple):
@@ -57,8 +66,11 @@ def expired(
     refs: Mapping[str, Ref],
     properties: Mapping[str, str],
     now_ms: int,
+    log: Sequence[LogEntry] = (),
 ) -> list[int]:
     """Return the ids of the snapshots that nothing needs, oldest first [C329].
+
+    A snapshot's age counts from its replacement, because a reader may have opened it until then.
 
     Raises: InvalidRequest: a property is invalid.
     """
@@ -66,9 +78,10 @@ def expired(
         return []
     max_age_ms, min_count = number_in(properties, MAX_AGE), number_in(properties, MIN_COUNT)
     age_ms = DEFAULT_AGE_MS if max_age_ms is None else max_age_ms
+    used_ms = _last_used(snapshots, log)
     kept, in_branches = {ref.snapshot for ref in refs.values()}, set[int]()
     for name, ref in refs.items():
-        history = list(_ancestors(snapshots, ref.snapshot)) if ref.is_branch else []
+        history = list(ancestors(snapshots, ref.snapshot)) if ref.is_branch else []
         in_branches.update(history)
         least = ref.min_count or min_count or 1
         if name == MAIN:
@@ -78,17 +91,28 @@ def expired(
         is_capped = name == MAIN and max_age_ms is None and ref.max_age_ms is None
         for at, one in enumerate(history):
             limit_ms = HOUR_MS if is_capped and at >= MOST_SNAPSHOTS else ref.max_age_ms or age_ms
-            if at >= least and snapshots[one].time_ms < now_ms - limit_ms:
-                break
-            kept.add(one)
+            if at < least or used_ms[one] >= now_ms - limit_ms:
+                kept.add(one)
     # The others were rolled back, or are staged and may still be published.
     others = snapshots.keys() - in_branches
-    kept.update(one for one in others if snapshots[one].time_ms >= now_ms - age_ms)
+    kept.update(one for one in others if used_ms[one] >= now_ms - age_ms)
     return sorted(snapshots.keys() - kept, key=lambda one: (snapshots[one].time_ms, one))
 
 
-def _ancestors(snapshots: Mapping[int, Snapshot], newest: int) -> Iterator[int]:
-    one: int | None = newest
+def _last_used(snapshots: Mapping[int, Snapshot], log: Sequence[LogEntry]) -> dict[int, int]:
+    """Return when each snapshot was last replaced by a commit or a rollback, or else was made."""
+    used_ms = {number: one.time_ms for number, one in snapshots.items()}
+    replaced = [(one.parent, one.time_ms) for one in snapshots.values()]
+    replaced += [(before.snapshot, after.time_ms) for before, after in pairwise(log)]
+    for number, time_ms in replaced:
+        if number in used_ms:
+            used_ms[number] = max(used_ms[number], time_ms)
+    return used_ms
+
+
+def ancestors(snapshots: Mapping[int, Snapshot], newest: int | None) -> Iterator[int]:
+    """Yield a snapshot and its ancestors, up to the first that has expired."""
+    one = newest
     # The count ends a history that damage has made a circle.
     for _ in snapshots:
         if one is None or one not in snapshots:
