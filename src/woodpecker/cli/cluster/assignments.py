@@ -66,7 +66,7 @@ async def cluster_state(admin: AdminClient) -> ClusterState:
 
 
 def _with_journals(session: Session, state: ClusterState) -> ClusterState:
-    """Add what a coordinator of version 0.2.0 leaves out, unless there is no store to ask."""
+    """Add what a coordinator leaves out at the feature level of 0.2.0, from the store if possible."""
     from woodpecker.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.cluster.draining import is_leaving, with_journals
 
@@ -76,7 +76,9 @@ def _with_journals(session: Session, state: ClusterState) -> ClusterState:
         return with_journals(state, (one.record for one in journals))
 
     has_store = session.config.text("streaming.address") is None
-    return session.with_client(work, reads=True) if has_store and is_leaving(state.nodes) else state
+    if has_store and is_leaving(state.nodes):
+        return session.with_client(work, reads=True)
+    return with_journals(state, ())
 
 
 def status(ctx: typer.Context) -> None:

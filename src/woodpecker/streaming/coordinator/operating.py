@@ -20,9 +20,11 @@ from woodpecker.streaming.core.cluster import draining
 from woodpecker.streaming.core.cluster.assignment import HOLDING
 from woodpecker.streaming.core.cluster.fleet import Node, NodeHealth
 from woodpecker.streaming.core.cluster.workers import member_of
+from woodpecker.streaming.core.features import JOURNALS_IN_DRAINS
 from woodpecker.streaming.core.records import NodeRecord, PchannelRecord, Policy
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import PchannelStatus
+from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.requests import (
     ClusterState,
     DescribeCluster,
@@ -150,11 +152,15 @@ class Operations:
         ]
         if not draining.is_leaving(nodes):
             return nodes
-        journals = None
         with suppress(WoodpeckerError, TimeoutError):
             async with asyncio.timeout(JOURNALS_TIMEOUT_S):
                 journals = await self._journals()
-        return draining.nodes_with_journals(nodes, journals)
+                # The balancer hears of a raised level only after some seconds.
+                level = self._balancer.level
+                if journals and level < JOURNALS_IN_DRAINS:
+                    level = await find_level(self._records)
+                return draining.as_told(nodes, journals, level)
+        return draining.nodes_with_journals(nodes, None)
 
     def _node_infos(self) -> dict[str, NodeInfo]:
         """Describe all nodes. Stopping a member stops its workers, so it waits for them too."""

@@ -60,6 +60,8 @@ EMPTY_POLICY = 7
 # Older members would let a channel have any mode.
 LIMITS_ON_MODES = 7
 GROUPS_AND_ISSUERS = 7
+# Older commands drain a journal only after its member has been called safe to terminate.
+JOURNALS_IN_DRAINS = 7
 # A split is permanent, so none is made unasked while an upgrade can still be rolled back.
 AUTOSCALING = 8
 # Members that know this level make cuts for backups. The store itself needs only level 5 for that.

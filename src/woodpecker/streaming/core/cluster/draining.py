@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from woodpecker.core.membership import NodeRecord, NodeState
+from woodpecker.streaming.core.features import JOURNALS_IN_DRAINS
 from woodpecker.streaming.requests import ClusterState, NodeInfo
 
 _JOURNAL = "its journal"
@@ -19,9 +20,30 @@ def is_leaving(nodes: Iterable[NodeInfo]) -> bool:
 def with_journals(state: ClusterState, journals: Iterable[NodeRecord]) -> ClusterState:
     """Return the state in which no member is safe to terminate before its journal is drained.
 
-    A coordinator has done this already, unless it is of version 0.2.0 or older.
+    A coordinator has done this already, unless the store has the feature level of 0.2.0 or less.
     """
-    return replace(state, nodes=nodes_with_journals(state.nodes, journals))
+    nodes = (_waiting(one, "") if _JOURNAL in one.waits_for else one for one in state.nodes)
+    return replace(state, nodes=nodes_with_journals(nodes, journals))
+
+
+def as_told(
+    nodes: Iterable[NodeInfo], journals: Sequence[NodeRecord], level: int
+) -> list[NodeInfo]:
+    """Return what a coordinator says of its nodes.
+
+    While commands of 0.2.0 may be in use, a journal whose drain has not begun appears only in
+    ``waits_for``. They would otherwise wait forever instead of beginning it.
+    """
+    found = nodes_with_journals(nodes, journals)
+    if level >= JOURNALS_IN_DRAINS:
+        return found
+    active = {one.node for one in journals if one.state is NodeState.ACTIVE}
+    return [
+        replace(one, safe_to_terminate=one.streaming_is_drained)
+        if one.draining and one.node in active
+        else one
+        for one in found
+    ]
 
 
 def nodes_with_journals(

@@ -1,0 +1,41 @@
+"""The command of 0.2.0 drains a member's journal only once the member is called safe to stop."""
+
+from dataclasses import replace
+
+import pytest
+from tests.unit.streaming.coordinator.kit import World
+
+from woodpecker.core.membership import NodeRecord, NodeState
+from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.coordinator.service import Coordinator
+from woodpecker.streaming.core.cluster.draining import with_journals
+from woodpecker.streaming.core.records import Features
+from woodpecker.streaming.requests import DescribeCluster, Drain
+from woodpecker.streaming.settings import DEFAULTS
+from woodpecker.testing.virtual import on_virtual_time
+
+
+@pytest.mark.parametrize(
+    ("level", "state", "continues"),
+    [(6, NodeState.ACTIVE, True), (6, NodeState.DRAINING, False), (7, NodeState.ACTIVE, False)],
+)
+@on_virtual_time
+async def test_the_older_command_reaches_the_journal(monkeypatch, level, state, continues):
+    async def journals():
+        return [NodeRecord(node="n1", boot=1, token="", incarnation="", address="", state=state)]
+
+    monkeypatch.setitem(Coordinator.__init__.__kwdefaults__, "journals", journals)
+    world = World(replace(DEFAULTS, pchannels=2, expected_nodes=2))
+    await world.records.put(FEATURES, Features(level=6), expect=None)
+    await world.coordinator()
+    for name in ("n1", "n2"):
+        await world.node(name)
+    await world.until(world.all_assigned)
+    assert not (await world.ask(Drain(node="n1"))).safe_to_terminate
+    await world.sleep(10)
+    await world.records.change(FEATURES, lambda _: Features(level=level))
+    told = await world.ask(DescribeCluster())
+    assert [one.safe_to_terminate for one in told.nodes] == [continues, False]
+    # Today's commands are not misled, even without access to the journals' records.
+    assert not with_journals(told, []).nodes[0].safe_to_terminate
+    await world.stop()
