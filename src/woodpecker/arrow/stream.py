@@ -14,6 +14,7 @@ from typing import Any, Self, TypeVar
 import pyarrow as pa
 
 from woodpecker.arrow.aliases import Aliases
+from woodpecker.arrow.blanks import WithoutBlanks, count_blank
 from woodpecker.arrow.inference import Fields
 from woodpecker.arrow.notices import Notices, UnusedFields
 from woodpecker.arrow.payloads import Converter, Form, SampleTooSmallError
@@ -77,6 +78,11 @@ class ArrowStream:
         await self.open_for(None)
         return self
 
+    def skip_blank(self) -> None:
+        """Internal: leave out blank payloads. Call this before the stream is opened."""
+        self._source = WithoutBlanks(self._source)
+        self._payload_source = WithoutBlanks(self._payload_source)
+
     async def open_for(self, limit: int | None) -> None:
         """Internal: open the stream for a caller that never reads more than ``limit`` rows."""
         self._loop = asyncio.get_running_loop()
@@ -129,6 +135,14 @@ class ArrowStream:
         Raises:
             InvalidRequest: A payload does not fit the schema. The error names its position.
         """
+        async with aclosing(self.counted_batches(limit, None)) as batches:
+            async for batch in batches:
+                yield batch
+
+    async def counted_batches(
+        self, limit: int | None, blanks: list[int] | None
+    ) -> AsyncGenerator[pa.RecordBatch, None]:
+        """Internal: also append to ``blanks`` how many blank payloads became rows of nulls."""
         await self.open()
         assert self._converter is not None
         assert self._aliases is not None
@@ -139,9 +153,10 @@ class ArrowStream:
                 break
             async with aclosing(self._source.read(partition, batch_rows)) as found:
                 async for rows in found:
-                    batch = await self._converter.convert(
-                        rows if limit is None else rows.head(limit)
-                    )
+                    wanted = rows if limit is None else rows.head(limit)
+                    batch = await self._converter.convert(wanted)
+                    if blanks is not None and self._form.has_fields:
+                        blanks.append(count_blank(wanted))
                     if self._given is not None:
                         unused.add(
                             self._given.schema.names, batch.columns[rows.fixed.num_columns :]

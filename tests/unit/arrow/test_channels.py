@@ -142,6 +142,16 @@ async def test_json_with_tombstones_and_an_error_that_names_its_position():
 
 
 @on_virtual_time
+async def test_a_tombstone_is_not_skipped_as_blank():
+    async with a_topic() as (_, client, channel, _):
+        await client.produce("t", PLAIN)
+        await client.produce("t", batch(b" ", b""))
+        stream = channel.to_arrow(payload="json")
+        stream.skip_blank()
+        assert (await stream.read_all())["tombstone"].to_pylist() == [False, False, True, False]
+
+
+@on_virtual_time
 async def test_only_committed_messages_and_no_waiting():
     future = datetime(2200, 1, 1, tzinfo=UTC)
     async with a_topic() as (_, client, channel, txns), asyncio.timeout(60):

@@ -197,6 +197,7 @@ def consume(
     errors: table_flags.Errors = None,
     unknown_fields: table_flags.UnknownFields = None,
     infer_rows: table_flags.InferRows = None,
+    skip_blank: table_flags.SkipBlank = False,
 ) -> None:
     """Print the messages of a channel.
 
@@ -215,6 +216,7 @@ def consume(
         errors=errors,
         unknown_fields=unknown_fields,
         infer_rows=infer_rows,
+        skip_blank=skip_blank,
     )
     request = ConsumeOptions(
         name=name,

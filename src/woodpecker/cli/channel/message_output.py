@@ -247,7 +247,9 @@ async def copy_out(client: StreamingClient, request: ConsumeOptions, out: Binary
         await asyncio.gather(
             *(_end_in(channel.partition(n), stop) for n in range(channel.partitions))
         )
-        await write_table(stream, request.shape.output, left, out)
+        await write_table(
+            stream, request.shape.output, left, out, skip_blank=request.shape.skip_blank
+        )
         return
     printer = _Printer(request, channel, out)
     if left == 0:

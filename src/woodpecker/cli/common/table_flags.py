@@ -82,6 +82,14 @@ InferRows = Annotated[
         rich_help_panel=_PANEL,
     ),
 ]
+SkipBlank = Annotated[
+    bool,
+    typer.Option(
+        "--skip-blank",
+        help="Leave out payloads that are empty or only white space. Tombstones stay.",
+        rich_help_panel=_PANEL,
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,12 +102,20 @@ class TableFlags:
     errors: OnError | None
     unknown_fields: OnUnknownField | None
     infer_rows: str | None
+    skip_blank: bool = False
 
     def checked(self, *, follow: bool, template: str | None) -> Shape | TableFlags:
         """Return the format of entries, or these flags for a table. Raises: InvalidRequest."""
         if self.output not in (Output.PARQUET, Output.ARROW):
-            for name in ("payload", "schema", "errors", "unknown_fields", "infer_rows"):
-                if getattr(self, name) is not None:
+            for name in (
+                "payload",
+                "schema",
+                "errors",
+                "unknown_fields",
+                "infer_rows",
+                "skip_blank",
+            ):
+                if getattr(self, name) not in (None, False):
                     flag = name.replace("_", "-")
                     raise InvalidRequest(f"--{flag} needs --format parquet or --format arrow")
             return Shape(self.output.value)

@@ -72,9 +72,16 @@ class _Sink(io.RawIOBase):
 
 
 async def write_table(
-    stream: ArrowStream, output: Output, limit: int | None, out: BinaryIO
+    stream: ArrowStream,
+    output: Output,
+    limit: int | None,
+    out: BinaryIO,
+    *,
+    skip_blank: bool = False,
 ) -> None:
     """Write the file. After an error it lacks its footer, so no reader takes it for complete."""
+    if skip_blank:
+        stream.skip_blank()
     await stream.open_for(limit)
     can_restart = _is_empty_file(out)
     try:
@@ -103,6 +110,7 @@ async def _write(stream: ArrowStream, output: Output, limit: int | None, out: Bi
     from woodpecker.arrow.payloads import ERROR
 
     misfits = 0
+    blanks: list[int] = []
     sink = _Sink()
     file = pa.PythonFile(sink, mode="w")
     writer: pq.ParquetWriter | pa.RecordBatchFileWriter
@@ -111,7 +119,7 @@ async def _write(stream: ArrowStream, output: Output, limit: int | None, out: Bi
     else:
         writer = pa.ipc.new_file(file, stream.schema)
     with writer:
-        async with aclosing(stream.batches(limit)) as batches:
+        async with aclosing(stream.counted_batches(limit, blanks)) as batches:
             async for batch in batches:
                 writer.write_batch(batch)
                 sink.drain(out)
@@ -120,3 +128,7 @@ async def _write(stream: ArrowStream, output: Output, limit: int | None, out: Bi
     sink.drain(out)
     if misfits:
         warn(f"{counted(misfits, 'row')} had values that did not fit: see the column {ERROR!r}")
+    if count := sum(blanks):
+        warn(
+            f"{counted(count, 'blank payload')} gave only nulls: --skip-blank leaves such rows out"
+        )

@@ -49,7 +49,9 @@ async def copy_out(client: Client, request: ReadOptions, out: BinaryIO) -> None:
         await _warn_if_beyond(client, log, end, request)
     if isinstance(request.shape, TableFlags):
         stream = log.to_arrow(start, end, **arguments_of(request.shape))
-        await write_table(stream, request.shape.output, request.limit, out)
+        await write_table(
+            stream, request.shape.output, request.limit, out, skip_blank=request.shape.skip_blank
+        )
         return
     batches = log.read_batches(start, end, follow=request.follow, max_pause_ms=request.max_pause_ms)
     left = request.limit

@@ -82,6 +82,7 @@ def read(
     errors: table_flags.Errors = None,
     unknown_fields: table_flags.UnknownFields = None,
     infer_rows: table_flags.InferRows = None,
+    skip_blank: table_flags.SkipBlank = False,
     max_pause_ms: MaxPause = 1000,
 ) -> None:
     """Print the entries of a log."""
@@ -95,6 +96,7 @@ def read(
         errors=errors,
         unknown_fields=unknown_fields,
         infer_rows=infer_rows,
+        skip_blank=skip_blank,
     )
     request = ReadOptions(
         name=name,
