@@ -50,11 +50,15 @@ def handling_stop_signals(loop: AbstractEventLoop, handler: Callable[[], None]) 
 
 
 def print_in_utf8() -> None:
-    """Make redirected output UTF-8 on Windows, whose legacy code pages would garble JSON."""
-    if sys.platform == "win32" and "PYTHONIOENCODING" not in os.environ:
-        for stream in (sys.stdout, sys.stderr):
-            if isinstance(stream, io.TextIOWrapper):
+    """Print UTF-8 in an ASCII locale, and on Windows, whose legacy code pages would garble JSON."""
+    if "PYTHONIOENCODING" in os.environ:
+        return
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            if sys.platform == "win32":
                 stream.reconfigure(encoding="utf-8", errors="backslashreplace")
+            elif stream.encoding == "ascii":
+                stream.reconfigure(encoding="utf-8", errors=stream.errors)
 
 
 def is_closed_pipe(error: OSError) -> bool:
