@@ -1,0 +1,67 @@
+"""The examples in the manuals of earlier releases work with today's code.
+
+Each release's own tests run them and judge their output, in a tree whose source is today's.
+"""
+
+import subprocess
+import sys
+import xml.etree.ElementTree as ET
+
+import pytest
+from tests.integration.released_kit import unpack
+from tests.processes import SRC, clean_env
+
+# The other tests of a manual compare its lists with the code, which has grown since.
+EXAMPLES = [
+    "docs/test_channels.py",
+    "docs/test_cluster.py",
+    "docs/test_commands.py::test_commands_and_flags_are_there",
+    "docs/test_compaction.py",
+    "docs/test_from_kafka.py",
+    "docs/test_key_value_store.py",
+    "docs/test_logs.py",
+    "docs/test_monitoring.py::test_named_metrics_exist",
+    "docs/test_monitoring.py::test_the_program",
+    "docs/test_package.py::test_documented_names_for_tests_go_on_working",
+    "docs/test_queues.py",
+    "docs/test_readme.py",
+    "docs/test_recovery.py",
+    "docs/test_security.py",
+    "docs/test_tables.py",
+    "docs/test_tutorial.py",
+    "iceberg/test_sink_changes.py::test_the_python_block_of_the_manual",
+    "iceberg/test_sink_changes.py::test_the_commands_of_the_manual_and_the_status",
+    "kafka/test_fixture.py::test_the_manual_and_a_run_that_does_not_use_the_fixture",
+    "unit/mirror/test_client_config.py::test_the_manuals_file_is_read_however_it_was_saved",
+    "unit/mirror/test_token_logins.py::test_the_manuals_files_are_read",
+]
+RELEASES = {
+    "e1653240": EXAMPLES,
+    "e1953cc0": [
+        *EXAMPLES,
+        "iceberg/test_sink_widening.py::test_prices_with_cents_after_a_whole_one_and_the_query_of_the_manual",
+        "kafka/test_fixture.py::test_the_manuals_configuration_and_markers",
+    ],
+}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_200)
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_examples_of_an_earlier_manual(release, tmp_path):
+    tree, report = tmp_path / release, tmp_path / "report.xml"
+    unpack(release, tree, ".", ":(exclude)src")
+    (tree / "src").symlink_to(SRC)
+    options = [f"--tier={tier}" for tier in ("fast", "integration", "deep", "slow")]
+    options += ["-v", "--tb=short", f"--basetemp={tmp_path / 'tmp'}", f"--junitxml={report}"]
+    with (output := tmp_path / "output.txt").open("wb") as file:
+        done = subprocess.run(
+            [sys.executable, "-m", "pytest", *options, *(f"tests/{one}" for one in RELEASES[release])],
+            cwd=tree, env=clean_env(WOODPECKER_NO_SKIPS="1"), stdout=file, stderr=file, check=False,
+        )  # fmt: skip
+    assert done.returncode == 0, output.read_text(encoding="utf-8")[-20_000:]
+    ran = [
+        f"{case.get('classname').replace('.', '/')}.py::{case.get('name')}"
+        for case in ET.parse(report).iter("testcase")
+    ]
+    assert not [one for one in RELEASES[release] if not any(one in name for name in ran)]
