@@ -50,6 +50,13 @@ def test_the_package_is_built_and_checked(tmp_path):
     }
 
 
+def test_the_newest_changes_have_a_version_of_their_own():
+    """pip keeps an installed package if the one from a git URL has the same version."""
+    lines = (ROOT / "CHANGELOG.md").read_text(encoding="utf-8").splitlines()
+    newest, *older = (line.split()[1] for line in lines if line.startswith("## "))
+    assert __version__ == newest and __version__ not in older
+
+
 def test_the_chart_names_the_image_of_this_version():
     chart = ROOT / "deploy/helm/woodpecker"
     assert f'appVersion: "{__version__}"' in (chart / "Chart.yaml").read_text()
