@@ -95,6 +95,30 @@ def test_the_environment_of_a_compose_file():
             KafkaBroker(port=port).start()
 
 
+@pytest.mark.woodpecker_kafka(
+    config={
+        "CLUSTER_ID": "AAAAAAAAAAAAAAAAAAAAAg",
+        "KAFKA_DELETE_TOPIC_ENABLE": "false",
+        "KAFKA_MESSAGE_MAX_BYTES": 50,
+        "KAFKA_CREATE_TOPICS": "t:3:1, prices:1:1:compact",
+    }
+)
+def test_the_id_topics_and_limits_of_a_compose_file(woodpecker_kafka):
+    woodpecker_kafka.restart()
+    admin = admin_of(woodpecker_kafka.bootstrap_servers)
+    with pytest.raises(KafkaException, match="TOPIC_DELETION_DISABLED"):
+        result(admin.delete_topics(["t"]))
+    found = admin.list_topics(timeout=WAIT_S)
+    assert (found.cluster_id, len(found.topics["t"].partitions)) == ("AAAAAAAAAAAAAAAAAAAAAg", 3)
+    shown = settings_of(admin, "topic", "prices")
+    assert (shown["cleanup.policy"], shown["max.message.bytes"]) == ("compact", "50")
+    shown = settings_of(admin, "broker", "1")
+    assert (shown["delete.topic.enable"], shown["message.max.bytes"]) == ("false", "50")
+    assert delivery(woodpecker_kafka, {}) == [KafkaError.MSG_SIZE_TOO_LARGE]
+    change(admin, "topic", "t", "max.message.bytes", "1000")
+    assert delivery(woodpecker_kafka, {}) == [None]
+
+
 @pytest.mark.woodpecker_kafka(config={"auto.create.topics.enable": False})
 def test_topics_need_not_be_created_automatically(woodpecker_kafka):
     (topic,) = producer_of(woodpecker_kafka).list_topics("t", WAIT_S).topics.values()
@@ -193,6 +217,12 @@ def test_topic_settings_are_refused_as_in_kafka(woodpecker_kafka, setting):
         ({"config": {"group.max.session.timeout.ms": 5}}, "must be at most group.max.session"),
         ({"config": {"super.users": "User:ann"}}, "need users"),
         ({"config": {"super.users": "ann"}, "users": USERS}, "User:admin;User:ann"),
+        ({"config": {"CLUSTER_ID": ""}}, "cluster.id=''"),
+        ({"config": {"delete.topic.enable": "no"}}, "delete.topic.enable='no'"),
+        ({"config": {"message.max.bytes": 1 << 30}}, "to 16777216"),
+        ({"config": {"create.topics": "a:0:1"}}, "create.topics has 'a:0:1'"),
+        ({"config": {"create.topics": "a:1:1,a:2:1"}}, "'a' twice"),
+        ({"config": {"create.topics": "a:1:1:shred"}}, "cleanup.policy"),
         ({"users": ["ann"]}, "users:"),
         ({"users": {"ann": ""}}, "users:"),
         ({"users": {"*": "x"}}, "user name"),
@@ -258,8 +288,8 @@ def test_a_denial_that_nothing_would_enforce_is_refused(woodpecker_kafka):
 
 
 def test_all_unknown_settings_are_named_at_once_and_none_hides_in_a_value():
-    with pytest.raises(wp.InvalidRequest, match=r"KAFKA_JMX_PORT.*CLUSTER_ID"):
-        options.parse_options(0, {"KAFKA_JMX_PORT": "1", "CLUSTER_ID": "a"}, {})
+    with pytest.raises(wp.InvalidRequest, match=r"KAFKA_JMX_PORT.*KAFKA_OPTS"):
+        options.parse_options(0, {"KAFKA_JMX_PORT": "1", "KAFKA_OPTS": "a"}, {})
     with pytest.raises(wp.InvalidRequest, match="separately"):
         options.parse_options(0, {"process.roles": "broker num.partitions=2"}, {})
 

@@ -61,6 +61,21 @@ def test_a_topic_is_created():
 def test_it_is_kept(woodpecker_kafka_session):
     assert woodpecker_kafka_session.records("kept") == []
 """
+PROBE = """
+import socket
+
+with socket.socket() as probe:
+    IS_UP = probe.connect_ex(("127.0.0.1", 9092)) == 0
+"""
+SKIPPED_WITHOUT_KAFKA = """
+import pytest
+from conftest import IS_UP
+
+@pytest.mark.skipif(not IS_UP, reason="Kafka is not running")
+@pytest.mark.parametrize("number", range(2))
+def test_it(number, FIXTURE):
+    assert FIXTURE.bootstrap_servers == "127.0.0.1:9092"
+"""
 MISTAKES = """
 import pytest
 
@@ -95,7 +110,7 @@ def run_pytest(directory, *args, python=sys.executable, code=0, **env):
         cwd=directory, env=os.environ | env, capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert done.returncode == code, done.stdout + done.stderr
-    return done.stdout
+    return done.stdout + done.stderr
 
 
 def test_the_manual_and_a_run_that_does_not_use_the_fixture(project):
@@ -119,8 +134,45 @@ def test_wrong_markers_and_settings_are_named(project):
     output = run_pytest(project, code=1)
     for text in ("only the keywords port", "did you mean num.partitions", "does not apply to"):
         assert text in output
-    for setting, text in (("port=x", "give a number"), ("users=ann", "write NAME=VALUE")):
-        assert text in run_pytest(project, "-o", f"woodpecker_kafka_{setting}", code=1)
+    assert "write NAME=VALUE" in run_pytest(project, "-o", "woodpecker_kafka_users=ann", code=1)
+    assert "give a number" in run_pytest(project, "-o", "woodpecker_kafka_port=x", code=4)
+
+
+def write_suite_that_skips(project, fixture):
+    port = str(free_port())
+    (project / "pytest.ini").write_text(f"[pytest]\nwoodpecker_kafka_port = {port}")
+    (project / "conftest.py").write_text(PROBE.replace("9092", port))
+    tests = SKIPPED_WITHOUT_KAFKA.replace("9092", port).replace("FIXTURE", fixture)
+    (project / "test_a.py").write_text(tests)
+
+
+@pytest.mark.parametrize(
+    ("fixture", "flags"),
+    [
+        ("woodpecker_kafka_session", []),
+        ("woodpecker_kafka", []),
+        pytest.param("woodpecker_kafka", ["-n2", "--dist=loadfile"], marks=pytest.mark.slow),
+    ],
+)
+def test_a_fixed_port_is_served_before_anything_is_imported(project, fixture, flags):
+    write_suite_that_skips(project, fixture)
+    assert "2 passed" in run_pytest(project, *flags)
+
+
+def test_a_fixed_port_that_cannot_be_served_fails_a_suite_that_would_skip(project):
+    write_suite_that_skips(project, "woodpecker_kafka_session")
+    output = run_pytest(project, "-o", "woodpecker_kafka_config=num.partition=2", code=4)
+    assert "did you mean num.partitions" in output
+
+
+def test_a_fixture_can_be_imported_without_the_plugin(project):
+    (project / "pytest.ini").write_text("[pytest]\nwoodpecker_kafka_config = create.topics=t:1:1")
+    (project / "test_a.py").write_text(
+        "from woodpecker.testing.kafka_plugin import woodpecker_kafka, woodpecker_kafka_session\n"
+        "def test_a(woodpecker_kafka, woodpecker_kafka_session):\n"
+        "    assert woodpecker_kafka.records('t') == woodpecker_kafka_session.records('t') == []"
+    )
+    assert "1 passed" in run_pytest(project, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
 
 
 def test_without_the_extra_the_fixture_says_how_to_get_it(project):

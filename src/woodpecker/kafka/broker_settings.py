@@ -11,12 +11,15 @@ from woodpecker.kafka.groups.values import FIRST_WAIT_MS, SESSION_MAX_MS, SESSIO
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.queues.records import DELIVERIES_MAX, LOCK_MAX_MS
 from woodpecker.streaming.core.records import MOST_PARTITIONS
+from woodpecker.streaming.core.write.kafka_admission import BATCH_MAX_BYTES
 
 INT_MAX = 0x7FFFFFFF
 AUTO_CREATE = "auto.create.topics.enable"
+MAY_DELETE = "delete.topic.enable"
 # By Kafka's name: the field of ``BrokerSettings``, and its lowest and highest value.
 NUMBERS = {
     "num.partitions": ("partitions", 1, MOST_PARTITIONS),
+    "message.max.bytes": ("batch_max_bytes", 0, BATCH_MAX_BYTES),
     "group.initial.rebalance.delay.ms": ("first_wait_ms", 0, INT_MAX),
     "group.min.session.timeout.ms": ("session_min_ms", 1, INT_MAX),
     "group.max.session.timeout.ms": ("session_max_ms", 1, INT_MAX),
@@ -45,6 +48,8 @@ class BrokerSettings:
 
     Attributes:
         auto_create: Whether a missing topic is created when a client asks for it.
+        may_delete: Whether clients may delete topics.
+        cluster_id: The cluster id of a new store, or "" for a random one.
         first_id: The id of the first broker of a store.
         ignores_denials: Whether a DENY would have no effect, because all users are super users.
         is_for_tests: Whether this is the test broker. Like Kafka, it refuses every unknown topic
@@ -52,10 +57,13 @@ class BrokerSettings:
     """
 
     auto_create: bool = True
+    may_delete: bool = True
+    cluster_id: str = ""
     first_id: int = 1
     ignores_denials: bool = False
     is_for_tests: bool = False
     partitions: int = 1
+    batch_max_bytes: int = BATCH_MAX_BYTES
     first_wait_ms: int = FIRST_WAIT_MS
     session_min_ms: int = SESSION_MIN_MS
     session_max_ms: int = SESSION_MAX_MS
@@ -81,7 +89,8 @@ class BrokerSettings:
     def by_kafkas_names(self) -> dict[str, str]:
         """Return the values that DescribeConfigs shows."""
         numbers = {name: str(getattr(self, row[0])) for name, row in NUMBERS.items()}
-        return {AUTO_CREATE: str(self.auto_create).lower(), **numbers}
+        switches = {AUTO_CREATE: self.auto_create, MAY_DELETE: self.may_delete}
+        return {name: str(is_on).lower() for name, is_on in switches.items()} | numbers
 
     def check(self) -> None:
         """Raise InvalidRequest if two settings contradict each other."""

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from woodpecker.kafka.broker_settings import BrokerSettings
 from woodpecker.kafka.ports import Topic
-from woodpecker.kafka.topic_settings import SETTINGS, Setting, Type, caveats
+from woodpecker.kafka.topic_settings import MAX_BYTES, SETTINGS, Setting, Type, caveats
 from woodpecker.kafka.wire.topics_api import SettingResponse
 from woodpecker.streaming.core.channels.topic_attributes import RETENTION
 
@@ -29,8 +30,8 @@ def described(
     ]
 
 
-def described_topic(topic: Topic) -> list[SettingResponse]:
-    """Return the settings of a topic, including the retention that it has inherited."""
+def described_topic(broker: BrokerSettings, topic: Topic) -> list[SettingResponse]:
+    """Return the settings of a topic, including those that it has inherited."""
     shown = described(SETTINGS, topic.settings, OF_TOPIC)
     reasons = caveats(topic.settings, topic.active)
     for one in shown:
@@ -39,4 +40,7 @@ def described_topic(topic: Topic) -> list[SettingResponse]:
         is_inherited = one.name == RETENTION and one.config_source == DEFAULT
         if is_inherited and topic.inherited_retention_ms not in (None, one.value):
             one.value, one.config_source = topic.inherited_retention_ms, OF_CLUSTER
+        is_inherited = one.name == MAX_BYTES and one.config_source == DEFAULT
+        if is_inherited and one.value != str(broker.batch_max_bytes):
+            one.value, one.config_source = str(broker.batch_max_bytes), OF_BROKER
     return shown

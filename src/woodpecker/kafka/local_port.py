@@ -79,7 +79,9 @@ class LocalPort:
         env = (await self._client.open()).environment
         brokers = BrokerList(records, env, member.node.node, _none_of_other_stores)
         await brokers.register(
-            [("", HOST, self.advertised_port or self.port)], self.settings.first_id
+            [("", HOST, self.advertised_port or self.port)],
+            self.settings.first_id,
+            self.settings.cluster_id,
         )
         brokers.start()
         self._parts.push_async_callback(brokers.close)

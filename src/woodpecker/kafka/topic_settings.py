@@ -265,7 +265,7 @@ def attributes_of(settings: Mapping[str, str]) -> Attributes:
     return (*stored, *marks)
 
 
-def batch_rules(active: Mapping[str, str]) -> BatchRules:
+def batch_rules(active: Mapping[str, str], default_max_bytes: int) -> BatchRules:
     """Return what the activated settings of a topic demand of produced batches."""
     valid = {
         name: value.strip()
@@ -274,7 +274,7 @@ def batch_rules(active: Mapping[str, str]) -> BatchRules:
     }
     before_ms = int(valid.get(BEFORE_MS, LONG_MAX))
     return BatchRules(
-        max_bytes=int(valid.get(MAX_BYTES, BATCH_MAX_BYTES)),
+        max_bytes=int(valid.get(MAX_BYTES, default_max_bytes)),
         has_append_time=valid.get(TIME_TYPE, "").lower() == "logappendtime",
         after_max_ms=int(valid.get(AFTER_MS, AHEAD_MS)),
         before_max_ms=None if before_ms == LONG_MAX else before_ms,

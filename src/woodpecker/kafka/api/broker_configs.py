@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from woodpecker.kafka.api.login import check, note, permissions_of
-from woodpecker.kafka.broker_settings import AUTO_CREATE, DEFAULTS, NUMBERS
+from woodpecker.kafka.broker_settings import AUTO_CREATE, DEFAULTS, MAY_DELETE, NUMBERS
 from woodpecker.kafka.context import RequestContext
 from woodpecker.kafka.described_settings import OF_BROKER, OF_CLUSTER, described
 from woodpecker.kafka.ports import KafkaRefusal
@@ -19,11 +19,10 @@ LOG_RETENTION = "log.retention.ms"
 OF_BROKERS = {
     AUTO_CREATE: Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
     "default.replication.factor": Setting(Effect.HARMLESS, Type.INT, "1"),
-    "delete.topic.enable": Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
+    MAY_DELETE: Setting(Effect.APPLIED, Type.BOOLEAN, "true"),
     "log.cleanup.policy": SETTINGS["cleanup.policy"],
     "log.retention.bytes": SETTINGS["retention.bytes"],
     LOG_RETENTION: SETTINGS["retention.ms"],
-    "message.max.bytes": SETTINGS["max.message.bytes"],
     "min.insync.replicas": SETTINGS["min.insync.replicas"],
     "advertised.listeners": Setting(Effect.APPLIED, Type.STRING),
     "broker.id": Setting(Effect.APPLIED, Type.INT),

@@ -77,7 +77,8 @@ async def _settings(
 ) -> list[SettingResponse]:
     if asked.resource_type == TOPIC:
         shown = described_topic(
-            await permitted_topic(context, Action.SEE_SETTINGS, asked.resource_name)
+            context.settings,
+            await permitted_topic(context, Action.SEE_SETTINGS, asked.resource_name),
         )
     elif asked.resource_type == BROKER:
         shown = await broker_settings(context, asked.resource_name)

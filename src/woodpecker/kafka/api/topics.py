@@ -333,7 +333,7 @@ def _created(context: RequestContext, topic: Topic, count: int) -> NewTopicRespo
         replication_factor=topic.replication_factor,
         configs=[
             NewTopicSetting(name=one.name, value=one.value, config_source=one.config_source)
-            for one in described_topic(topic)
+            for one in described_topic(context.settings, topic)
             if permissions_of(context).allow(Action.SEE_SETTINGS, topic.name)
         ],
     )
@@ -378,6 +378,8 @@ async def _name_of(context: RequestContext, asked: TopicToDelete) -> str:
 
 
 async def _delete(context: RequestContext, name: str) -> None:
+    if not context.settings.may_delete:
+        raise KafkaRefusal(Error.TOPIC_DELETION_DISABLED, "delete.topic.enable is false")
     # Kafka reports a missing topic before a missing ACL. The deletion itself checks that ACL.
     if not permissions_of(context).has_only_acls:
         check(context, Action.DELETE, name)

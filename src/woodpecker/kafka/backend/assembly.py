@@ -43,7 +43,7 @@ def start_backend(
     coordinator = GroupCoordinator(node.runtime, groups, settings)
     coordinator.start()
     parts.push_async_callback(coordinator.close)
-    partitions = LedPartitions(node)
+    partitions = LedPartitions(node, settings)
     topics = ChannelTopics(env, node.catalog.copy)
     return RequestContext(
         session=KafkaConnectionState(listener="", host=""),

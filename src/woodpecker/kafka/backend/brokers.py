@@ -73,14 +73,16 @@ class BrokerList:
         """The cluster id, which is the same for all members and never changes."""
         return self._known.cluster
 
-    async def register(self, addresses: Sequence[tuple[str, str, int]], first_id: int = 1) -> None:
+    async def register(
+        self, addresses: Sequence[tuple[str, str, int]], first_id: int = 1, cluster_id: str = ""
+    ) -> None:
         """Publish this member's addresses, each as (listener, host, port).
 
-        The first broker of a store gets ``first_id``.
+        The first broker of a store gets ``first_id``, and stores ``cluster_id`` or a random one.
 
         Raises: Unavailable, OutcomeUnknown: the store is unreachable.
         """
-        token = self._env.runtime.token()
+        token = cluster_id or self._env.runtime.token()
 
         def decide(before: KafkaBrokers | None) -> KafkaBrokers:
             known = before or KafkaBrokers(cluster=token)

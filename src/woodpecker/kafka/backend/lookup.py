@@ -11,6 +11,7 @@ from woodpecker.kafka.backend.backfill import count_older
 from woodpecker.kafka.backend.log_state import LogState
 from woodpecker.kafka.backend.partition import LedPartition
 from woodpecker.kafka.backend.refusals import refused, refused_by
+from woodpecker.kafka.broker_settings import DEFAULTS, BrokerSettings
 from woodpecker.kafka.ports import KafkaRefusal
 from woodpecker.kafka.wire.errors import Error
 from woodpecker.lazy_dataclasses import dataclass
@@ -57,7 +58,8 @@ class _Known:
 class LedPartitions:
     """Opens and caches the partitions that this node leads, on one event loop."""
 
-    def __init__(self, node: StreamingNode) -> None:
+    def __init__(self, node: StreamingNode, settings: BrokerSettings = DEFAULTS) -> None:
+        self._max_bytes = settings.batch_max_bytes
         self._node = node
         self._catalog = node.catalog
         self._known: dict[tuple[str, int], _Known] = {}
@@ -220,7 +222,7 @@ class LedPartitions:
             leader.on_change.append(self._forget_open)
         if known.vcid not in led.partitions:
             led.partitions[known.vcid] = LedPartition(
-                leader, known.vcid, led.producing, led.log, known.epoch
+                leader, known.vcid, led.producing, led.log, known.epoch, self._max_bytes
             )
         return led.partitions[known.vcid]
 

@@ -65,12 +65,14 @@ class LedPartition:
         appender: BatchAppender,
         log: LogState,
         epoch_base: int,
+        default_max_bytes: int,
     ) -> None:
         self.vcid = vcid
         self.log = log
         self.leader_epoch = epoch_base + leader.term
         self.rules = BatchRules()
         self._ahead_max_ms = self.rules.after_max_ms
+        self._default_max_bytes = default_max_bytes
         self._leader = leader
         self._sequenced = leader.sequenced
         self._quotas = leader.context.quotas
@@ -104,7 +106,8 @@ class LedPartition:
         """Apply topic settings that were read after the announcement with this revision."""
         if announced >= self._configured:
             self._configured = announced
-            rules = self.rules = batch_rules(active_settings(topic.attributes))
+            active = active_settings(topic.attributes)
+            rules = self.rules = batch_rules(active, self._default_max_bytes)
             # An append time is this node's own, but its wall clock may be ahead of its ticks.
             self._ahead_max_ms = LONG_MAX if rules.has_append_time else rules.after_max_ms
 

@@ -112,6 +112,8 @@ class Broker:
         if options.retention_ms is not None:
             with _as_woodpecker_error():
                 await context.admin.set_default_retention_ms(options.retention_ms)
+        for name, (partitions, settings) in options.topics.items():
+            await self.create_topic(name, partitions, settings)
         assert context.access is not None
         for name, password in options.users.items():
             await context.access.set_password(name, password)

@@ -8,7 +8,13 @@ from dataclasses import dataclass, replace
 from difflib import get_close_matches
 
 from woodpecker.errors import InvalidRequest
-from woodpecker.kafka.broker_settings import AUTO_CREATE, INT_MAX, NUMBERS, BrokerSettings
+from woodpecker.kafka.broker_settings import (
+    AUTO_CREATE,
+    INT_MAX,
+    MAY_DELETE,
+    NUMBERS,
+    BrokerSettings,
+)
 from woodpecker.streaming.core.access.names import check_user_name
 from woodpecker.streaming.core.channels.topic_attributes import LONG_MAX
 
@@ -21,7 +27,21 @@ RETENTION_UNITS_MS = {
 }
 SUPER_USERS = "super.users"
 AUTHORIZER = "authorizer.class.name"
-APPLIED = (*IDS, AUTO_CREATE, *RETENTION_UNITS_MS, SUPER_USERS, AUTHORIZER, *NUMBERS)
+CLUSTER_ID = "cluster.id"
+CREATE_TOPICS = "create.topics"
+_ALIASES = {"CLUSTER_ID": CLUSTER_ID, "kraft.cluster.id": CLUSTER_ID}
+_TOPIC = re.compile(r"([^:]+):([1-9][0-9]{0,8})(?::[0-9]+(?::([^:]+))?)?")
+APPLIED = (
+    *IDS,
+    CLUSTER_ID,
+    CREATE_TOPICS,
+    AUTO_CREATE,
+    MAY_DELETE,
+    *RETENTION_UNITS_MS,
+    SUPER_USERS,
+    AUTHORIZER,
+    *NUMBERS,
+)
 # A container needs these to run as a single node or to allow short timeouts. This broker does anyway.
 NEEDLESS = (
     "controller.listener.names",
@@ -52,19 +72,24 @@ _INSTEAD = {
     "port": "give the port as an option of its own",
     "sasl.enabled.mechanisms": "give it users, who can log in with PLAIN and SCRAM",
     "allow.everyone.if.no.acl.found": "it is always false, so give each user ACLs",
-    "message.max.bytes": "set max.message.bytes for a topic instead",
 }
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """Describes one test broker. ``users`` maps names to passwords."""
+    """Describes one test broker.
+
+    Attributes:
+        users: the password of each user.
+        topics: the number of partitions and the settings of each topic that it starts with.
+    """
 
     port: int
     settings: BrokerSettings
     retention_ms: int | None
     users: Mapping[str, str]
     super_users: frozenset[str]
+    topics: Mapping[str, tuple[int, dict[str, str]]]
 
 
 def parse_options(port: int, config: Mapping[str, str], users: Mapping[str, str]) -> Options:
@@ -78,13 +103,21 @@ def parse_options(port: int, config: Mapping[str, str], users: Mapping[str, str]
     ids = {_number(given, name, 0, INT_MAX) for name in IDS if name in given}
     if len(ids) > 1:
         raise InvalidRequest("node.id and broker.id differ: give only one of them")
-    auto_create = given.get(AUTO_CREATE, "true").lower()
-    if auto_create not in ("true", "false"):
-        raise InvalidRequest(f"{AUTO_CREATE}={given[AUTO_CREATE]!r}: give true or false")
-    # Waiting for more group members pays off only when many machines start together.
-    usual = BrokerSettings(is_for_tests=True, first_wait_ms=0, first_id=min(ids, default=1))
-    usual = replace(usual, ignores_denials=not _has_authorizer(given))
-    settings = replace(usual, auto_create=auto_create == "true", **numbers)  # type: ignore[arg-type]
+    if CLUSTER_ID in given and not re.fullmatch("[!-~]{1,255}", given[CLUSTER_ID]):
+        raise InvalidRequest(
+            f"{CLUSTER_ID}={given[CLUSTER_ID]!r}: give 1 to 255 ASCII characters without spaces"
+        )
+    usual = BrokerSettings(
+        is_for_tests=True,
+        # Waiting for more group members pays off only when many machines start together.
+        first_wait_ms=0,
+        first_id=min(ids, default=1),
+        cluster_id=given.get(CLUSTER_ID, ""),
+        ignores_denials=not _has_authorizer(given),
+        auto_create=_is_on(given, AUTO_CREATE),
+        may_delete=_is_on(given, MAY_DELETE),
+    )
+    settings = replace(usual, **numbers)  # type: ignore[arg-type]  # these fields are all numbers
     settings.check()
     for name in users:
         check_user_name(name)
@@ -94,6 +127,7 @@ def parse_options(port: int, config: Mapping[str, str], users: Mapping[str, str]
         retention_ms=_retention_ms(given),
         users=users,
         super_users=_super_users(given, users),
+        topics=_topics(given.get(CREATE_TOPICS, "")),
     )
 
 
@@ -103,6 +137,7 @@ def _by_kafkas_names(config: Mapping[str, str]) -> dict[str, str]:
     for spelled, value in config.items():
         variable = re.fullmatch(r"KAFKA_(?:CFG_)?([A-Z_]+)", spelled)
         name = variable[1].lower().replace("_", ".") if variable else spelled
+        name = _ALIASES.get(name, name)
         if name not in APPLIED and name not in NEEDLESS:
             refused.append(f"{spelled!r}: {_advice_for(name)}")
         elif re.search(r"\s[\w.]+=", value):
@@ -127,6 +162,30 @@ def _number(given: Mapping[str, str], name: str, low: int, high: int) -> int:
     if not re.fullmatch(r"[+-]?[0-9]{1,19}", text) or not low <= int(text) <= high:
         raise InvalidRequest(f"{name}={text!r}: give a whole number from {low} to {high}")
     return int(text)
+
+
+def _is_on(given: Mapping[str, str], name: str) -> bool:
+    text = given.get(name, "true").lower()
+    if text not in ("true", "false"):
+        raise InvalidRequest(f"{name}={given[name]!r}: give true or false")
+    return text == "true"
+
+
+def _topics(text: str) -> dict[str, tuple[int, dict[str, str]]]:
+    """Parse the list of wurstmeister's image. The number of replicas has no effect."""
+    topics = {}
+    for entry in filter(None, map(str.strip, text.split(","))):
+        found = _TOPIC.fullmatch(entry)
+        if found is None:
+            raise InvalidRequest(
+                f"{CREATE_TOPICS} has {entry!r}: give NAME:PARTITIONS:REPLICAS and an optional "
+                "cleanup policy, as in orders:3:1,prices:1:1:compact"
+            )
+        name, partitions, policy = found.groups()
+        if name in topics:
+            raise InvalidRequest(f"{CREATE_TOPICS} has {name!r} twice: keep one")
+        topics[name] = int(partitions), {"cleanup.policy": policy} if policy else {}
+    return topics
 
 
 def _retention_ms(given: Mapping[str, str]) -> int | None:
