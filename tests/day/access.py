@@ -7,7 +7,8 @@ import time
 from dataclasses import replace
 from functools import partial
 
-from tests.day.clients.base import Login, Reason, refused
+import pytest
+from tests.day.clients.base import Login, Reason, Refused, refused
 from tests.day.clients.kafka import KafkaClient
 from tests.day.feature import Feature
 from tests.day.topics import NEIGHBOUR, TOPIC, Topic
@@ -142,7 +143,8 @@ class OAuthGroups(OAuth):
 class Quota(Feature):
     """Each wave of the day has more bytes than a second allows, so its producer is slowed down.
 
-    Its readers take turns too, because a wave is more than they may read at once.
+    Its readers take turns too, because a wave is more than they may read at once. The quota allows
+    only the mode of the day's topic, if that has one.
     """
 
     RATE, READ_RATE = 10_000, 100_000
@@ -150,7 +152,13 @@ class Quota(Feature):
     def provision(self, day):
         # Each partition counts as a channel, so the topic and its neighbour just fit.
         limits = f"--rate={self.RATE}B/s", f"--channels={day.topic.partitions + 1}"
-        day.shell.run("quota", "set", "shop.*", f"--read-rate={self.READ_RATE}B/s", *limits)
+        limits += f"--read-rate={self.READ_RATE}B/s", f"--modes={day.topic.mode or 'none'}"
+        day.shell.run("quota", "set", "shop.*", *limits)
+
+    def configure(self, day):
+        # The topic has chosen its mode only now.
+        if day.topic.mode:
+            self.provision(day)
 
     def before_adding_a_partition(self, day):
         with refused(Reason.QUOTA):
@@ -160,6 +168,10 @@ class Quota(Feature):
     def check(self, day):
         with refused(Reason.QUOTA):
             day.client.create("shop.third", Topic())
+        forbidden = Topic()
+        forbidden.mode = "quorum" if day.topic.mode == "object" else "object"
+        with pytest.raises(Refused, match="lets a channel choose"):
+            day.client.create("shop.third", forbidden)
         # A member that has just taken the log over knows nothing of what was written before.
         assert any(self._is_slowed_down(day) for _ in range(3))
         began = time.monotonic()
