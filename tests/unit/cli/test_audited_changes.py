@@ -1,4 +1,4 @@
-"""Changes of the access rules are all recorded, and a mistyped issuer is pointed out."""
+"""Changes of the access rules are all recorded, and a rule that matches nobody is pointed out."""
 
 from __future__ import annotations
 
@@ -19,10 +19,21 @@ async def test_commands_that_run_at_once_are_all_recorded():
         assert {one.what async for one in found} == changes
 
 
-def test_the_first_rule_for_an_unknown_issuer_gets_a_warning(cli, monkeypatch):
-    issuers = '{"pods": {"issuer": "https://pods.example", "audience": "woodpecker"}}'
+def test_every_rule_that_matches_nobody_gets_a_warning(cli, monkeypatch):
+    issuers = '{"pods": {"issuer": "https://pods.invalid", "audience": "a", "groups_claim": "g"}}'
     monkeypatch.setenv("WOODPECKER_STREAMING_OAUTH_ISSUERS", issuers)
     cli.ok("log", "create", "x")
-    for group, is_warned in ("@pods/team", False), ("@pod/team", True), ("team", False):
-        done = cli("acl", "add", f"Group:{group}", "all", "topic", "jobs", "--deny")
-        assert (done.exit_code, "has no effect unless" in done.stderr) == (0, is_warned)
+    for command, is_warned in (
+        ("acl add Group:@pods/team all topic jobs --deny", False),
+        ("acl add Group:team all topic jobs --deny", True),
+        ("acl add Group:@pod/team all topic jobs --deny", True),
+        ("acl add @pods/eve all topic jobs --deny", False),
+        ("acl add eve all topic jobs --deny", True),
+        ("acl add * read topic news", False),
+        ("user grant Group:team read news", True),
+        ("user revoke Group:team read news", False),
+        ("user add @pod/ann --no-key --read news", True),
+        ("user add @pod/bob --read news", False),
+    ):
+        done = cli(*command.split())
+        assert (done.exit_code, "match nobody" in done.stderr) == (0, is_warned), command

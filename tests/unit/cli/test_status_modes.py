@@ -96,6 +96,15 @@ def test_pins_that_need_no_journals_keep_or_regain_their_mode(mixture, no_rollin
     assert in_object.describe().options.mode == "object"
 
 
+def test_a_change_of_mode_is_in_the_audit_trail(mixture, no_rolling):
+    cli, in_object, _ = mixture
+    cli("user", "add", "ann")
+    in_object.alter(mode="file")
+    for _ in range(2):
+        assert cli("cluster", "mode", "pinned").exit_code == 0
+        assert cli.ok("audit").count(b"changed 1 log from mode file to mode object") == 1
+
+
 def test_cluster_mode_promises_no_more_than_status(mixture, no_rolling):
     """A log that the command leaves alone cannot be written, because it has no journals."""
     cli, _, in_file = mixture

@@ -12,7 +12,7 @@ from msgspec import structs
 from tests.unit.kafka.acl_kit import acl, acls, creating, logs_in
 from tests.unit.kafka.service_kit import batch
 from tests.unit.mirror.kit import Connection, a_pair
-from tests.unit.streaming.oauth_kit import PEOPLE
+from tests.unit.streaming.oauth_kit import PEOPLE, PODS
 
 from woodpecker.kafka.api.acls import acl_of, creation_of
 from woodpecker.kafka.routing import Router
@@ -256,6 +256,9 @@ async def test_the_acls_of_groups_arrive_once_the_service_takes_groups_from_toke
         await pair.source.context.access.change(lambda rules: users.with_acls(rules, given))
         assert await copier.copy(["u"]) == {}
         assert "--oauth-groups-claim" in pair.warnings[-1]
+        assert not (await pair.target.context.access.load()).acls
+        pair.target.context.authorizer.verifier = TokenVerifier([PODS], pair.link.runtime)
+        assert await copier.copy(["u"]) == {}
         assert not (await pair.target.context.access.load()).acls
         pair.target.context.authorizer.verifier = TokenVerifier([PEOPLE], pair.link.runtime)
         assert await copier.copy(["u"]) == {}

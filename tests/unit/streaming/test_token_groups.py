@@ -14,6 +14,7 @@ from tests.unit.streaming.oauth_kit import PEOPLE, PODS, RULES, Issuer, refusal
 
 from woodpecker.errors import InvalidRequest
 from woodpecker.metadata.memory import MemoryMetadata
+from woodpecker.streaming.auth.issuer_settings import configured
 from woodpecker.streaming.auth.requests import own_name
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.access import users
@@ -225,3 +226,60 @@ async def test_nothing_is_kept_of_the_people_who_have_left():
         await asyncio.sleep(3601)
         await visit("last")
         assert remembered() <= before
+
+
+@pytest.mark.parametrize(
+    ("setting", "text"),
+    [
+        ("realm_access.roles", "write /realm_access/roles"),
+        ("realm_access/roles", "write /realm_access/roles"),
+        ("teams,$.realm_access.roles", "write /realm_access/roles"),
+        ("kubernetes.io.namespace", "write /kubernetes.io/namespace"),
+        ("grups", "lacks the claim grups"),
+    ],
+)
+@on_virtual_time
+async def test_a_missing_claim_is_named_in_the_refusal_and_once_in_the_log(setting, text, caplog):
+    claims = {"realm_access": {"roles": ["staff"]}, "kubernetes.io": {"namespace": "staff"}}
+    claims["teams"] = ["other"]
+    async with two_issuers(settings=replace(PEOPLE, groups_claim=setting)) as (found, people, _):
+        await found.oauth(people.token(**claims))
+        assert text in caplog.text
+        assert text in await refusal(found, people.token(sub="eve", **claims))
+        assert caplog.text.count(text) == 1
+
+
+@on_virtual_time
+async def test_the_log_names_a_rule_that_matches_nobody_once(caplog):
+    async with two_issuers() as (authorizer, _, _):
+        for topic in "ab":
+            authorizer.follow(users.with_acls(STAFF, [acl("%@pod/x", f"deny read topic {topic}")]))
+    (message,) = [one for one in caplog.messages if "nobody" in one]
+    assert "Group:@pod/x" in message
+
+
+@pytest.mark.parametrize("audiences", [("east", "west"), ("both", "both")])
+@on_virtual_time
+async def test_issuers_with_the_same_iss_are_told_apart(audiences):
+    tables = {
+        label: {"issuer": PODS.name, "audience": audience, "jwks_url": f"https://{label}.invalid"}
+        for label, audience in zip(("east", "west"), audiences, strict=True)
+    }
+    runtime, settings = VirtualRuntime(), configured({"oauth_issuers": json.dumps(tables)}.get)
+    east, west = (Issuer(runtime, one) for one in settings)
+    rules = users.with_user(users.with_user(RULES, "@east/ann"), "@west/ann")
+    async with east.authorizer(rules, others=[west]) as authorizer:
+        for issuer in east, west:
+            for audience in issuer.settings.audiences, audiences:
+                found = await authorizer.oauth(issuer.token(aud=audience))
+                assert found.who.user == f"@{issuer.settings.label}/ann"
+                assert authorizer.is_current(found)
+        # A pod chooses its own audience, so only the key proves its cluster.
+        assert await refusal(authorizer, east.token(aud="west"))
+        assert audiences[1] in await refusal(authorizer, west.token(aud="other"))
+        east.is_down = True
+        west.rotate()
+        assert (await authorizer.oauth(west.token(aud=audiences))).who.user == "@west/ann"
+        east.is_down, east.keys = False, west.keys
+        await runtime.sleep_ms(60_000)
+        assert "several issuers" in await refusal(authorizer, west.token(aud=audiences))

@@ -172,6 +172,13 @@ async def _new_events(
         await cancel_and_wait(*followers.values())
 
 
+async def is_audited(session: Session, client: Client) -> bool:
+    """Return whether the service demands a login, and so keeps an audit trail."""
+    from woodpecker.app.streaming import access_of
+
+    return bool(session.access.secret) or not (await access_of(client).load()).is_open
+
+
 async def note(client: Client, what: str) -> None:
     """Who runs this command has done that."""
     from woodpecker.runtime.retry import with_retries

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from woodpecker.cli.cluster import journal_nodes, stream_nodes
+from woodpecker.cli.cluster.audit import is_audited, note
 from woodpecker.cli.cluster.open_ports import open_ports
 from woodpecker.cli.cluster.upgrade import upgrade
 from woodpecker.cli.common.output import bytes_text, counted, print_json, time_text, warn
@@ -140,6 +142,7 @@ async def _manifests(client: Client, logs: Sequence[str]) -> dict[str, Manifest]
 
 def status(ctx: typer.Context) -> None:
     """Show the members, the durability of messages, and what needs attention."""
+    from woodpecker.cli.cluster.unmatched_rules import unmatched_needs
     from woodpecker.metadata.last_backup import load_last_backup
 
     session: Session = ctx.obj
@@ -152,6 +155,7 @@ def status(ctx: typer.Context) -> None:
             *_refusing(cluster),
             *of_mirrors,
             *await open_ports(session, client, cluster.members),
+            *await unmatched_needs(session, client, cluster.records),
         ]
         facts = _facts(client, cluster, _parts(cluster, manifests, state), state, more)
         backup = await load_last_backup(client.environment.catalog.store)
@@ -608,10 +612,17 @@ async def _switch(
 ) -> None:
     """Give each log the mode for its pin, if there is one. Raises: as ``_roll``."""
     kinds = {one: by_pin[one.mode] for one in logs if one.mode in by_pin}
-    for record, kind in kinds.items():
-        log = await client.open_log(record.log)
-        if (await client.environment.catalog.read(record.log)).options.mode is not kind:
-            await log.alter(mode=str(kind))
+    changes, has_trail = Counter[tuple[Kind, Kind]](), await is_audited(session, client)
+    try:
+        for record, kind in kinds.items():
+            log = await client.open_log(record.log)
+            before = (await client.environment.catalog.read(record.log)).options.mode
+            if before is not kind:
+                await log.alter(mode=str(kind))
+                changes[before, kind] += 1
+    finally:
+        for (old, new), count in changes.items() if has_trail else ():
+            await note(client, f"changed {counted(count, 'log')} from mode {old} to mode {new}")
     await _roll(session, client, kinds)
 
 

@@ -6,7 +6,6 @@ import shlex
 import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -14,7 +13,7 @@ import typer
 from woodpecker.cli.cluster.audit import note
 from woodpecker.cli.common.commands import CommandGroup
 from woodpecker.cli.common.exposure import warn_of_readable_secret
-from woodpecker.cli.common.output import print_json, print_table, time_text, warn
+from woodpecker.cli.common.output import print_json, print_table, time_text
 from woodpecker.cli.common.session import Session
 from woodpecker.errors import InvalidRequest, NotFound
 
@@ -103,6 +102,7 @@ def add(
 
     async def work(client: Client) -> tuple[str, Rules, Rules]:
         from woodpecker.app.streaming import access_of
+        from woodpecker.cli.cluster.unmatched_rules import warn_of_unmatched
 
         records = access_of(client)
         before = await records.load()
@@ -117,22 +117,28 @@ def add(
             client, f"user {name} is added, or has a new key; granted: {rights or 'nothing'}"
         )
         warn_of_readable_secret(client.environment.catalog.store.url)
-        return key, before, await records.load()
+        await warn_of_unmatched(session, client, before, after := await records.load())
+        return key, before, after
 
     key, before, rules = session.with_client(work)
     user = rules.users[name]
-    if key and any(one.salt != user.salt for one in user.passwords):
-        typer.echo(
-            "this key does not work with SCRAM, because Kafka's tools have set a password for the "
-            f"user: to use both, set it again with `woodpecker user password {shlex.quote(name)}`",
-            err=True,
-        )
+    if key:
+        _warn_of_other_salt(user)
     if session.is_json:
         print_json({**_facts(user), "credential": key or None})
         return
     if key:
         print(key)
     _tell(f"user {name} can now log in{' with this key' if key else ''}", before)
+
+
+def _warn_of_other_salt(user: User) -> None:
+    if any(one.salt != user.salt for one in user.passwords):
+        typer.echo(
+            "this key does not work with SCRAM, because Kafka's tools have set a password for the "
+            f"user: to use both, set it again with `woodpecker user password {shlex.quote(user.name)}`",
+            err=True,
+        )
 
 
 def password(
@@ -361,46 +367,23 @@ def change(
     """
     session: Session = ctx.obj
 
-    was_open, labels_before = False, set[str]()
+    seen: list[Rules] = []
 
     def decided(before: Rules) -> Rules:
-        nonlocal was_open, labels_before
-        was_open, labels_before = was_open or before.is_open, _issuer_labels(before)
+        seen.append(before)
         return decide(before)
 
     async def work(client: Client) -> None:
         from woodpecker.app.streaming import access_of
+        from woodpecker.cli.cluster.unmatched_rules import warn_of_unmatched
 
         after = await access_of(client).change(decided)
         await note(client, text)
-        _warn_of_unknown_issuers(session, _issuer_labels(after) - labels_before)
-        if was_open and not after.is_open:
+        await warn_of_unmatched(session, client, seen[0], after)
+        if seen[0].is_open and not after.is_open:
             typer.echo("from now on, the service refuses clients that do not log in", err=True)
         if waits:
             await access_of(client).wait_until_known()
 
     session.with_client(work)
     session.report({"done": text}, text)
-
-
-def _issuer_labels(rules: Rules) -> set[str]:
-    from woodpecker.streaming.core.access.names import issuer_prefix
-
-    names = (*rules.users, *rules.groups, *(acl.group or acl.user for acl in rules.acls))
-    return {issuer_prefix(name).strip("@/") for name in names} - {""}
-
-
-def _warn_of_unknown_issuers(session: Session, labels: set[str]) -> None:
-    """The members' settings count, so this command can only guess from its own, if it has any."""
-    from woodpecker.streaming.auth.issuer_settings import named_issuers
-
-    if not labels:
-        return
-    known: dict[str, dict[str, str]] = {}
-    with suppress(InvalidRequest):
-        known = named_issuers(session.config.text("streaming.oauth_issuers"))
-    for label in sorted(labels.difference(known)) if known else ():
-        warn(
-            f"this is the first rule for the issuer {label!r}, which is not in this command's "
-            "oauth_issuers: it has no effect unless the members have an issuer of that name"
-        )

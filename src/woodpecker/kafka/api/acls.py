@@ -29,6 +29,7 @@ from woodpecker.streaming.core.access.acls import (
 from woodpecker.streaming.core.access.grants import Right, Rules
 from woodpecker.streaming.core.access.names import GROUP_MARK
 from woodpecker.streaming.core.access.permissions import Action
+from woodpecker.streaming.core.access.unmatched import group_problem
 
 UNKNOWN, ANY = 0, 1
 DENY, ALLOW = 2, 3
@@ -173,10 +174,7 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
     """Store the ACLs that can be enforced in one write, and refuse the others."""
     try:
         _rules_for(context, Action.CHANGE_ACCESS)
-        verifier = context.authorizer.verifier
-        outcomes = _validated(
-            request.creations, has_groups=bool(verifier and verifier.reads_groups)
-        )
+        outcomes = _validated(request.creations, context.authorizer.token_prefixes)
         acls = [one for one in outcomes if isinstance(one, Acl)]
         if context.settings.ignores_denials and any(one.is_deny for one in acls):
             raise KafkaRefusal(
@@ -199,17 +197,16 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
     return wire.CreateAclsResponse(results=results)
 
 
-def _validated(creations: Iterable[wire.AclCreation], *, has_groups: bool) -> list[Acl | str]:
+def _validated(creations: Iterable[wire.AclCreation], prefixes: tuple[str, ...]) -> list[Acl | str]:
     """Return each ACL, or why it is refused."""
     outcomes: list[Acl | str] = []
     lost_denial = ""
     for creation in creations:
         try:
             acl = acl_of(creation)
-            if acl.group and not has_groups:
+            if acl.group and (why := group_problem(acl.group, prefixes)):
                 raise InvalidRequest(
-                    f"principal {acl.principal!r} would match nobody, because this server takes no "
-                    "groups from tokens: start it with --oauth-groups-claim, or use User:NAME"
+                    f"principal {acl.principal!r} would match nobody, because {why}"
                 )
             outcomes.append(acl)
         except InvalidRequest as error:

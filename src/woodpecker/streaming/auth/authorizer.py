@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import logging
 import re
 from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
@@ -56,6 +57,7 @@ from woodpecker.streaming.core.access.tokens import (
     Verdict,
     VerifiedToken,
 )
+from woodpecker.streaming.core.access.unmatched import unmatched
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 
 if TYPE_CHECKING:
@@ -80,6 +82,8 @@ HOW_TO_SHOW = (
     "a user with WOODPECKER_KEY (key=)"
 )
 NO_ISSUER = "this server accepts no OAuth tokens: start it with --oauth-issuer, or use a key"
+
+_log = logging.getLogger("woodpecker.access")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -184,6 +188,12 @@ class Authorizer:
         ] = {}
         self._watchers: dict[int, Callable[[], None]] = {}
         self._watched = 0
+        self._unmatched: set[str] = set()
+
+    @property
+    def token_prefixes(self) -> tuple[str, ...]:
+        """How the principals begin that tokens can name here."""
+        return self.verifier.prefixes if self.verifier else ()
 
     # --- changes of rules and secrets ---
 
@@ -197,6 +207,11 @@ class Authorizer:
         self._permissions.clear()
         self._decisions.clear()
         self.tell()
+        if self.verifier is not None or rules.has_groups_or_issuers:
+            found = set(unmatched(rules, self.token_prefixes).values())
+            for text in sorted(found - self._unmatched):
+                _log.warning("%s", text)
+            self._unmatched = found
 
     def tell(self) -> None:
         """Notify all watchers that rules or secrets have changed, so they recheck their clients."""

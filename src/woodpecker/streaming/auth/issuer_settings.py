@@ -32,10 +32,12 @@ def configured(setting: Callable[[str], Any]) -> tuple[IssuerSettings, ...]:
     given = {part: str(setting(f"oauth_{part}") or usual) for part, usual in _DEFAULTS.items()}
     found = [] if given == _DEFAULTS else [_checked("", given)]
     found += [_checked(*each) for each in named_issuers(setting("oauth_issuers")).items()]
-    names = [one.name for one in found]
-    if twice := next((name for name in names if names.count(name) > 1), ""):
+    # Audiences alone do not keep two issuers apart, because a client can often choose its own.
+    sources = [(one.name, one.jwks_url) for one in found]
+    if twice := next((name for name, url in sources if sources.count((name, url)) > 1), ""):
         raise InvalidRequest(
-            f"the issuer {twice} is configured twice: keep one, and give it all audiences and claims"
+            f"the issuer {twice} is configured twice with the same keys: give each its own "
+            "jwks_url, or keep one and give it all audiences and claims"
         )
     return tuple(found)
 

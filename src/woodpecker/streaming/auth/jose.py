@@ -11,7 +11,7 @@ from joserfc import jwk, jws, jwt
 from joserfc.errors import ClaimError, JoseError
 
 from woodpecker.streaming.auth.issuer import IssuerSettings
-from woodpecker.streaming.core.access.claims import claim_at, groups_in, user_in
+from woodpecker.streaming.core.access.claims import claim_at, groups_in, missing_groups, user_in
 from woodpecker.streaming.core.access.names import ISSUER_MARK, qualified
 from woodpecker.streaming.core.access.tokens import (
     ALGORITHMS,
@@ -70,6 +70,47 @@ def _strong_key(data: dict[str, Any]) -> jwk.Key:
     return jwk.import_key(data)
 
 
+def readings(text: str, issuers: Sequence[IssuerSettings], now_us: int) -> list[UnverifiedToken]:
+    """Read a token once for each issuer that accepts its claims. Raises: TokenRefused: none does."""
+    signed, claims = _parsed(text)
+    named = [one for one in issuers if one.name == claims.get("iss")]
+    if not named:
+        names = dict.fromkeys(one.name for one in issuers)
+        raise invalid(f"it is not from the issuer {' or '.join(names)}")
+    audiences = dict.fromkeys(audience for one in named for audience in one.audiences)
+    found, refusal = [], invalid(f"it is not meant for the audience {' or '.join(audiences)}")
+    for issuer in named:
+        try:
+            found.append(UnverifiedToken(signed, claims, issuer, now_us))
+        except _OtherAudience:
+            continue
+        except TokenRefused as error:
+            refusal = error
+    if not found:
+        raise refusal
+    return found
+
+
+def _parsed(text: str) -> tuple[jws.CompactSignature, dict[str, Any]]:
+    if len(text) > TOKEN_MAX_CHARS:
+        raise invalid(f"it is longer than {TOKEN_MAX_CHARS} characters")
+    try:
+        signed = jws.extract_compact(text.encode(), registry=_REGISTRY)
+        header, claims = signed.headers(), json.loads(signed.payload)
+        _REGISTRY.check_header(header)
+        if not isinstance(claims, dict):
+            raise TypeError
+    except _MALFORMED:
+        raise invalid("it is not a signed JSON Web Token") from None
+    if header["alg"] not in ALGORITHMS:
+        raise invalid(f"it must be signed with one of {', '.join(ALGORITHMS)}")
+    return signed, claims
+
+
+class _OtherAudience(Exception):
+    """A token has none of an issuer's audiences, but may suit another one with the same ``iss``."""
+
+
 class UnverifiedToken:
     """A token whose claims are acceptable, and whose signature is yet to be checked.
 
@@ -77,32 +118,24 @@ class UnverifiedToken:
 
     Attributes:
         issuer: the issuer that it claims to be from. Only that issuer's keys may verify it.
-    Raises: TokenRefused.
     """
 
-    def __init__(self, text: str, issuers: Sequence[IssuerSettings], now_us: int) -> None:
-        if len(text) > TOKEN_MAX_CHARS:
-            raise invalid(f"it is longer than {TOKEN_MAX_CHARS} characters")
-        try:
-            self._signed = jws.extract_compact(text.encode(), registry=_REGISTRY)
-            header, claims = self._signed.headers(), json.loads(self._signed.payload)
-            _REGISTRY.check_header(header)
-            if not isinstance(claims, dict):
-                raise TypeError
-        except _MALFORMED:
-            raise invalid("it is not a signed JSON Web Token") from None
-        if header["alg"] not in ALGORITHMS:
-            raise invalid(f"it must be signed with one of {', '.join(ALGORITHMS)}")
-        issuer = next((one for one in issuers if one.name == claims.get("iss")), None)
-        if issuer is None:
-            raise invalid(f"it is not from the issuer {' or '.join(one.name for one in issuers)}")
+    def __init__(
+        self,
+        signed: jws.CompactSignature,
+        claims: dict[str, Any],
+        issuer: IssuerSettings,
+        now_us: int,
+    ) -> None:
         self.issuer = issuer
-        self._key_id = header.get("kid")
+        self._signed = signed
+        self._key_id = signed.headers().get("kid")
         self._expires_us = _check_claims(claims, issuer, now_us)
         self._user = qualified(issuer.label, user_in(claims, issuer.user_claim))
         if not self._user:
             raise invalid(f"its user begins with {ISSUER_MARK}, which marks those of other issuers")
         self._groups = groups_in(claims, issuer.groups_claim, issuer.label)
+        self._missing_groups = missing_groups(claims, issuer.groups_claim)
 
     def verify(self, keys: Keys) -> VerifiedToken | None:
         """[C300] Return the verified token, or None if none of these keys has signed it."""
@@ -111,9 +144,10 @@ class UnverifiedToken:
                 is_named = self._key_id in (None, key.kid)
                 if is_named and jws.validate_compact(self._signed, key, registry=_REGISTRY):
                     return VerifiedToken(
-                        issuer=self.issuer.name,
+                        issuer=self.issuer.label,
                         user=self._user,
                         groups=self._groups,
+                        missing_groups=self._missing_groups,
                         expires_us=self._expires_us,
                         signer=signer,
                     )
@@ -129,7 +163,7 @@ class UnverifiedToken:
 
 
 def _check_claims(claims: dict[str, Any], issuer: IssuerSettings, now_us: int) -> int:
-    """Return when the token expires. Raises: TokenRefused."""
+    """Return when the token expires. Raises: TokenRefused, _OtherAudience."""
     expected = jwt.JWTClaimsRegistry(
         now=now_us // 1_000_000,
         leeway=CLOCK_SKEW_S,
@@ -145,11 +179,12 @@ def _check_claims(claims: dict[str, Any], issuer: IssuerSettings, now_us: int) -
     except _MALFORMED as error:
         early = "it is not valid yet; compare the clocks of the issuer and this server"
         reasons = {
-            "aud": f"it is not meant for the audience {' or '.join(issuer.audiences)}",
             "exp": "it has no valid expiry",
             "nbf": early,
             "iat": early,
         }
         claim = error.claim if isinstance(error, ClaimError) else ""
+        if claim == "aud":
+            raise _OtherAudience from None
         raise invalid(reasons.get(claim, "its claims are missing or malformed")) from None
     return int(min(claims["exp"], _LATEST_S) * 1_000_000)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -12,7 +13,8 @@ from woodpecker.errors import InvalidRequest
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.auth.issuer import IssuerSettings, fetch_keys
-from woodpecker.streaming.core.access.tokens import Verdict, VerifiedToken
+from woodpecker.streaming.core.access.tokens import TokenRefused, Verdict, VerifiedToken, invalid
+from woodpecker.streaming.core.access.unmatched import token_prefixes
 
 if TYPE_CHECKING:
     from woodpecker.streaming.auth.issuer_keys import Fetch, KeyRecords
@@ -20,6 +22,8 @@ if TYPE_CHECKING:
 
 NEEDS_EXTRA = "oauth_issuer needs the oauth extra: pip install 'woodpecker-wal[oauth]'"
 _KNOWN_TOKENS = 10_000  # cached, because a native client sends its token with every call
+
+_log = logging.getLogger("woodpecker.access")
 
 
 class TokenVerifier:
@@ -29,7 +33,8 @@ class TokenVerifier:
         fetch: replaces the requests to the issuers in a simulation.
         records: carries the keys over a restart.
     Attributes:
-        issuers: the keys of each issuer, by the value of its claim ``iss``.
+        issuers: the keys of each issuer, by its label.
+        prefixes: how the principals begin that its tokens can name.
         verdicts: counts the tokens that were checked.
         on_withdrawal: is called when an issuer has stopped publishing a key.
     Raises: InvalidRequest: the extra ``oauth`` is not installed.
@@ -47,24 +52,21 @@ class TokenVerifier:
         except ImportError as error:
             raise InvalidRequest(NEEDS_EXTRA) from error
         self.issuers = {
-            one.name: issuer_keys.IssuerKeys(
+            one.label: issuer_keys.IssuerKeys(
                 one, runtime, fetch or _fetch, records, self._withdrawn
             )
             for one in issuers
         }
+        self.prefixes = token_prefixes({one.label: one.groups_claim for one in issuers})
         self.verdicts: Counter[Verdict] = Counter()
         self.on_withdrawal: Callable[[], None] = lambda: None
-        self._parse: Callable[[str], UnverifiedToken] = lambda text: jose.UnverifiedToken(
+        self._parse: Callable[[str], list[UnverifiedToken]] = lambda text: jose.readings(
             text, issuers, runtime.now_us()
         )
         self._runtime = runtime
         self._known: dict[bytes, VerifiedToken] = {}  # by the token's hash
         self._tasks: list[asyncio.Task[None]] = []
-
-    @property
-    def reads_groups(self) -> bool:
-        """Whether any issuer's tokens name groups."""
-        return any(one.issuer.groups_claim for one in self.issuers.values())
+        self._reported: set[tuple[str, str]] = set()
 
     def start(self) -> None:
         """Begin to fetch the keys. This does not wait, so other logins work without an issuer."""
@@ -83,20 +85,45 @@ class TokenVerifier:
         found, now_us = self._known.get(digest), self._runtime.now_us()
         if found is not None and found.is_valid(now_us, self.issuers[found.issuer].usable):
             return found
-        token = self._parse(text)
-        keys = self.issuers[token.issuer.name]
-        found = token.verify(keys.usable)
-        if found is None:
-            # The issuer may have a new key, also under the id of an old one.
-            await keys.wait()
-            # This checks the claims again, because the token may have expired meanwhile.
-            found = self._parse(text).verify(keys.usable)
-        if found is None:
-            raise keys.unavailable(keys.trouble) if keys.trouble else token.refusal(keys.usable)
+        readings = self._parse(text)
+        found = self._verified(readings) or await self._with_new_keys(text, readings)
+        if found.missing_groups and (found.issuer, found.missing_groups) not in self._reported:
+            self._reported.add((found.issuer, found.missing_groups))
+            _log.warning(
+                "%s: the token of user %.200r %s, so no grant or DENY for those groups applies",
+                self.issuers[found.issuer].issuer.setting("groups_claim"),
+                found.user,
+                found.missing_groups,
+            )
         if len(self._known) >= _KNOWN_TOKENS:
             self._known.clear()
         self._known[digest] = found
         return found
+
+    def _verified(self, readings: Sequence[UnverifiedToken]) -> VerifiedToken | None:
+        """[C300] Return the one reading that its issuer has signed. Raises: TokenRefused."""
+        results = (one.verify(self.issuers[one.issuer.label].usable) for one in readings)
+        found = [one for one in results if one is not None]
+        if len(found) > 1:
+            raise invalid("it fits several issuers, which share a key: give each its own keys")
+        return found[0] if found else None
+
+    async def _with_new_keys(self, text: str, readings: Sequence[UnverifiedToken]) -> VerifiedToken:
+        """An issuer may have a new key, also under the id of an old one. Raises: TokenRefused."""
+        sources = [self.issuers[one.issuer.label] for one in readings]
+        outage = None
+        for keys in sources:
+            try:
+                await keys.wait()
+            except TokenRefused as error:
+                outage = error
+                continue
+            # This checks the claims again, because the token may have expired meanwhile.
+            if found := self._verified(self._parse(text)):
+                return found
+            if keys.trouble:
+                outage = keys.unavailable(keys.trouble)
+        raise outage or readings[0].refusal(sources[0].usable)
 
     def is_current(self, token: VerifiedToken) -> bool:
         """[C302] Return whether a session with this token may continue."""

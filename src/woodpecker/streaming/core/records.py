@@ -52,6 +52,7 @@ class NodeRecord:
 
     ``host``: of a member of a cluster (``server/roles/joining.py``), where it runs; "": it is none.
     ``ttl_ms``: as in ``CoordinatorRecord``.
+    ``token_prefixes``: how the principals begin that its issuers can name. Older versions have None.
     """
 
     node: str
@@ -67,6 +68,7 @@ class NodeRecord:
     version: str = ""
     host: str = ""
     ttl_ms: int = 0
+    token_prefixes: tuple[str, ...] | None = None
 
     @property
     def is_forgotten(self) -> bool:

@@ -93,6 +93,7 @@ class StreamNodeSession:
         features_min: int = 1,
         features_max: int = 1,
         host: str = "",
+        token_prefixes: tuple[str, ...] = (),
         claim: str = "",
         check: Callable[[NodeRecord | None], None] | None = None,
     ) -> NodeRecord:
@@ -128,6 +129,7 @@ class StreamNodeSession:
                 frozen=before is not None and before.frozen,
                 beat=0 if before is None else before.beat + 1,
                 host=host,
+                token_prefixes=token_prefixes,
             )
 
         return await self._hold.take(decide)

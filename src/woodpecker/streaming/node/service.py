@@ -279,6 +279,7 @@ class StreamingNode:
             features_min=FIRST,
             features_max=LEVEL,
             host=self._host,
+            token_prefixes=self.authorizer.token_prefixes,
             claim=self._claim,
             check=check,
         )

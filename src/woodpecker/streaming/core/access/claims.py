@@ -32,7 +32,7 @@ def user_in(claims: Claims, setting: str) -> str:
     values = (claim_at(claims, name) for name in _listed(claims, setting))
     user = next((value for value in values if value is not None), None)
     if not isinstance(user, str) or not user:
-        raise invalid(f"it has no claim {setting} that names a user")
+        raise invalid(f"it has no claim {setting} that names a user{_advice(claims, setting)}")
     return user
 
 
@@ -54,6 +54,38 @@ def groups_in(claims: Claims, setting: str, label: str) -> frozenset[str]:
             raise invalid(f"its claim {name} is neither a name nor a list of names")
         found += [qualified(label, one) for one in names]
     return frozenset(filter(is_group_name, found))
+
+
+def missing_groups(claims: Claims, setting: str) -> str:
+    """Say which claim with groups a token lacks, or return "". The text quotes only the setting.
+
+    A token may lack some of several claims, unless one of them is only misspelled.
+    """
+    names = _listed(claims, setting) if setting else []
+    missing = [name for name in names if claim_at(claims, name) is None]
+    advice = _advice(claims, setting) if missing else ""
+    if not missing or not (advice or missing == names):
+        return ""
+    return f"lacks the claim {' or '.join(missing)} that should name its groups{advice}"
+
+
+def _advice(claims: Claims, setting: str) -> str:
+    for name in _listed(claims, setting):
+        if claim_at(claims, name) is None and (meant := _pointer(claims, name.lstrip("$./"))):
+            return f" (write {meant} in the server's setting)"
+    return ""
+
+
+def _pointer(claims: Claims, path: str) -> str:
+    """Return the JSON Pointer of the claim that a path with dots or slashes means, or ""."""
+    for key, value in claims.items():
+        step = "/" + key.replace("~", "~0").replace("/", "~1")
+        if key == path and value is not None:
+            return step
+        leads_on = isinstance(value, dict) and path.startswith((f"{key}.", f"{key}/"))
+        if leads_on and (rest := _pointer(value, path[len(key) + 1 :])):
+            return step + rest
+    return ""
 
 
 def _is_elsewhere(claims: Claims, name: str) -> bool:

@@ -61,6 +61,8 @@ class VerifiedToken:
     Attributes:
         user, groups: their names here, which show the issuer unless it is ``oauth_issuer``.
         signer: the fingerprint of the key that signed it.
+        issuer: the label of its issuer.
+        missing_groups: says which claim with groups it lacks, or is "".
     """
 
     user: str
@@ -68,6 +70,7 @@ class VerifiedToken:
     signer: str
     issuer: str = ""
     groups: frozenset[str] = frozenset()
+    missing_groups: str = ""
 
     def left_ms(self, now_us: int) -> float:
         """Return the time until the token expires, which is not positive once it has."""
@@ -96,6 +99,8 @@ class Roster:
         """Return the caller whom a token names. Raises: TokenRefused."""
         who = Who(user=token.user, groups=token.groups)
         if problem := self.problem(who):
+            if token.missing_groups:
+                problem = f"the token {token.missing_groups}; otherwise {problem}"
             raise TokenRefused(Verdict.UNKNOWN_USER, problem)
         return who
 
