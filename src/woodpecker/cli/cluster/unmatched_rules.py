@@ -61,7 +61,7 @@ async def warn_of_unmatched(session: Session, client: Client, before: Rules, aft
         return
     for principal, text in unmatched(after, prefixes).items():
         if principal in changed:
-            warn(text)
+            warn(f"warning: {text}")
 
 
 def _entries(rules: Rules) -> set[tuple[str, object]]:
