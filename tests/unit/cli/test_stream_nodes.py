@@ -12,9 +12,9 @@ from woodpecker.cli.cluster import stream_nodes
 from woodpecker.core import membership
 from woodpecker.metadata import node_records
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.cluster.node_state import node_state
-from woodpecker.streaming.core.records import NodeRecord
+from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers, NodeRecord
 from woodpecker.streaming.metadata.store import StreamRecords
 
 NOWHERE = "127.0.0.1:1"
@@ -99,3 +99,18 @@ def test_a_store_that_removes_no_records_forgets_too(cli: Cli, monkeypatch, host
     assert "no node 's1'" in cli.fails(4, "node", "forget", "s1")
     _register(cli.store, "s1", is_up=False, host=host)
     assert [node["node"] for node in cli.json("node", "list")] == ["s1"]
+
+
+@pytest.mark.parametrize("role", [(), ("--role", "streaming")])
+def test_a_script_may_forget_a_member_that_has_vanished_by_itself(cli: Cli, role) -> None:
+    async def leave_a_broker_id() -> None:
+        async with wp.connect(cli.store) as client:
+            records = StreamRecords(client.environment.catalog.store, SystemRuntime())
+            brokers = (KafkaBroker(number=1, node="s1", addresses=()),)
+            await records.change(
+                KAFKA_BROKERS, lambda _: KafkaBrokers(cluster="c", brokers=brokers)
+            )
+
+    asyncio.run(leave_a_broker_id())
+    assert cli.json("node", "forget", "s1", *role) == {"node": "s1", "state": "forgotten"}
+    assert "'s2'" in cli.fails(4, "node", "forget", "s2", *role)

@@ -258,11 +258,17 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
     session: Session = ctx.obj
 
     async def work(nodes: Nodes) -> None:
-        for each in await nodes.roles_of(node, role):
-            if each is Role.STREAMING:
-                await stream_nodes.forget(session, nodes.client, node)
-            else:
-                await nodes.records.forget(node)
+        try:
+            for each in await nodes.roles_of(node, role):
+                if each is Role.STREAMING:
+                    await stream_nodes.forget(session, nodes.client, node)
+                else:
+                    await nodes.records.forget(node)
+        except NotFound:
+            # The coordinator may have been quicker than a script that stops and forgets a member.
+            is_streaming_only = role is not Role.LOGSTORE and not await nodes.records.load(node)
+            if not (is_streaming_only and await stream_nodes.was_broker(nodes.client, node)):
+                raise
 
     _with_nodes(session, work)
     session.report({"node": node, "state": NodeState.FORGOTTEN}, f"node {node} is forgotten")

@@ -38,6 +38,16 @@ async def records(client: Client) -> list[NodeRecord]:
     return [following_member(record, known) for record in known.values()]
 
 
+async def was_broker(client: Client, node: str) -> bool:
+    """Return whether a node has ever served Kafka's clients. Raises: Unavailable."""
+    from woodpecker.streaming.codec.records import KAFKA_BROKERS
+    from woodpecker.streaming.metadata.store import StreamRecords
+
+    env = client.environment
+    known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
+    return known is not None and any(one.node == node for one in known.brokers)
+
+
 async def pchannels(client: Client) -> list[PchannelRecord]:
     """Those there are. Raises: Unavailable."""
     from woodpecker.streaming.codec.records import PCHANNELS
