@@ -7,9 +7,9 @@ VENV := $(if $(wildcard .venv/.made),.venv,$(if $(wildcard .venv),.venv-make,.ve
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip --disable-pip-version-check
 CORES := $(shell getconf _NPROCESSORS_ONLN)
-# The fast tests get one more worker than there are cores, because they also wait for the disk.
+# CI's tests get one more worker than there are cores, because they also wait for disks and timers.
 JOBS ?= $(shell expr $(CORES) + 1)
-# Tests with processes hold real leases, which expire if a worker has no core of its own.
+# A run of nothing but heavy processes gets fewer, because their leases would expire.
 WAITING_JOBS ?= $(CORES)
 # Few of the installed modules are ever imported, so they are compiled only then.
 PINS ?= -c constraints-dev.txt --no-compile
@@ -92,7 +92,7 @@ test-slow: $(DEV)
 	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist worksteal $(HUNG)1900 $(ARGS)
 
 # Tests are handed out by file, because those of a file share their servers.
-BY_FILE = -n $(WAITING_JOBS) --dist loadfile --no-loadscope-reorder $(PATIENT)
+BY_FILE = -n $(JOBS) --dist loadfile --no-loadscope-reorder $(PATIENT)
 
 test-long: $(DEV)
 	@$(PYTEST) --tier integration --tier deep --tier kill $(BY_FILE) $(ARGS)
