@@ -74,7 +74,7 @@ async def run_command(*words):
 
 async def end_background_reads(shell, bucket):
     """A quiet bucket is not enough, because timers start more work after a longer pause."""
-    # After a restart, the balancer moves a few logs every ten seconds. Each new leader then reads
+    # Ten seconds after a restart, the coordinator may move some logs. Each new leader then reads
     # its log and seals the last segment.
     await shell("assignment", "policy", "--no-balance")
     describe = ("--output", "json", "channel", "describe", "history")

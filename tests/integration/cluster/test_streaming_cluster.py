@@ -87,6 +87,8 @@ async def test_whatever_befalls_it_nothing_is_lost(cluster: DevCluster) -> None:
 
         victim = cluster["stream-1"]
         assert set((await owners(cluster)).values()) == {"stream-1", "stream-2", "stream-3"}
+        # Otherwise the loss of a node could be followed by moves that even out the load.
+        await shell(cluster, "assignment", "policy", "--no-balance")
         await victim.kill()
         # It has no journal, so it is listed for only a minute.
         nodes = {n["node"]: n for n in json.loads(await shell(cluster, "node", "list"))}
