@@ -3,6 +3,7 @@
 The takeover sets ``deleting``, so nobody else can open the log. The tombstone frees its name. End
 marks stay for 30 more days to fence a writer that was paused, and a ``Grave`` in the manifest keeps
 track of them. If the process is killed at any point, ``finish_deletions`` resumes the work.
+It also removes the data that had to stay for a backup (``held_deletions.py``).
 """
 
 from __future__ import annotations
@@ -13,6 +14,8 @@ import logging
 from woodpecker.client.collect import file_ref, file_store, item_of
 from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
+from woodpecker.client.held_deletions import leave_for_holders
+from woodpecker.client.holds import is_held
 from woodpecker.client.sealing import hand_over
 from woodpecker.client.takeover import close_open_segment, raise_epoch
 from woodpecker.codec import keys
@@ -102,7 +105,10 @@ async def drop_dead_files(env: Environment, manifest: Manifest) -> int:
     count = 0
     for grave in manifest.graves:
         for storage in grave.storages:
-            count += await _drop_files(env, grave.log_id, storage)
+            store = file_store(env, storage)
+            has_files = store is not None and await store.held(grave.log_id)
+            if has_files and not await is_held(env, grave.log_id):
+                count += await _drop_files(env, grave.log_id, storage)
     return count
 
 
@@ -127,6 +133,7 @@ async def _bury(env: Environment, manifest: Manifest, *, force: bool) -> None:
             taken, owner = await raise_epoch(env, name, log_id=log_id, to_delete=True)
             if not force:
                 await _fence(env, taken, owner)
+            await leave_for_holders(env, name, log_id)
             now_ms = env.runtime.now_us() // 1000
             await env.catalog.change(name, BuryLog(owner=owner, now_ms=now_ms, forced=force))
             await _tell_holders(env, taken)
@@ -171,6 +178,8 @@ async def _clean(env: Environment, name: str, log_id: str) -> None:
 
 async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
     """Delete a deleted log's remaining data, and after 30 days also its end marks and grave."""
+    if await is_held(env, grave.log_id):
+        return 0
     is_due = await _is_due(env, grave)
     count = 0
     for storage in grave.storages:
@@ -194,6 +203,9 @@ async def _delete_objects(env: Environment, log_id: str, storage: str, *, keep_f
             is_mark = isinstance(item, BlockItem) and item.is_mark
             if not (keep_fence and is_mark):
                 doomed.append(info.key)
+        if keys.last_manifest(log_id) in doomed:
+            # A backup whose hold has expired must notice that before it misses any of the objects.
+            await objects.delete([keys.last_manifest(log_id)])
         if doomed:
             await objects.delete(doomed)
         count += len(doomed)

@@ -103,6 +103,15 @@ async def import_frames(
     return plan.report
 
 
+async def preview_import(
+    frames: Frames, like: Manifest, adjust: Callable[[Options, Sequence[Segment]], Options]
+) -> Manifest:
+    """Return the manifest, without segments, of an import with the id of ``like``. Raises: Corrupt."""
+    plan = await _Plan(frames, like.log_id, None).make()
+    options = adjust(plan.head.options, plan.segments)
+    return _bare(plan, like.name, like.log_id, options, like.created_at_ms)
+
+
 async def _warn_without_nodes(env: Environment, manifest: Manifest) -> None:
     # A restore chooses the mode of a service's logs itself.
     if manifest.options.mode is not Kind.QUORUM or may_be_used(manifest.name):

@@ -26,6 +26,7 @@ Object store, relative to its root prefix:
 ``<log id>/registers/end-<segment>-<digest>``       register at the end of that segment, too large
                                                     for the manifest
 ``<log id>/registers/anchor-<segment>-<digest>``    register before that segment, the first one kept
+``<log id>/deleted``                                last manifest of a deleted log that a backup holds
 ``<log id>/objects/<name>``                         object of a layer above (checkpoint and the like)
 ==================================================  ===============================================
 
@@ -223,6 +224,11 @@ def register(log_id: str, segment_id: int, digest: str, *, is_anchor: bool = Fal
     """A register at the end of a segment, or (anchor) before it; ``digest`` is of its bytes."""
     role = "anchor" if is_anchor else "end"
     return f"{registers_prefix(log_id)}{role}-{_digits(segment_id, 12)}-{_hex(digest)}"
+
+
+def last_manifest(log_id: str) -> str:
+    """Key of the manifest of a log that was deleted while a backup held it."""
+    return f"{_hex(log_id)}/deleted"
 
 
 def objects_prefix(log_id: str) -> str:

@@ -126,6 +126,15 @@ def newest_usable(backups: Iterable[Finished], damaged: Container[str]) -> Finis
     return next((one for one in reversed([*backups]) if verdict_of(one, damaged).rank), None)
 
 
+def last_of_other_stores(
+    backups: Iterable[Finished], store: tuple[str, str, str]
+) -> list[Finished]:
+    """Return each other store's last complete backup, or else its last one. The oldest comes first."""
+    last = {one.store: one for one in sorted(backups, key=lambda one: not one.lacks)}
+    last.pop(store, None)
+    return sorted(last.values(), key=lambda one: number_of(one.name))
+
+
 def begin(
     catalog: Catalog, *, token: str, label: str, store_id: str, source: str, now_ms: int
 ) -> Catalog:

@@ -110,7 +110,7 @@ async def test_plain_logs_are_copied_as_they_were_at_the_beginning(hold, monkeyp
 
 
 @on_virtual_time
-async def test_a_log_that_is_deleted_during_the_backup_is_named():
+async def test_a_log_that_vanishes_during_the_backup_is_named():
     async with site() as here:
         await here.append("a", 1)
         await here.append("ledger", 1)
@@ -147,6 +147,10 @@ async def test_a_copy_of_a_store_counts_as_another_store(change):
         last = await here.back_up()
         await backup.prune(here.place(), keep=1)
         assert await here.names() == [original.name, last.name]
+        if change == "another URL":
+            # It has all that the original had, so nothing tells it from a store that has moved.
+            assert await here.place().find(None) == last
+            return
         with pytest.raises(wp.InvalidRequest, match=r"several stores.*--name"):
             await here.place().find(None)
 

@@ -224,6 +224,16 @@ def test_a_log_comes_back_under_any_name_from_the_backup_that_has_it(cli, tmp_pa
     assert b"already there" in cli.ok(*command)
 
 
+def test_a_restore_names_the_last_backup_with_an_earlier_log_of_that_name(cli, tmp_path, caplog):
+    place = (tmp_path / "place").as_uri()
+    names = [cli.json("backup", place)["backup"]["name"] for _ in range(2)]
+    assert "--name" not in cli("restore", place, "--log", "log=first").stderr + caplog.text
+    cli.ok("log", "delete", "log", "--force")
+    cli.ok("log", "create", "log")
+    cli.ok("backup", place)
+    assert f"--name {names[1]}" in cli("restore", place, "--log", "log=copy").stderr + caplog.text
+
+
 def test_a_single_backup_is_refused_inside_the_store(cli, tmp_path):
     for inside in ("store/monday", "store/objects/tuesday"):
         assert "keep backups apart" in cli.fails(3, "backup", inside)

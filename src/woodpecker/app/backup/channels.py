@@ -8,16 +8,18 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import replace
 
+from woodpecker.app.backup import comparing
 from woodpecker.app.backup.extracting import BackedUpService
 from woodpecker.app.backup.new_log import SETTINGS, ArchiveWriter, new_log
 from woodpecker.app.backup.problems import Losses
-from woodpecker.client.environment import Environment
+from woodpecker.client.client import Client
 from woodpecker.client.log import Log
 from woodpecker.codec.records import digest_of
-from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound
+from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.iceberg.core.names import table_of
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
@@ -36,12 +38,13 @@ from woodpecker.streaming.core.features import PARTIAL_RESTORES
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.groups.records import home_of
 from woodpecker.streaming.core.mirror.source import MIRROR_PREFIX
-from woodpecker.streaming.core.records import Life, VchannelRecord
+from woodpecker.streaming.core.records import Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata.homes import find_homes
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.upkeep.checkpoints import put_first_checkpoint
 from woodpecker.streaming.node.upkeep.forks import save_fork
+from woodpecker.streaming.requests import Channel, Locate
 from woodpecker.streaming.requests.backup import (
     BeginRestore,
     FinishRestore,
@@ -67,19 +70,20 @@ class ChannelRestore:
     """Restores the topic ``name`` of a backup as ``new_name``.
 
     Args:
-        service: reaches the service of the store ``env``, as a member does.
+        service: reaches the service of the client's store, as a member does.
     """
 
     def __init__(
         self,
-        env: Environment,
+        client: Client,
         service: Service,
         backup: BackedUpService,
         name: str,
         new_name: str,
         losses: Losses,
     ) -> None:
-        self._env = env
+        self._client = client
+        self._env = env = client.environment
         self._service = service
         self._records = StreamRecords(env.catalog.store, env.runtime)
         self._backup = backup
@@ -91,30 +95,32 @@ class ChannelRestore:
         self._sources: list[Fold] = []  # the fold of each partition's log
 
     async def run(self, ages: AgeLimits) -> RestoredChannel | None:
-        """Restore the topic, or return None if an earlier run has.
+        """Restore the topic, or return None if an earlier run has and it is still the same.
 
         Raises:
-            AlreadyExists: another channel has the name.
+            AlreadyExists: another channel has the name, or this one has changed.
             Corrupt: the backup lacks something of it. Nothing is restored.
             OutcomeUnknown, Unavailable: the topic is there whole, or not at all.
         """
         await self._load_sources()
-        if await self._is_there():
+        topic = await self._topic(ages)
+        if await self._is_there(topic):
             return None
         try:
-            return await self._restore(ages)
+            return await self._restore(topic)
         except AlreadyExists:
             # The last request of a killed run may have taken effect only after the check above.
             record = (await self._records.load(VCHANNELS.key(self._name))).record
-            if record is not None and record.request == self._request and await self._is_there():
+            if (
+                record is not None
+                and record.request == self._request
+                and await self._is_there(topic)
+            ):
                 return None
             raise
 
-    async def _restore(self, ages: AgeLimits) -> RestoredChannel:
-        homes, lost = await self._backup.homes()
-        self._losses.note("offsets of its groups and its last transactions may be missing", lost)
-        decided = set().union(*map(rules.committing, homes))
-        topic = await self._topic(ages)
+    async def _restore(self, topic: VchannelRecord) -> RestoredChannel:
+        homes, decided = await self._homes()
         mode, count = mode_of(topic.attributes), topic.partitions
         begin = BeginRestore(name=topic.name, partitions=count, mode=mode)
         vcid = (await ask_coordinator(self._service, begin, self._what)).vcid
@@ -168,15 +174,13 @@ class ChannelRestore:
                     f"channel {one.name!r} was deleted during the backup: use an older one"
                 )
 
-    async def _is_there(self) -> bool:
+    async def _is_there(self, wanted: VchannelRecord) -> bool:
         """Return whether an earlier run has restored the topic. Raises: AlreadyExists."""
         record = (await self._records.load(VCHANNELS.key(self._name))).record
         if record is None or record.state in (Life.DELETED, Life.DELETING):
             return False
-        old = self._partitions[0].name
-        advice = f"delete it first, or restore under another name with --channel {old}=NAME"
         if record.request != self._request:
-            raise AlreadyExists(f"channel {self._name!r} exists: {advice}")
+            raise await self._refusal(record, "")
         finish = FinishRestore(
             name=record.name,
             request=record.request,
@@ -189,8 +193,24 @@ class ChannelRestore:
         except NotFound:
             # The earlier run had given up before the service adopted its log.
             return False
+        partitions = await Mirrors(self._service).partitions(topic)
+        if difference := await self._difference(record, wanted, partitions):
+            raise await self._refusal(record, difference)
+        return True
+
+    async def _difference(
+        self, found: VchannelRecord, wanted: VchannelRecord, partitions: Sequence[Channel]
+    ) -> str:
+        """Compare the topic that an earlier run has restored with what this one would make."""
+        if found.retention_age_s != wanted.retention_age_s:
+            return comparing.OTHER_AGE
+        if (dict(found.attributes), found.partitions) != (
+            dict(wanted.attributes),
+            wanted.partitions,
+        ):
+            return comparing.OTHER_SETTINGS
         mirrors = Mirrors(self._service)
-        states = await mirrors.describe(await mirrors.partitions(topic))
+        states = await mirrors.describe(partitions)
         ends = [
             source.offsets.get(one.vcid)
             for one, source in zip(self._partitions, self._sources, strict=True)
@@ -199,11 +219,56 @@ class ChannelRestore:
             end is not None and (state.end != end.next or state.start > end.start)
             for state, end in zip(states, ends, strict=True)
         ):
-            raise AlreadyExists(
-                f"channel {self._name!r} was restored from this backup, and has been written to "
-                f"or trimmed since. To restore it again, {advice}"
+            return "has been written to or trimmed since it was restored"
+        fold, (homes, decided) = self._first_fold(wanted, found.vcid), await self._homes()
+        now = {old.vcid: state for old, state in zip(self._partitions, states, strict=True)}
+        for home in homes:
+            groups = rules.offsets_of_groups(home, now, decided, is_mirror=bool(fold.mirrors))
+            for name, offsets in groups:
+                saved = {now[v].vcid: min(one.offset, now[v].end) for v, one in offsets.items()}
+                if not saved.items() <= (await mirrors.group(name, partitions)).offsets.items():
+                    return f"the offsets of group {name!r} differ from the backup's"
+        return await comparing.partitions_difference(self._client, partitions, fold)
+
+    async def _refusal(self, found: VchannelRecord, difference: str) -> AlreadyExists:
+        """Return the error for a channel that is in the way."""
+        old, count, newer = self._partitions[0], None, 0
+        is_same = found.request == self._request or (found.vcid, found.request) == (
+            old.vcid,
+            old.request,
+        )
+        with suppress(WoodpeckerError):
+            names = [partition_name(found.name, at) for at in range(found.partitions)]
+            located = await ask_coordinator(self._service, Locate(names=names), self._what)
+            states = await Mirrors(self._service).describe(located.channels)
+            count = sum(one.end - one.start for one in states)
+            saved = (
+                max(0, min(state.end, source.offsets[one.vcid].next) - state.start)
+                for state, one, source in zip(states, self._partitions, self._sources, strict=False)
+                if one.vcid in source.offsets
             )
-        return True
+            newer = count - sum(saved) if is_same else 0
+        if not is_same:
+            difference = "is not the one that this backup has"
+        text = f"channel {self._name!r} exists" + (f", and {difference}" if difference else "")
+        return AlreadyExists(f"{text}. {comparing.advice('channel', old.name, count, newer)}")
+
+    async def _homes(self) -> tuple[list[Fold], set[rules.Txn]]:
+        """Return the folds with the backup's groups, and the transactions that are to commit."""
+        homes, lost = await self._backup.homes()
+        self._losses.note("offsets of its groups and its last transactions may be missing", lost)
+        return homes, set[rules.Txn]().union(*map(rules.committing, homes))
+
+    def _left_out(self) -> set[str]:
+        """Name the subscriptions of sinks if the topic gets a new name, which no sink knows."""
+        if self._partitions[0].name == self._name:
+            return set()
+        return {
+            name
+            for one, source in zip(self._partitions, self._sources, strict=True)
+            for _, name in source.subscriptions.keys_of(one.vcid)
+            if table_of(name) is not None
+        }
 
     async def _topic(self, ages: AgeLimits) -> VchannelRecord:
         """Return the record of the topic with the name and the settings that it will have."""
@@ -218,15 +283,26 @@ class ChannelRestore:
             attributes, age_s = default_retention.following(
                 attributes, default_retention.FOREVER if default_ms is None else default_ms
             )
-        topic = replace(old, name=self._name, attributes=attributes, retention_age_s=age_s)
+        left_out = self._left_out()
+        topic = replace(
+            old,
+            name=self._name,
+            attributes=attributes,
+            retention_age_s=age_s,
+            single_subscriptions=tuple(
+                one for one in old.single_subscriptions if one not in left_out
+            ),
+        )
         spans = map(span_of, self._sources, (one.vcid for one in self._partitions))
         return ages.of_topic(topic, filter(None, spans))
 
     def _first_fold(self, topic: VchannelRecord, first: int) -> Fold:
         """Return the fold of the new log, still without messages."""
-        fold = rules.fold_after(self._sources, PARTIAL_RESTORES)
+        fold, left_out = rules.fold_after(self._sources, PARTIAL_RESTORES), self._left_out()
         for index, (old, source) in enumerate(zip(self._partitions, self._sources, strict=True)):
-            rules.add_partition(fold, topic, first + index, index, source, old.vcid)
+            rules.add_partition(
+                fold, topic, first + index, index, source, old.vcid, without=left_out
+            )
         return fold
 
     async def _copy_messages(

@@ -34,6 +34,7 @@ from woodpecker.app.backup.records import layout_of
 from woodpecker.client.client import Client
 from woodpecker.client.export import ExportReport, Snapshot, export_until, take_snapshot, with_tail
 from woodpecker.client.export_output import CannotWrite, FileOutput, Output
+from woodpecker.client.held_deletions import seeing_deleted
 from woodpecker.client.holds import PATIENCE_S, holding
 from woodpecker.client.log import Log
 from woodpecker.codec.records import LastBackup
@@ -208,7 +209,7 @@ class _Copier:
         self.copies: dict[str, _Copy] = {}
         self.problems: list[WoodpeckerError] = []
         self.short_logs: list[str] = []
-        self._env = client.environment
+        self._env = seeing_deleted(client.environment)
         self._records = StreamRecords(self._env.catalog.store, self._env.runtime)
         self._plan = plan
         self._checks = ObjectChecks()
@@ -241,6 +242,8 @@ class _Copier:
                 raise
             output, snapshot = target(), await take_snapshot(self._env, name, log.log_id)
             report = await export_until(self._env, snapshot, None, output)
+        # Without a hold, a deletion may have removed objects before they were listed.
+        await self._env.catalog.read(name, log_id=log.log_id)
         problems = _problems_of(snapshot, output)
         if output.earliest > _earliest(start.manifest):
             problems.append(overtaken(name, TRIMMED))

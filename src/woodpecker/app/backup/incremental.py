@@ -14,6 +14,7 @@ from woodpecker.app.backup.copying import Target, copy_store, note_success
 from woodpecker.app.backup.index import Backup, Index, Meter, Origin, Told, encode_index
 from woodpecker.app.backup.place import CHUNKS_AT_ONCE, UNREADABLE, BackupRepository
 from woodpecker.app.backup.problems import advice_for, as_one, texts_of
+from woodpecker.app.backup.succession import continued_by_new
 from woodpecker.app.store.marker import store_id_in
 from woodpecker.client.client import Client
 from woodpecker.client.deletion import GRAVE_MS
@@ -82,7 +83,7 @@ async def back_up_to(
             history = running.name
         backup = replace(backup, lacks=texts_of(problems := problems + vanished))
         origin = replace(origin, history=history, bytes=sum(sizes))
-        index = await uploads.add(encode_index(backup, copies.recipes, origin))
+        index = await copies.add_index(env, backup, origin, running.base)
         await uploads.drain()
         finished = Finished(
             name=running.name,
@@ -226,6 +227,19 @@ class _Copies:
             return output
 
         return make
+
+    async def add_index(
+        self, env: Environment, backup: Backup, origin: Origin, base: Finished | None
+    ) -> Chunk:
+        """Write the index, which also says which other stores this one continues."""
+        store, continues = (origin.store_id, origin.source, origin.history), tuple[str, ...]()
+        others = rules.last_of_other_stores((await self._place.newest()).catalog.finished, store)
+        # A store that has just lost something continues none.
+        if others and (base is None or base.store == store):
+            await self._uploads.drain()
+            last = (base.name, self.base) if base and self.base else None
+            continues = await continued_by_new(env, self._place, self.recipes, others, last)
+        return await self._uploads.add(encode_index(backup, self.recipes, origin, continues))
 
     def _is_stored(self, chunk: Chunk) -> bool:
         is_stored = self._sizes.get(chunk.backup, {}).get(chunk.number) == chunk.size

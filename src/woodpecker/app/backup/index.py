@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Protocol
@@ -81,12 +81,16 @@ class Origin:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Index:
-    """What a backup holds. In a place, it also has the chunk with the recipe of each log."""
+    """What a backup holds. In a place, it also has the chunk with the recipe of each log.
+
+    ``continues`` names backups of other stores (``succession.py``). Older versions leave it None.
+    """
 
     backup: Backup
     recipes: Mapping[str, Chunk]
     origin: Origin
     digest: str
+    continues: Sequence[str] | None = None
 
 
 def make_empty(directory: Path) -> None:
@@ -113,7 +117,10 @@ def _format_of(backup: Backup) -> int:
 
 
 def encode_index(
-    backup: Backup, recipes: Mapping[str, Chunk] | None = None, origin: Origin | None = None
+    backup: Backup,
+    recipes: Mapping[str, Chunk] | None = None,
+    origin: Origin | None = None,
+    continues: Sequence[str] = (),
 ) -> bytes:
     """Encode an index. That of a backup in a place also refers to the recipe of each log."""
     document: dict[str, object] = {
@@ -135,6 +142,7 @@ def encode_index(
         document["recipes"] = {name: recipes[name] for name in backup.logs}
     if origin is not None:
         document["origin"] = asdict(origin)
+        document["continues"] = continues
     return json.dumps(document | {"digest": digest_of(json.dumps(document).encode())}).encode()
 
 
@@ -174,7 +182,13 @@ def parse_index(data: bytes, where: str) -> Index:
         )
         recipes = {name: Chunk(*one) for name, one in document.get("recipes", {}).items()}
         origin = Origin(**document.get("origin", {}))
-        return Index(backup=backup, recipes=recipes, origin=origin, digest=digest)
+        return Index(
+            backup=backup,
+            recipes=recipes,
+            origin=origin,
+            digest=digest,
+            continues=document.get("continues"),
+        )
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise Corrupt(f"{where} is not a backup index ({error!r})", where=where) from error
 

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import field
+from functools import partial
 
 from woodpecker.app.backup.channels import ChannelRestore, RestoredChannel
+from woodpecker.app.backup.comparing import advice, log_difference
 from woodpecker.app.backup.extracting import (
     BackedUpService,
     active_channels,
@@ -15,13 +17,22 @@ from woodpecker.app.backup.extracting import (
 )
 from woodpecker.app.backup.problems import Losses, as_one
 from woodpecker.app.backup.records import all_of
-from woodpecker.app.backup.restoring import DEFAULTS, Choices, restore_log, warn_of_retention
+from woodpecker.app.backup.restoring import (
+    DEFAULTS,
+    Choices,
+    restore_log,
+    restored_options,
+    warn_of_retention,
+)
 from woodpecker.app.backup.sources import Source
 from woodpecker.client.client import Client
-from woodpecker.client.deletion import delete_log, is_import
+from woodpecker.client.deletion import delete_log, finish_deletions, is_import
 from woodpecker.client.environment import Environment
 from woodpecker.client.export import ExportReport
+from woodpecker.client.import_file import preview_import
+from woodpecker.client.log import Log
 from woodpecker.core.ids import check_name
+from woodpecker.core.manifest import Manifest
 from woodpecker.core.service_logs import may_be_used
 from woodpecker.errors import AlreadyExists, Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
@@ -30,7 +41,7 @@ from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.core.backup.expiry import AgeLimits
 
 Restored = ExportReport | RestoredChannel | None
-"""What was restored. None means that an earlier run had done it all."""
+"""What was restored. None means that it was already there, as a comparison has shown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,7 +88,7 @@ async def restore_parts(
                     told(
                         kind,
                         new,
-                        await ChannelRestore(env, service, backup, old, new, losses).run(ages),
+                        await ChannelRestore(client, service, backup, old, new, losses).run(ages),
                     )
             except WoodpeckerError as error:
                 ages.forget(kind, new)
@@ -119,11 +130,34 @@ async def _restore_log(
         with suppress(NotFound):
             await delete_log(env, new, force=True, log_id=found.log_id)
     elif found is not None and not found.is_tombstone:
-        copy = await source.log(old, env.runtime)
-        wanted = copy.earliest, copy.next_seq, copy.last_timestamp_us, None
-        if (found.trim_point, found.next_seq, found.timestamp_us, found.open_segment) == wanted:
+        if not found.deleting:
+            await _require_same(env, source, old, found, ages)
             return None
-        raise AlreadyExists(
-            f"it exists: delete it first, or restore under another name with --log {old}=NAME"
-        )
+        await finish_deletions(env, new)
     return await restore_log(env, source, old, new, ages, None)
+
+
+async def _require_same(
+    env: Environment, source: Source, old: str, found: Manifest, ages: AgeLimits
+) -> None:
+    """Raise AlreadyExists unless a log is what the restore would make."""
+    copy = await source.log(old, env.runtime)
+    if found.open_segment is not None:
+        difference = "a writer has opened it"
+    elif (found.trim_point, found.next_seq) != (copy.earliest, copy.next_seq):
+        difference = "has other entries than the backup"
+    else:
+        async with source.frames(old, None) as frames:
+            wanted = await preview_import(
+                frames, found, partial(restored_options, ages, found.name)
+            )
+        difference = await log_difference(env, found, wanted, copy)
+    if not difference:
+        return
+    count, newer = None, 0
+    with suppress(WoodpeckerError):
+        tail = await Log(env, found.name, found.log_id).tail()
+        count = tail - found.trim_point
+        if found.log_id == copy.log_id:
+            newer = max(0, min(count, tail - copy.next_seq))
+    raise AlreadyExists(f"it exists, and {difference}. {advice('log', old, count, newer)}")

@@ -15,6 +15,7 @@ from dataclasses import replace
 from functools import partial
 
 from woodpecker.app.backup.index import Index, is_index, parse_index
+from woodpecker.app.backup.succession import continues_all
 from woodpecker.codec import backup_place as form
 from woodpecker.codec.records import digest_of
 from woodpecker.core import backup_catalog as rules
@@ -246,9 +247,17 @@ class BackupRepository:
         if not finished:
             raise NotFound(f"{self.url} holds no finished backup")
         if len({one.store for one in finished}) > 1:
-            raise InvalidRequest(
-                f"{self.url} holds backups of several stores: choose one with --name; {_LISTS}"
-            )
+            newest = rules.newest_usable(finished, await self.damaged(finished))
+            if newest is None or not await continues_all(self, newest, finished):
+                raise InvalidRequest(
+                    f"{self.url} holds backups of several stores, and the newest is not known to "
+                    f"continue the others: choose one with --name; {_LISTS}"
+                )
+            _log.warning(
+                "backup %s is of %s, a restored, moved or copied store. The last backup of the "
+                "store before it is --name %s",
+                newest.name, newest.source, rules.last_of_other_stores(finished, newest.store)[-1].name,
+            )  # fmt: skip
         return await self.newest_usable(finished)
 
     async def newest_usable(self, backups: Sequence[Finished]) -> Finished:

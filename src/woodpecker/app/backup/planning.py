@@ -20,6 +20,7 @@ from woodpecker.app.backup.records import (
 )
 from woodpecker.client.client import Client
 from woodpecker.client.continuation import is_unused_continuation
+from woodpecker.client.deletion import finish_deletions
 from woodpecker.client.export import Start, read_start
 from woodpecker.client.holds import holding
 from woodpecker.client.log import Log
@@ -183,7 +184,14 @@ class Plan:
 
     async def release(self, name: str) -> None:
         """Let a log free its space again, because it has been copied."""
-        await self._held[name][1].aclose()
+        log, hold = self._held[name]
+        await hold.aclose()
+        if name in self.starts and not self._env.read_only:
+            # If this fails, the next garbage collection does it.
+            with suppress(WoodpeckerError):
+                found = (await self._env.catalog.load(name)).manifest
+                if found is not None and any(one.log_id == log.log_id for one in found.graves):
+                    await finish_deletions(self._env, name)
 
     async def later(self, log: Log) -> CopyPlan | None:
         """Plan a log's copy again after retention has overtaken it, or return None if that is unsafe."""

@@ -53,7 +53,10 @@ def advice_for(problems: Sequence[WoodpeckerError]) -> str:
     """Say what to do about the damage that a backup has found in the store, if there is any."""
     if not any(isinstance(one, Corrupt) for one in problems):
         return ""
-    return "Recover what is damaged, or delete and restore it: see `woodpecker docs recovery`"
+    return (
+        "Recover what is damaged, or delete and restore it, which loses what was written to it "
+        "since the last good backup: see `woodpecker docs recovery`"
+    )
 
 
 def as_one(summary: str, problems: Sequence[WoodpeckerError], advice: str = "") -> WoodpeckerError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from woodpecker.app.backup.index import Backup, Meter, Told
@@ -111,7 +112,7 @@ async def restore_all(
             raise
     lacks = texts_of(problems)
     is_finished = choices.accepts_loss or not lacks
-    mark = RestoreRecord(is_finished=is_finished, backup=identity if lacks else "", lacks=lacks)
+    mark = RestoreRecord(is_finished=is_finished, backup=identity, lacks=lacks)
     await records.change(codec.RESTORE, lambda _: mark)
     if not is_finished:
         raise as_one(f"{source.where} cannot be restored whole", problems, IF_LOST)
@@ -155,18 +156,22 @@ async def restore_log(
     env: Environment, source: Source, name: str, new_name: str, ages: AgeLimits, meter: Meter | None
 ) -> ExportReport:
     """Import one log of a backup. Raises: as ``client.import_log``."""
-
-    def adjust(options: Options, segments: Sequence[Segment]) -> Options:
-        spans = [
-            (one.first_timestamp_us, one.last_timestamp_us)
-            for one in segments
-            if one.end is not None and one.end.seq > one.base_seq
-        ]
-        is_removed = ages.removes("log", new_name, options.retention_age_s, spans)
-        return replace(options, retention_age_s=None) if is_removed else options
-
+    adjust = partial(restored_options, ages, new_name)
     async with source.frames(name, None if meter is None else meter.advance) as frames:
         return await import_frames(env, new_name, frames, adjust=adjust)
+
+
+def restored_options(
+    ages: AgeLimits, name: str, options: Options, segments: Sequence[Segment]
+) -> Options:
+    """Return the options that a log with these segments gets [C247]."""
+    spans = [
+        (one.first_timestamp_us, one.last_timestamp_us)
+        for one in segments
+        if one.end is not None and one.end.seq > one.base_seq
+    ]
+    is_removed = ages.removes("log", name, options.retention_age_s, spans)
+    return replace(options, retention_age_s=None) if is_removed else options
 
 
 def warn_of_retention(ages: AgeLimits) -> None:
@@ -182,6 +187,6 @@ def warn_of_retention(ages: AgeLimits) -> None:
         more = len(ages.expiring) - MOST_SHOWN
         _log.warning(
             "retention will remove the oldest messages of %s%s, which have passed the age limit. "
-            "To keep them, restore with --keep-expired",
+            "To keep them, restore with --keep-expired, under another name or into a new store",
             names, f" and {more} more" if more > 0 else "",
         )  # fmt: skip

@@ -46,12 +46,13 @@ class StoredLog:
 
     Attributes:
         earliest, next_seq: the range of seqs that can be read.
-        last_timestamp_us: the time of its last entry.
+        log_id: the id that it had in its store.
     """
 
     def __init__(self, name: str, runtime: Runtime) -> None:
         self.name = name
-        self.earliest = self.next_seq = self.last_timestamp_us = 0
+        self.earliest = self.next_seq = 0
+        self.log_id = ""
         self.objects: dict[str, Extent] = {}
         self.cursors: dict[str, records.Cursor] = {}
         self._segments: list[tuple[Segment, Extent, Marks]] = []
@@ -69,7 +70,7 @@ class StoredLog:
         elif kind == form.TAIL:
             tail = records.decode_manifest(payload[form.DIGEST_BYTES :], where=where)
             self.earliest, self.next_seq = max(tail.trim_point, tail.anchor.seq), tail.next_seq
-            self.last_timestamp_us = tail.timestamp_us
+            self.log_id = tail.log_id
 
     async def read_object(self, name: str, start: int = 0, length: int | None = None) -> Buffer:
         """Read bytes of an object, which the caller must verify. Raises: Corrupt."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -21,16 +21,14 @@ from woodpecker.cli.log.backup_common import (
     refuse_without_place,
     warn_of,
 )
-from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.errors import InvalidRequest
 from woodpecker.host.local_paths import scheme_of
 
 if TYPE_CHECKING:
     from woodpecker.app.backup.parts import Parts, Restored
-    from woodpecker.app.backup.place import BackupRepository
     from woodpecker.app.backup.restoring import Choices
     from woodpecker.app.backup.sources import Source
     from woodpecker.client.client import Client
-    from woodpecker.core.backup_catalog import Finished
     from woodpecker.streaming.client.environment import Environment as Service
 
 
@@ -131,6 +129,7 @@ async def _restore_parts(
     session: Session, where: str, name: str | None, parts: Parts, choices: Choices
 ) -> None:
     from woodpecker.app.backup import open_place
+    from woodpecker.app.backup.choosing import backup_with
     from woodpecker.app.backup.parts import restore_parts
     from woodpecker.app.backup.sources import open_directory
 
@@ -146,7 +145,7 @@ async def _restore_parts(
         source: Source
         if scheme_of(where):
             place = await stack.enter_async_context(open_place(where))
-            chosen, source = await _backup_with(place, name, client, parts)
+            chosen, source = await backup_with(place, name, client, parts)
             result["backup"] = facts(chosen, await place.damaged([chosen]))
         else:
             source = await open_directory(path_of(where))
@@ -162,32 +161,6 @@ async def _restore_parts(
                 print_json(result)
     if not session.is_json:
         print(f"restored from {source.where}")
-
-
-async def _backup_with(
-    place: BackupRepository, name: str | None, client: Client, parts: Parts
-) -> tuple[Finished, Source]:
-    """Choose the backup. If the newest lacks a part, the error names the last one that has them all."""
-    from woodpecker.app.backup.parts import check_parts
-    from woodpecker.app.backup.sources import open_backup
-    from woodpecker.app.store.marker import store_id_in
-
-    env, finished = client.environment, (await place.newest()).catalog.finished
-    here = await store_id_in(env.catalog.store), env.url
-    own = [one for one in finished if (one.store_id, one.source) == here]
-    is_own = name is None and len({one.store for one in own}) == 1
-    chosen = await (place.newest_usable(own) if is_own else place.find(name))
-    source = await open_backup(place, chosen)
-    try:
-        check_parts(source, parts)
-    except NotFound as error:
-        for other in reversed([one for one in finished if one.store == chosen.store]):
-            with suppress(WoodpeckerError):
-                check_parts(await open_backup(place, other), parts)
-                error.args = (f"{error}. The newest backup with it is --name {other.name}",)
-                break
-        raise
-    return chosen, source
 
 
 @asynccontextmanager

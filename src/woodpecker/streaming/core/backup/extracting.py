@@ -95,9 +95,19 @@ def fold_after(sources: Sequence[Fold], level: int) -> Fold:
 
 
 def add_partition(
-    fold: Fold, topic: VchannelRecord, vcid: int, index: int, source: Fold, old: int
+    fold: Fold,
+    topic: VchannelRecord,
+    vcid: int,
+    index: int,
+    source: Fold,
+    old: int,
+    *,
+    without: Container[str] = (),
 ) -> None:
-    """Copy the rows of the partition ``old`` that do not concern its messages or its producers."""
+    """Copy the rows of the partition ``old`` that do not concern its messages or its producers.
+
+    ``without`` names the subscriptions that are left out.
+    """
     fold.vchannels[vcid] = replace(
         source.vchannels[old],
         name=partition_name(topic.name, index),
@@ -107,7 +117,8 @@ def add_partition(
     for key in source.queues.keys_of(old):
         fold.queues.put((vcid, key[1]), source.queues[key])
     for key in source.subscriptions.keys_of(old):
-        fold.subscriptions.put((vcid, key[1]), source.subscriptions[key])
+        if key[1] not in without:
+            fold.subscriptions.put((vcid, key[1]), source.subscriptions[key])
     if source_of(topic.attributes) is not None:
         fold.mirrors[vcid] = source.mirrors.get(old, LastCopy())
     elif former_source_of(topic.attributes) is not None and old in source.promotions:

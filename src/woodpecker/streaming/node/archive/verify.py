@@ -40,7 +40,7 @@ class ArchiveVerifier:
 
         Raises: Corrupt, which names the first damage; Unavailable.
         """
-        fold = self._fold or await self._load()
+        fold = await self.fold()
         # The slices that rounds add from now on are left out, so that this ends.
         offset, end_offset = 0, fold.archives.of(vcid).end_offset
         self._check_list(fold, vcid)
@@ -62,6 +62,10 @@ class ArchiveVerifier:
             into.slices += 1
             into.messages += one.messages
             into.bytes += one.size_bytes
+
+    async def fold(self) -> Fold:
+        """Return the fold by which the archives are checked. Raises: Corrupt, Unavailable."""
+        return self._fold or await self._load()
 
     async def _load(self) -> Fold:
         tries = FOLD_TRIES

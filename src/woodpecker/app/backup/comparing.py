@@ -1,0 +1,112 @@
+"""Compares a log or a channel that exists with what a restore would make.
+
+A difference is returned as words that complete the sentence "It exists, and ...", or as "" if there
+is none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+
+from woodpecker.app.backup.stored_logs import StoredLog
+from woodpecker.client.client import Client
+from woodpecker.client.cursor import ordinary_cursors
+from woodpecker.client.environment import Environment
+from woodpecker.client.log import Log
+from woodpecker.codec.holds import holders_of as holders_in
+from woodpecker.codec.records import digest_of
+from woodpecker.core.manifest import Manifest
+from woodpecker.errors import Corrupt
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.splits.layout import holders_of, log_of
+from woodpecker.streaming.metadata.layout import load_layout
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
+from woodpecker.streaming.node.read.lineage import open_lineage
+from woodpecker.streaming.requests import Channel
+
+OTHER_AGE = "has another age limit than this restore would give it"
+OTHER_SETTINGS = "has other settings than in the backup"
+
+
+async def log_difference(
+    env: Environment, found: Manifest, wanted: Manifest, copy: StoredLog
+) -> str:
+    """Read a closed log in full. ``wanted`` is what importing ``copy`` with the same id would give."""
+    if found.digest != wanted.digest:
+        return "has other entries than the backup"
+    if found.options.retention_age_s != wanted.options.retention_age_s:
+        return OTHER_AGE
+    # An import adapts these two to the store.
+    options = replace(wanted.options, mode=found.options.mode, sealing=found.options.sealing)
+    if (found.options, found.attributes) != (options, wanted.attributes):
+        return OTHER_SETTINGS
+    stored = await ordinary_cursors(env, found.log_id)
+    if {one.name: (one.cursor.position, one.cursor.data) for one in stored if one.cursor} != {
+        name: (min(one.position, copy.next_seq), one.data)
+        for name, one in copy.cursors.items()
+        if holders_in(name, one) is None
+    }:
+        return "its cursors differ from the backup's"
+    log = Log(env, found.name, found.log_id)
+    if {one.name for one in await log.objects.list()} != copy.objects.keys():
+        return "has other objects than the backup"
+    for name in copy.objects:
+        if digest_of(await log.objects.get(name)) != digest_of(await copy.read_object(name)):
+            return f"its object {name!r} differs from the backup's"
+    try:
+        await log.verify()
+    except Corrupt as error:
+        return f"is damaged ({error})"
+    return ""
+
+
+async def partitions_difference(client: Client, partitions: Sequence[Channel], wanted: Fold) -> str:
+    """Read the archives of a restored topic, and compare its subscriptions with those in a fold."""
+    env, verifiers = client.environment, dict[str, ArchiveVerifier]()
+    records = StreamRecords(env.catalog.store, env.runtime)
+    layout = await load_layout(records)
+    holders = holders_of(layout)
+    names = {name for _, name in (*wanted.subscriptions, *wanted.queues)}
+    for one in partitions:
+        pchannel = holders.of(one.pchannel, one.vcid)
+        try:
+            if pchannel not in verifiers:
+                log = await client.open_log(log_of(pchannel))
+                lineage = await open_lineage(client, layout, pchannel, log)
+                verifiers[pchannel] = ArchiveVerifier(lineage, records, env.runtime)
+            await verifiers[pchannel].verify(one.vcid, Verified())
+        except Corrupt as error:
+            return f"is damaged ({error})"
+        found = _progress(await verifiers[pchannel].fold(), one.vcid)
+        # The service may since have extended a subscription to a partition that lacked it.
+        if found.keys() - names or not _progress(wanted, one.vcid).items() <= found.items():
+            return "its subscriptions have changed since it was restored"
+    return ""
+
+
+def _progress(fold: Fold, vcid: int) -> Mapping[str, object]:
+    found: dict[str, object] = {}
+    for key in fold.subscriptions.keys_of(vcid):
+        found[key[1]] = fold.subscriptions[key].acknowledged
+    for key in fold.queues.keys_of(vcid):
+        found[key[1]] = fold.queues[key].first, fold.queues[key].finished
+    return found
+
+
+def advice(kind: str, old: str, count: int | None, newer: int = 0) -> str:
+    """Say how to restore a log or channel whose name is taken, and what a deletion would lose.
+
+    Args:
+        count: how many entries or messages it has, if that is known.
+        newer: how many of those the backup is known to lack.
+    """
+    one, many = ("entry", "entries") if kind == "log" else ("message", "messages")
+    lost = f"all its {many}" if count is None else f"its {count:,} {one if count == 1 else many}"
+    lost += f" ({newer:,} newer than the backup)" if newer else ""
+    rest = "its cursors and objects" if kind == "log" else "the positions of its consumers"
+    return (
+        f"Restore under another name with --{kind} {old}=NAME. If you delete it first instead, "
+        f"you lose {lost} and {rest}, and get back only what this backup has"
+    )
