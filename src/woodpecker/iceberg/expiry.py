@@ -102,7 +102,7 @@ def _is_in_metastore(table: Table) -> bool:
 
 def _first_to_keep(metadata: TableMetadata, ids: Iterable[int]) -> int:
     return snapshot_log.first_to_keep(
-        _log_of(metadata), _snapshots_of(metadata), metadata.last_sequence_number, set(ids)
+        _log_of(metadata), _snapshots_of(metadata), metadata.next_sequence_number() - 1, set(ids)
     )
 
 
