@@ -7,7 +7,7 @@ import itertools
 import time
 from collections import Counter
 
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka.admin import AdminClient
 from tests.partial.load import CALL_S, ORDERS, Load
 
@@ -25,7 +25,14 @@ class EvenLoad(Load):
     transaction_pace_s = 1.0
 
     def partitions_by_port(self):
-        found = AdminClient(self._options).list_topics(ORDERS, timeout=CALL_S)
+        """Count the partitions of each broker. Nothing is counted if the connection breaks."""
+        try:
+            found = AdminClient(self._options).list_topics(ORDERS, timeout=CALL_S)
+        except KafkaException as error:
+            # A member may turn clients away, and the fixed address does not check its readiness.
+            if error.args[0].code() != KafkaError._TRANSPORT:
+                raise
+            return Counter()
         leaders = (one.leader for one in found.topics[ORDERS].partitions.values())
         return Counter(found.brokers[one].port for one in leaders if one in found.brokers)
 
