@@ -21,13 +21,14 @@ GUARDS = [
     "tests/power",
     "tests/stores",
 ]
-# These check the tests themselves, or repeat a model with more states.
+# These check the tests themselves or the examples of a manual, or repeat a model with more states.
 RELEASE_ONLY = {
     "test_a_lost_entry_is_found",
     "test_a_node_that_takes_blocks_behind_its_fence_is_found",
     "test_a_planted_bug_is_found",
     "test_a_writer_that_goes_on_after_the_fence_is_found",
     "test_further_controls_hold",
+    "test_the_examples_of_an_earlier_manual",
     "test_the_rules_hold_in_large_worlds",
 }
 

@@ -14,7 +14,7 @@ from woodpecker.bench.distant.distance import Distance
 from woodpecker.bench.distant.proxy import delayed
 from woodpecker.bench.servers import started
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
 
 RELEASE = "e1953cc0"  # the last one below feature level 8
 LOGS = 8  # three members have a budget of six

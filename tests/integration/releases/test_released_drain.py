@@ -3,14 +3,12 @@
 import asyncio
 import json
 
-import pytest
 from tests.integration.released_kit import released_env
 from tests.processes import COMMAND, output_of
 
 from woodpecker.testing.servers.member import ClusterMember
 
 
-@pytest.mark.slow
 async def test_its_drain_ends_with_an_empty_journal(tmp_path):
     store, old = str(tmp_path / "store"), released_env("e1653240")
 
