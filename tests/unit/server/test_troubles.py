@@ -42,10 +42,11 @@ class Cluster:
         self.network = MemoryNetwork(self.runtime)
         self.sites = {name: kit.Site(store, number) for number, name in enumerate("abc", 1)}
         self.journal_fault = ""
+        self.members = {}
 
     async def start(self, name, stack):
         client = await stack.enter_async_context(self.sites[name].client)
-        member = Member(
+        member = self.members[name] = Member(
             client, self.network.dialer(name), Roles(coordinator=name == "a", node=name),
             address=name, settings=SETTINGS, keyring=Keyring(ACCESS, self.runtime),
         )  # fmt: skip

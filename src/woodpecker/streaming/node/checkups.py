@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections import deque
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -29,6 +30,8 @@ STALLED_MS = 3_000
 # The pause between probes while they pass, although the node's work is stalled.
 RECHECK_MS = 5_000.0
 FLOOD_BYTES_S, FLOOD_LAG_MS, FLOOD_MEMORY_MS = 2 << 20, 1_000, 10_000.0
+# A node is short of CPU time if most of its recent checks began this late.
+LATE_MS, RECENT_CHECKS = 100.0, 7
 # A coordinator repeats its orders every five seconds.
 UNWATCHED_MS = 15_000.0
 RECONNECT_MS = 5_000.0  # a new or returning coordinator has reached all nodes by then
@@ -90,7 +93,9 @@ class Checkups:
         """Why clients should be sent to other members, or ""."""
         if self._sickness:
             return f"this member is sick: {self._sickness}"
-        return "the coordinator is running, but this node has no contact with it" * self._is_cut_off
+        if self._is_cut_off:
+            return "the coordinator is running, but this node has no contact with it"
+        return ""
 
     def should_replace(self, epoch: int) -> bool:
         """Return whether that coordinator is sick and has asked for a successor like this one."""
@@ -129,8 +134,13 @@ class Checkups:
         return self._is_unwatched or missed_ms >= UNWATCHED_MS
 
     async def _run(self) -> None:
+        were_late = deque[bool](maxlen=RECENT_CHECKS)
         while True:
+            due_ms = self._runtime.monotonic_ms() + CHECK_MS
             await self._runtime.sleep_ms(CHECK_MS)
+            were_late.append(self._runtime.monotonic_ms() - due_ms >= LATE_MS)
+            if 2 * sum(were_late) > RECENT_CHECKS:
+                self._flooded_ms = due_ms
             self._check_store()
             if self._links.has_doubts:
                 self._keep_running("probe links", self._probe_links)

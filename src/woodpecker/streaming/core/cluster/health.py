@@ -38,7 +38,7 @@ class HealthReport:
         store_fault: why its last probe of the store failed, or "".
         failing_ms: for how long all its probes have failed.
         passing_ms: for how long all its probes have been quick.
-        is_flooded: whether its writes wait because there are so many.
+        is_flooded: whether its writes wait because there are so many, or it is short of CPU time.
         unreached: the addresses that do not respond to it.
         epoch: the newest coordinator that has sent it orders.
         diagnoses: those of that coordinator, for its successor.

@@ -57,9 +57,14 @@ class Vitals:
         return self.is_eligible and passing_ms >= WITNESS_MS
 
     @property
+    def is_flooded(self) -> bool:
+        """Whether one of its nodes has more work than it can do."""
+        return any(one.is_flooded for one in self.reports)
+
+    @property
     def is_excused(self) -> bool:
         """Whether it must not be blamed. A flood would only follow its logs to the next member."""
-        return self.is_old or any(one.is_flooded for one in self.reports)
+        return self.is_old or self.is_flooded
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,7 +197,9 @@ def _suspects(
         return broken[name], not member.is_eligible, not member.is_coordinator, name
 
     for link in found.lasting_links(now_ms):
-        if _is_open(link, sick):
+        # A probe runs out of time if either end is too busy.
+        is_busy = members[link.source].is_flooded or members[link.target].is_flooded
+        if _is_open(link, sick) and not is_busy:
             yield (
                 max(link.source, link.target, key=guilt),
                 f"{link.source} cannot reach {link.target}",
