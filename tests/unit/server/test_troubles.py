@@ -58,9 +58,9 @@ class Cluster:
     async def store(self):
         return self.sites["a"].client
 
-    async def connect(self):
+    async def connect(self, **options):
         return StreamingClient(
-            self.network.dialer(), ["a"], runtime=self.runtime, settings=SETTINGS
+            self.network.dialer(), ["a"], runtime=self.runtime, settings=SETTINGS, **options
         )
 
     async def lose_store(self, names):
@@ -92,15 +92,18 @@ class Cluster:
         return [event for event in found if event.who == "a"]
 
 
-async def keep_writing(partition):
-    async with partition.producer(timeout_ms=600_000) as producer:
-        while True:
+async def keep_writing(partition, is_over):
+    sent = 0
+    async with partition.producer() as producer:
+        while not is_over.is_set():
             await producer.send(b"x")
+            sent += 1
             await asyncio.sleep(5)
+    assert len([one async for one in partition.consume(end="tail")]) == sent > 0
 
 
 @asynccontextmanager
-async def a_cluster():
+async def a_cluster(producers=3):
     cluster = Cluster()
     async with AsyncExitStack() as stack:
         first, *_ = [await cluster.start(name, stack) for name in "abc"]
@@ -112,13 +115,15 @@ async def a_cluster():
         )  # fmt: skip
         cluster.backend = Backend(view, cluster.runtime)
         stack.push_async_callback(cluster.backend.close)
-        client = await stack.enter_async_context(await cluster.connect())
+        client = await stack.enter_async_context(await cluster.connect(timeout_s=600))
         channel = await client.create_channel("t", partitions=3)
-        for number in range(3):
-            stack.callback(asyncio.create_task(keep_writing(channel.partition(number))).cancel)
+        writers, is_over = await stack.enter_async_context(asyncio.TaskGroup()), asyncio.Event()
+        for number in range(producers):
+            writers.create_task(keep_writing(channel.partition(number), is_over))
         await asyncio.sleep(5)
         yield cluster
         assert await cluster.problems() == cluster.series() == []
+        is_over.set()
 
 
 @on_virtual_time
@@ -142,15 +147,20 @@ async def test_a_sick_member_is_named_with_the_answer_of_the_store():
         assert moved.reason == "the members had changed"
 
 
+@pytest.mark.parametrize("producers", [0, 3])
 @on_virtual_time
-async def test_a_store_that_fails_everybody_is_quoted_and_nobody_is_blamed():
-    async with a_cluster() as cluster:
+async def test_a_store_that_fails_everybody_is_quoted_and_nobody_is_blamed(producers):
+    async with a_cluster(producers) as cluster:
         await cluster.lose_store("abc")
         first, *_ = await cluster.problems()
         assert first.startswith("No member can use the store") and ANSWER in first
         assert [one["kind"] for one in cluster.series()] == ["store"]
         await cluster.lose_store("")
-        began, ended = await cluster.audit()
+        trail = await cluster.audit()
+        if producers:
+            # Leaders that cannot write stop, so their logs are assigned anew and then evened out.
+            trail = [event for event in trail if not event.what.startswith("moved log")]
+        began, ended = trail
         assert ANSWER in began.reason and "works again" in ended.what
 
 
