@@ -17,6 +17,7 @@ from woodpecker.server.tally import Tally
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.connection.calls import ask_coordinator
 from woodpecker.streaming.codec.records import FEATURES
+from woodpecker.streaming.coordinator.term import LEVEL_MS
 from woodpecker.streaming.core.cluster.put_budget import cost_of, intervals
 from woodpecker.streaming.core.features import AUTOSCALING
 from woodpecker.streaming.core.records import Features
@@ -188,7 +189,7 @@ def test_an_older_store_is_slowed_neither_before_nor_by_its_upgrade():
             await cluster.load(12)
             assert cluster.spacings() == [0] * 6
             await raise_level(records)
-            await cluster.load(15)
+            await cluster.load(LEVEL_MS / 1000 + 5)
             assert cluster.members["a"].coordinator.leadership.balancer.level >= AUTOSCALING
             assert cluster.spacings() == [0] * 6
 

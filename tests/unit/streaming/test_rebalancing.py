@@ -20,6 +20,7 @@ from woodpecker.server.console.attention import needs_of
 from woodpecker.streaming.auth.authorizer import Principal
 from woodpecker.streaming.client.cluster.rebalancing import rebalance
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES, LAYOUT
+from woodpecker.streaming.coordinator.term import LEVEL_MS
 from woodpecker.streaming.core import features
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Who
@@ -298,7 +299,7 @@ def test_a_log_is_split_unasked_once_that_is_allowed(obstacle, monkeypatch):
         assert await cluster.spread() == [6, 0, 0]
         await cluster.ask(SetPolicy())
         await raise_level(cluster.records)
-        await keep_busy(channel, 16)
+        await keep_busy(channel, int(LEVEL_MS / 1000) + 6 if obstacle == "level" else 16)
         assert all(await cluster.spread())
         why, what, *_ = _rebalance_lines(
             asdict(await cluster.ask(DescribeCluster()))["last_rebalance"]

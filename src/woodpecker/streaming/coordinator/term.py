@@ -46,7 +46,8 @@ from woodpecker.streaming.requests.retention import (
 )
 from woodpecker.streaming.requests.splits import Rebalance
 
-LEVEL_MS = 10_000.0
+# A store may stay at an older level for months, and each look at it costs a request.
+LEVEL_MS = 30_000.0
 GAUGES_MS = 5_000.0
 BROADCAST_STATES = ("waiting", "pending", "parked")
 
