@@ -55,17 +55,22 @@ class Handlers:
         pass
 
     def start(self, call):
-        self.written += self.released.is_set()
+        if self.released.is_set():
+            self._write(call)
         asyncio.get_running_loop().call_soon(self.notify)
         return self.released.is_set()
 
     async def start_after_waits(self, call):
         await self.released.wait()
+        self._write(call)
+
+    def _write(self, call):
         call.outcomes = []
         self.written += 1
 
     def response(self, call):
-        return [] if self.released.is_set() else None
+        # Like the real handler, it has no response for a request that has not started.
+        return None if call.outcomes is None else []
 
 
 async def until(is_done):
@@ -212,4 +217,14 @@ async def test_batches_that_their_client_has_given_up_are_dropped_during_a_pause
         link.client.sendall(ACKNOWLEDGED + UNACKNOWLEDGED)
         link.client.close()
         await until(lambda: link.served.look_after() or link.served._is_lost)
+        assert await written_in_the_end(link) == 1
+
+
+async def test_a_wake_up_does_not_drop_the_waiting_batch_of_a_client_that_has_left(tls):
+    async with connected(tls) as link:
+        link.client.sendall(UNACKNOWLEDGED)
+        link.client.close()
+        await until(lambda: link.served._is_lost and link.served.handler)
+        link.handlers.released.set()
+        link.handlers.notify()
         assert await written_in_the_end(link) == 1
