@@ -7,6 +7,8 @@ from datetime import UTC, datetime
 
 import woodpecker as wp
 from woodpecker.cli.cluster.audit import events, note
+from woodpecker.streaming.auth.requests import _act_of
+from woodpecker.streaming.requests import SetPolicy
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
@@ -17,6 +19,11 @@ async def test_commands_that_run_at_once_are_all_recorded():
         await asyncio.gather(*(note(client, one) for one in changes))
         found = events(client, datetime(2000, 1, 1, tzinfo=UTC), follow=False)
         assert {one.what async for one in found} == changes
+
+
+def test_the_trail_says_which_policy_was_set():
+    assert _act_of(SetPolicy(balance=False)) == "set policy --no-balance --expected-nodes 0"
+    assert _act_of(SetPolicy(expected_nodes=2)) == "set policy --balance --expected-nodes 2"
 
 
 def test_every_rule_that_matches_nobody_gets_a_warning(cli, monkeypatch):

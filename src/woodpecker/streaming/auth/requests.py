@@ -115,6 +115,9 @@ def _act_of(request: Request[Any]) -> str:
         return "cancel drain of node"
     if isinstance(request, requests.Freeze) and not request.frozen:
         return "unfreeze node"
+    if isinstance(request, requests.SetPolicy):
+        balance = "--balance" if request.balance else "--no-balance"
+        return f"set policy {balance} --expected-nodes {request.expected_nodes}"
     return ACTS.get(type(request), type(request).__name__)
 
 
