@@ -112,6 +112,26 @@ def test_a_served_log_that_refuses_messages_is_a_problem() -> None:
     assert "no room in /data" in need.text
 
 
+@pytest.mark.parametrize(
+    ("journal", "fields", "is_needed"),
+    [
+        (None, {}, False),
+        (NodeState.FORGOTTEN, {}, False),
+        (NodeState.ACTIVE, {}, True),
+        (None, {"frozen": True}, True),
+        (None, {"pchannels": ("p0",)}, True),
+    ],
+)
+def test_a_restart_is_advised_only_for_a_member_that_is_needed(journal, fields, is_needed):
+    records = (
+        [NodeRecord(node="a", boot=1, token="", incarnation="", address="", state=journal)]
+        if journal
+        else []
+    )
+    (need,) = needs_of(_state(_node("a", is_alive=False, **fields)), records)
+    assert ("Restart it" in need.text) == is_needed
+
+
 def test_problems_come_first_with_the_command_that_helps() -> None:
     waiting = PchannelInfo(
         pchannel="p1", log="stream.p1", term=2, state="waiting", node="", waits_for="node b"

@@ -26,8 +26,11 @@ def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
     """Return all findings, with problems before notices."""
     state = with_journals(state, journals)
     nodes = {node.node: node for node in state.nodes}
+    with_journal = {one.node for one in journals if one.state is not NodeState.FORGOTTEN}
     found = health_notices(state, PROBLEM)
-    found += [need for node in state.nodes for need in _of_node_or_worker(node, nodes)]
+    found += [
+        need for node in state.nodes for need in _of_node_or_worker(node, nodes, with_journal)
+    ]
     found += _of_pchannels([each for each in state.pchannels if not is_served(each)])
     found += _of_clocks(state.pchannels)
     found += _of_full_disks(state.pchannels)
@@ -86,7 +89,9 @@ def _command_for(hot: HotPartition) -> str:
     return f"woodpecker node show {hot.node}"
 
 
-def _of_node_or_worker(node: NodeInfo, nodes: Mapping[str, NodeInfo]) -> Iterator[Need]:
+def _of_node_or_worker(
+    node: NodeInfo, nodes: Mapping[str, NodeInfo], with_journal: set[str]
+) -> Iterator[Need]:
     """What is said of a member is not repeated for each of its workers."""
     member = nodes.get(member_of(node.node), node)
     if member is not node and member.is_alive and not node.is_alive:
@@ -95,19 +100,24 @@ def _of_node_or_worker(node: NodeInfo, nodes: Mapping[str, NodeInfo]) -> Iterato
             text=f"Worker {node.node} is not running. If it does not restart, see the log of {member.node}.",
             command=f"woodpecker node show {node.node}",
         )
-    elif member is node or not any(_of_node(member)):
-        yield from _of_node(node)
+    elif member is node or not any(_of_node(member, with_journal)):
+        yield from _of_node(node, with_journal)
 
 
-def _of_node(node: NodeInfo) -> Iterator[Need]:
+def _of_node(node: NodeInfo, with_journal: set[str]) -> Iterator[Need]:
     name = node.node
     if node.sick and not node.is_alive:
         # It cannot write its heartbeats, and a restart would not repair that.
         return
     if not node.is_alive:
+        advice = (
+            "Restart it, or remove it from the cluster if it will not return."
+            if node.pchannels or node.frozen or member_of(name) in with_journal
+            else "It has no journal, so it will be forgotten automatically. You can also do that now."
+        )
         yield Need(
             level=PROBLEM if node.pchannels else NOTICE,
-            text=f"Member {name} is gone. Restart it, or remove it from the cluster if it will not return.",
+            text=f"Member {name} is gone. {advice}",
             command=f"woodpecker node forget {name}",
         )
     elif node.safe_to_terminate and node.draining:
