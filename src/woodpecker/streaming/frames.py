@@ -213,6 +213,7 @@ class Subscribe:
     Attributes:
         unpacks: ``Data`` may be packed, if the consumer has no end.
         unpacks_lazily: that holds with an end too, because frames are unpacked one at a time.
+        marks_nulls: records that the server unpacks may get the property ``unpacking.NULLS``.
     """
 
     consumer: int  # chosen by the client, unique on this stream
@@ -224,6 +225,7 @@ class Subscribe:
     ticks: bool = False
     unpacks: bool = False
     unpacks_lazily: bool = False
+    marks_nulls: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

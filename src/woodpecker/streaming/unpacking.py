@@ -18,6 +18,7 @@ from woodpecker.streaming.frames import Data, Messages
 
 TYPE_HEADER = b"woodpecker.type"
 TIME = b"kafka.timestamp"  # create time, milliseconds since 1970
+NULLS = b"kafka.nulls"  # a byte for the key and for each header, which is 1 if that is null
 UNREADABLE = b"kafka.unreadable"  # holds the reason; the payload is the whole batch
 
 _log = logging.getLogger("woodpecker.streaming")
@@ -59,8 +60,14 @@ class Unpacker:
         """Return a part as Kafka's records. The batch must be readable."""
         return self._batch.part(number)
 
-    def messages(self, number: int) -> tuple[Messages, Sequence[int], int]:
-        """Return the messages of a part, their indexes, which compaction keeps [C64], and the work."""
+    def messages(
+        self, number: int, *, marks_nulls: bool = False
+    ) -> tuple[Messages, Sequence[int], int]:
+        """Return the messages of a part, their indexes, which compaction keeps [C64], and the work.
+
+        A native message can have neither an empty key nor a null header value. With
+        ``marks_nulls``, a record that has one gets the property ``NULLS`` after ``TIME``.
+        """
         if not self.is_readable:
             mark = ((UNREADABLE, self._batch.damage.encode()),)
             return Messages(payloads=[bytes(self._data)], properties=[mark]), range(1), 1
@@ -70,6 +77,9 @@ class Unpacker:
         for row, headers in part.headers.items():
             own = [(name, value or b"") for name, value in own_headers(headers)]
             properties[row], types[row] = (*own, *properties[row]), type_of(headers)
+        if marks_nulls:
+            for row, nulls in _nulls(part):
+                properties[row] = (*properties[row], (NULLS, nulls))
         for row, value in enumerate(part.values):
             if value is None:
                 properties[row] = (*properties[row], (TOMBSTONE, b""))
@@ -80,6 +90,14 @@ class Unpacker:
             types=types if any(types) else (),
         )
         return messages, part.indexes, part.work
+
+
+def _nulls(part: RecordColumns) -> Iterator[tuple[int, bytes]]:
+    for row, key in enumerate(part.keys):
+        if key == b"" or row in part.headers:
+            are_null = [value is None for _, value in own_headers(part.headers.get(row, ()))]
+            if key == b"" or any(are_null):
+                yield row, bytes([key is None, *are_null])
 
 
 def _opening(batch: OpenBatch) -> Iterator[int]:

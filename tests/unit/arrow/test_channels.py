@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import UTC, datetime, timedelta
+from itertools import product
 from unittest.mock import patch
 
 import pyarrow as pa
@@ -106,6 +107,30 @@ async def test_native_and_kafka_batches_in_all_partitions():
         await assert_same(channel, wp.Tick(messages[4].tick))
         with pytest.raises(wp.InvalidRequest, match="partitions"):
             channel.to_arrow(1)
+
+
+@pytest.mark.parametrize("age_s", [0, pytest.param(900, marks=pytest.mark.deep)])
+@on_virtual_time
+async def test_empty_and_null_stay_apart_in_a_part_of_a_batch(age_s):
+    shapes = product((None, b"", b"k"), (None, b""), (None, b"", b"1"))
+    records = [
+        Record(at, 1, key, value, ((b"woodpecker.type", b"paid"), (b"a", b""), (b"h", header)))
+        for at, (key, value, header) in enumerate(shapes)
+    ]
+    async with a_store() as store:
+        async with service_on(store) as service:
+            client = service.connect()
+            await client.create("t")
+            await client.produce("t", pack(records, base_offset=0))
+            await asyncio.sleep(age_s)
+        async with service_on(store) as service:
+            channel = await service.native.open_channel("t")
+            places = [message.position async for message in channel.consume(end="tail")]
+            whole = await assert_same(channel)
+            assert whole["key"].to_pylist() == [record.key for record in records]
+            assert await assert_same(channel, places[1]) == whole[1:]
+            assert await assert_same(channel, end=places[-1]) == whole[:-1]
+            assert await assert_same(channel, where=wp.Where(type="paid")) == whole
 
 
 @on_virtual_time

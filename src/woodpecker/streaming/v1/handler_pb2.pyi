@@ -254,7 +254,7 @@ class ConsumeReady(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class Subscribe(_message.Message):
-    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily")
+    __slots__ = ("consumer", "vcid", "start", "stop", "where", "credit_bytes", "ticks", "unpacks", "unpacks_lazily", "marks_nulls")
     CONSUMER_FIELD_NUMBER: _ClassVar[int]
     VCID_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
@@ -264,6 +264,7 @@ class Subscribe(_message.Message):
     TICKS_FIELD_NUMBER: _ClassVar[int]
     UNPACKS_FIELD_NUMBER: _ClassVar[int]
     UNPACKS_LAZILY_FIELD_NUMBER: _ClassVar[int]
+    MARKS_NULLS_FIELD_NUMBER: _ClassVar[int]
     consumer: int
     vcid: int
     start: _values_pb2.Start
@@ -273,7 +274,8 @@ class Subscribe(_message.Message):
     ticks: bool
     unpacks: bool
     unpacks_lazily: bool
-    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ...) -> None: ...
+    marks_nulls: bool
+    def __init__(self, consumer: _Optional[int] = ..., vcid: _Optional[int] = ..., start: _Optional[_Union[_values_pb2.Start, _Mapping]] = ..., stop: _Optional[_Union[_values_pb2.Stop, _Mapping]] = ..., where: _Optional[_Union[_values_pb2.Where, _Mapping]] = ..., credit_bytes: _Optional[int] = ..., ticks: bool = ..., unpacks: bool = ..., unpacks_lazily: bool = ..., marks_nulls: bool = ...) -> None: ...
 
 class Unsubscribe(_message.Message):
     __slots__ = ("consumer",)

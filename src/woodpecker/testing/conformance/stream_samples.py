@@ -145,6 +145,7 @@ CONSUME_UP: tuple[frames.ConsumeUp, ...] = (
         ticks=True,
         unpacks=True,
         unpacks_lazily=True,
+        marks_nulls=True,
     ),
     frames.Subscribe(
         consumer=3,

@@ -7,7 +7,7 @@ from array import array
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from dataclasses import replace
-from itertools import repeat
+from itertools import chain, repeat
 from operator import add
 
 import pyarrow as pa
@@ -196,10 +196,17 @@ class Gathered:
             self._offsets += map(add, map(add, seqs, indexes), repeat(shift))
 
     def _lift_marks(self, row: int, payload: bytes, properties: Properties) -> None:
-        """Move the properties that stand for a tombstone and for Kafka's time into their columns."""
+        """Move the properties that stand for a tombstone, nulls and Kafka's time into their columns."""
         if is_tombstone(payload, properties):
             self._payloads[row] = None
             properties = tuple(pair for pair in properties if pair[0] != TOMBSTONE)
+        nulls = b""
+        if (
+            len(properties) > 1
+            and properties[-1][0] == unpacking.NULLS
+            and properties[-2][0] == unpacking.TIME
+        ):
+            nulls, properties = properties[-1][1], properties[:-1]
         # The time is the last property, but for those that a dead letter gets.
         at = len(properties) - 1
         while at >= 0 and properties[at][0].startswith(dead_letters.PREFIX):
@@ -210,6 +217,18 @@ class Gathered:
                 self._kafka_times[row] = None if text == b"-1" else int(text)
                 properties = (*properties[:at], *properties[at + 1 :])
         self._headers[row] = properties
+        if nulls:
+            self._restore_nulls(row, nulls)
+
+    def _restore_nulls(self, row: int, nulls: bytes) -> None:
+        if not nulls[0]:
+            self._keys[row] = self._keys[row] or b""
+        self._headers[row] = tuple(
+            (name, (value or None) if is_null else value)
+            for (name, value), is_null in zip(
+                self._headers[row], chain(nulls[1:], repeat(0)), strict=False
+            )
+        )
 
     def _count_bytes(self, first: int) -> None:
         for column in (self._payloads, self._keys):

@@ -112,6 +112,7 @@ class Consumer:
             ticks=asked.ticks,
             unpacks=is_installed(),
             unpacks_lazily=asked.frames,
+            marks_nulls=asked.frames,
         )
 
     def on_started(self, frame: Started) -> None:

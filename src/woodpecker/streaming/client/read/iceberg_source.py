@@ -289,8 +289,8 @@ def _for_sink(error: WoodpeckerError) -> WoodpeckerError:
 def _is_full(gathered: Gathered, *, is_within_batch: bool) -> bool:
     """Return whether to hand over the rows, after which the sink may commit and stop.
 
-    A read that resumes within a Kafka batch gets native messages, which have no empty keys and no
-    null header values. So only a batch that exceeds a limit by itself is ever divided.
+    If a read resumes within a Kafka batch, servers before 0.3.0 lose its empty keys and null header
+    values. So only a batch that exceeds a limit by itself is ever divided.
     """
     factor = 2 if is_within_batch else 1
     return len(gathered) >= factor * BATCH_ROWS or gathered.size_bytes >= factor * BATCH_BYTES

@@ -89,6 +89,7 @@ class ServedConsumer:
         self._where = wish.where
         # Credit counts compressed bytes, so a short read that unpacks on arrival would get too much.
         self._unpacks = wish.unpacks and (wish.unpacks_lazily or wish.stop.form is EndForm.NEVER)
+        self._marks_nulls = wish.marks_nulls
         self._stop = _stop_of(wish.stop, serving)
         self._on_end = on_end
         self._credit = self._most_credit = wish.credit_bytes
@@ -325,7 +326,15 @@ class ServedConsumer:
     def _deliver(self, delivery: Delivery[LogBatch]) -> None:
         if rates := self._serving.read_rates(self.vcid):
             self._quota.charge(rates, sum([piece.meta.size_bytes for piece in delivery.pieces]))
-        self._hold(outgoing_of(delivery, self._where, self._stop, unpacks=self._unpacks))
+        self._hold(
+            outgoing_of(
+                delivery,
+                self._where,
+                self._stop,
+                unpacks=self._unpacks,
+                marks_nulls=self._marks_nulls,
+            )
+        )
         self._send_held()
 
     def _hold(self, outgoing: OutgoingBatch | Unpacking | None) -> None:
@@ -479,7 +488,14 @@ class ServedConsumer:
             start = self._reader.take(entry)
             self._charge(entry.size_bytes)
             self._hold(
-                outgoing_of_entry(entry, start, self._where, self._stop, unpacks=self._unpacks)
+                outgoing_of_entry(
+                    entry,
+                    start,
+                    self._where,
+                    self._stop,
+                    unpacks=self._unpacks,
+                    marks_nulls=self._marks_nulls,
+                )
             )
             self._after_taking()
             await self._sent_all()

@@ -120,7 +120,12 @@ Unpacking = Iterator[tuple[int, OutgoingBatch | None]]
 
 
 def outgoing_of(
-    delivery: Delivery[LogBatch], where: Where, stop: Stop, *, unpacks: bool = False
+    delivery: Delivery[LogBatch],
+    where: Where,
+    stop: Stop,
+    *,
+    unpacks: bool = False,
+    marks_nulls: bool = False,
 ) -> OutgoingBatch | Unpacking | None:
     """Return the messages of a delivery that the consumer receives, or None if there are none.
 
@@ -130,6 +135,7 @@ def outgoing_of(
     Args:
         unpacks: the client can unpack Kafka record batches, so they are sent as stored unless
             messages must be selected.
+        marks_nulls: see ``Unpacker.messages``.
 
     Raises: Corrupt.
     """
@@ -140,12 +146,19 @@ def outgoing_of(
             return packed
     first = delivery.pieces[0]
     if isinstance(first.meta.column.body, Records) and first.content is not None:
-        return _unpacking(delivery, first.content.messages.payloads[0], delivery.skip, where, stop)
+        batch = first.content.messages.payloads[0]
+        return _unpacking(delivery, batch, delivery.skip, where, stop, marks_nulls=marks_nulls)
     return _selected(whole_of(delivery), delivery.skip, where, stop)
 
 
 def outgoing_of_entry(
-    entry: Entry, start: Position, where: Where, stop: Stop, *, unpacks: bool = False
+    entry: Entry,
+    start: Position,
+    where: Where,
+    stop: Stop,
+    *,
+    unpacks: bool = False,
+    marks_nulls: bool = False,
 ) -> OutgoingBatch | Unpacking | None:
     """Do the same as ``outgoing_of`` for the messages of an archive's entry from ``start`` on."""
     is_whole = (entry.seq, 0) >= (start.seq, start.index)
@@ -167,19 +180,26 @@ def outgoing_of_entry(
     if entry.kind == KAFKA:
         if entry.seq < start.seq:
             return None
-        return _unpacking(entry, entry.payloads[0], 0 if is_whole else start.index, where, stop)
+        index = 0 if is_whole else start.index
+        return _unpacking(entry, entry.payloads[0], index, where, stop, marks_nulls=marks_nulls)
     whole = whole_of_entry(entry)
     skip = 0 if is_whole else _count_below(whole, start.seq, start.index)
     return _selected(whole, skip, where, stop)
 
 
 def _unpacking(
-    source: Delivery[LogBatch] | Entry, batch: bytes, first_index: int, where: Where, stop: Stop
+    source: Delivery[LogBatch] | Entry,
+    batch: bytes,
+    first_index: int,
+    where: Where,
+    stop: Stop,
+    *,
+    marks_nulls: bool,
 ) -> Unpacking:
     unpacker = Unpacker(batch)
     yield from zip(unpacker.opening, repeat(None))
     for number in unpacker.parts_from(first_index):
-        work, part = unpack_part(source, unpacker, number)
+        work, part = unpack_part(source, unpacker, number, marks_nulls=marks_nulls)
         skip = bisect_left(part.indexes or (0,), first_index)
         yield work, _selected(part, skip, where, stop)
         if _end(part, stop) < part.count:
@@ -187,10 +207,14 @@ def _unpacking(
 
 
 def unpack_part(
-    source: Delivery[LogBatch] | Entry, unpacker: Unpacker, number: int
+    source: Delivery[LogBatch] | Entry,
+    unpacker: Unpacker,
+    number: int,
+    *,
+    marks_nulls: bool = False,
 ) -> tuple[int, OutgoingBatch]:
     """Return the work and the messages of one part of an opened Kafka batch."""
-    messages, indexes, work = unpacker.messages(number)
+    messages, indexes, work = unpacker.messages(number, marks_nulls=marks_nulls)
     return work, OutgoingBatch(
         seqs=[source.seq] * len(indexes),
         indexes=indexes if indexes[-1] else (),
