@@ -167,6 +167,7 @@ async def _ask(
             await check_newcomer(context, group, changing)
         running = context.coordinator.find(group)
         running.watch(staying, context.session.heartbeats)
+        # Each kind of request has its own type of answer, which only the caller knows.
         return await running.ask(make)  # type: ignore[return-value]
     except KafkaRefusal as error:
         return failed(group_error_of(error))

@@ -396,8 +396,8 @@ def _first_in(
         for part in OpenBatch(batch.data).scan():
             for index, created_ms in zip(part.indexes, part.times_ms, strict=True):
                 if created_ms >= time_ms and base + index >= start:
-                    created_ms = valid_time(created_ms)  # noqa: PLW2901
-                    return TimedOffset(offset=base + index, time_ms=created_ms, leader_epoch=epoch)
+                    found_ms = valid_time(created_ms)
+                    return TimedOffset(offset=base + index, time_ms=found_ms, leader_epoch=epoch)
             yield part.work
     except Corrupt:
         # The producer sent a batch that cannot be unpacked. If all its records get the newest time,
