@@ -153,6 +153,13 @@ class Cluster:
             machine.should_end.set()
             await machine.task
 
+    def ailing(self, name, ailment):
+        """Return a context in which one member has trouble with the store."""
+        # ``known_faults.py`` uses releases that do not have this module.
+        from woodpecker.testing.internal.kafka_sim.ailments import ailing
+
+        return ailing(self.town, ailment, [self._members[name]], 1)
+
     async def move(self, pchannel):
         """Move a log to another member, if there is one."""
         (log,) = (one for one in await self._logs() if one.pchannel == pchannel)

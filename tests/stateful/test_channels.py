@@ -141,6 +141,17 @@ def test_a_sink_stops_only_at_a_gap(steps, gaps):
 
 
 @pytest.mark.deep
+@pytest.mark.parametrize("step", ["Sicken()", "Sicken(ailment='hangs')", "ScaleIn()"])
+def test_logs_that_move_by_themselves_survive_changes(step):
+    steps = (
+        "Setup(members=2, logs=2, eager_archive=True); Send(count=6); Take(); Poll(); "
+        f"KafkaTransaction(); {step}; AddPartition(); Send(partition=-1); DeleteRecords(); "
+        f"Split(); Restore(); {step}; KafkaTransaction(); Take(); Poll(); Read(); Read(reader='lags')"
+    )
+    assert run(parse(steps)) is None
+
+
+@pytest.mark.deep
 def test_chained_transactions_reach_claims_early_markers_and_spares_after_a_failover(monkeypatch):
     steps = (
         "Setup(); Chain(claims=True); Chain(restart='while open'); Chain(restart='after the end'); "
