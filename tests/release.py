@@ -1,7 +1,8 @@
 """Runs the release suite, which is the slow tier, so that it can resume after an interruption.
 
 ``pytest --release`` notes each outcome in a journal of the commit, and leaves out the tests that
-have passed there. Once all have passed, it names the commit in ``last_release_run.txt``.
+have passed there. Once all have passed, it names the commit in ``last_release_run.txt``. After a late
+fix, ``--carry-over COMMIT`` keeps the outcomes of an earlier commit, and the record says so.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import json
 import subprocess
 import time
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -34,15 +36,27 @@ class Journal:
         lines = self.path.read_text().splitlines()
         return [json.loads(line) for line in lines if line.endswith("}")]
 
+    def carry_over(self, earlier):
+        known = self.entries()
+        for entry in earlier.entries():
+            if (carried := {"commit": earlier.commit} | entry) not in known:
+                self.note(**carried)
+
     def tests(self, outcome):
         return {one["test"] for one in self.entries() if one.get("outcome") == outcome}
 
     def summary(self):
         minutes = sum(one["seconds"] for one in self.entries()) / 60
         passed = self.tests("passed")
+        commits = Counter(
+            one.get("commit", self.commit) for one in self.entries() if one["outcome"] == "passed"
+        )
+        is_whole = commits.keys() == {self.commit}
+        how = "last passed whole" if is_whole else "was last completed, after late fixes,"
         lines = [
-            f"The release suite last passed whole at commit {self.commit}.",
+            f"The release suite {how} at commit {self.commit}.",
             f"It had {len(passed)} tests, and took {minutes:.0f} minutes.",
+            *(f"Passed at {commit}: {count}" for commit, count in commits.items() if not is_whole),
             *(f"Passed only on a later try: {test}" for test in sorted(self.tests("failed"))),
         ]
         return "\n".join(lines) + "\n"
@@ -82,6 +96,7 @@ JOURNAL = pytest.StashKey[Journal]()
 
 def pytest_addoption(parser):
     parser.addoption("--release", action="store_true", help="run or resume the release suite")
+    parser.addoption("--carry-over", metavar="COMMIT", help="keep its outcomes, with --release")
 
 
 def _git(root: Path, *words: str) -> str:
@@ -91,6 +106,8 @@ def _git(root: Path, *words: str) -> str:
 def pytest_configure(config):
     options, root = config.option, config.rootpath
     if not options.release:
+        if options.carry_over:
+            raise pytest.UsageError("--carry-over needs --release")
         return
     choices = ("file_or_dir", "keyword", "markexpr", "deselect", "ignore", "ignore_glob")
     if any(getattr(options, name) for name in (*choices, "collectonly")):
@@ -100,6 +117,13 @@ def pytest_configure(config):
     options.tier = ["slow"]
     config.stash[JOURNAL] = journal = Journal(root, _git(root, "rev-parse", "HEAD"))
     if not hasattr(config, "workerinput"):
+        if options.carry_over:
+            earlier = Journal(root, _git(root, "rev-parse", options.carry_over))
+            if earlier.commit == journal.commit or not earlier.entries():
+                raise pytest.UsageError(
+                    "--carry-over needs an earlier commit at which the suite ran"
+                )
+            journal.carry_over(earlier)
         config.pluginmanager.register(Recorder(journal))
 
 

@@ -71,6 +71,21 @@ def test_it_resumes_and_names_the_tests_that_needed_another_try(project):
     assert project.run() == (0, "abc")
 
 
+def test_after_a_late_fix_the_record_says_what_passed_at_which_commit(project):
+    assert project.run(trouble="c fails") == (1, "abc")
+    project.commit()
+    assert project.run("--carry-over=HEAD") == (pytest.ExitCode.USAGE_ERROR, "")
+    assert project.run("--carry-over=HEAD~", trouble="c fails") == (1, "c")
+    assert project.run("--carry-over=HEAD~") == (0, "c")
+    first, _, *rest = project.record.read_text().splitlines()
+    assert "whole" not in first
+    assert rest == [
+        f"Passed at {project.git('rev-parse', 'HEAD~')}: 2",
+        f"Passed at {project.git('rev-parse', 'HEAD')}: 1",
+        "Passed only on a later try: test_it.py::test_it[c]",
+    ]
+
+
 def test_a_part_of_the_suite_or_uncommitted_code_is_refused(project):
     assert project.run("-k", "a") == (pytest.ExitCode.USAGE_ERROR, "")
     (project.root / "test_it.py").write_text("def test_nothing(): pass")
