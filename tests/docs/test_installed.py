@@ -1,0 +1,52 @@
+"""pip replaces 0.2.0 with this commit, which then runs the README's examples outside the checkout."""
+
+import subprocess
+import sys
+
+import pytest
+from tests.docs import test_readme as readme
+from tests.docs.pages import ROOT
+
+from woodpecker import __version__
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+PACKAGE = "woodpecker-wal[grpc,kafka]"
+
+
+def git_url(revision):
+    commit = subprocess.check_output(["git", "rev-parse", revision], cwd=ROOT, text=True).strip()
+    return f"git+{ROOT.as_uri()}@{commit}"
+
+
+# Both of these releases call themselves 0.2.0.
+@pytest.mark.parametrize(("form", "release"), [("wheel", "e1653240"), ("git", "e1953cc0")])
+def test_the_installed_package(form, release, seaweed, shell):
+    venv = shell.directory / "venv"
+    subprocess.run([sys.executable, "-m", "venv", venv], check=True)
+    shell.env["PATH"] = f"{venv / 'bin'}:{shell.env['PATH']}"
+    del shell.env["PYTHONPATH"]
+
+    def pip(*words):
+        subprocess.run([venv / "bin/python", "-I", "-m", "pip", "-q", *words], check=True)
+
+    pip("install", "--no-compile", f"{PACKAGE} @ {git_url(release)}")
+    assert shell.run("woodpecker --version") == "woodpecker 0.2.0\n"
+    assert shell.run(readme.PROGRAM, ("python",)).startswith("0 b'paid'\n")
+
+    source = git_url("HEAD")
+    if form == "wheel":
+        pip("wheel", "--no-deps", "--wheel-dir", shell.directory, source)
+        (source,) = (wheel.as_uri() for wheel in shell.directory.glob("*.whl"))
+    pip("install", "--no-compile", f"{PACKAGE} @ {source}")
+    assert shell.run("woodpecker --version") == f"woodpecker {__version__}\n"
+    assert str(venv) in shell.run("import woodpecker; print(woodpecker.__file__)", ("python",))
+
+    assert shell.run(readme.PROGRAM, ("python",)) == "3 b'paid'\n4 b'packed'\n5 b'shipped'\n"
+    readme.test_the_commands(shell)
+
+    pip("install", "--no-compile", "pytest", "confluent-kafka")
+    (shell.directory / "test_orders.py").write_text(readme.TEST)
+    assert "1 passed" in shell.run("pytest test_orders.py")
+
+    shell.use_bucket(seaweed)
+    readme.check_the_service(shell)
