@@ -89,7 +89,7 @@ kill-short: $(DEV)
 	@$(PYTEST) --tier kill -n $(WAITING_JOBS) --dist worksteal $(HUNG)660 tests/kill tests/partial $(ARGS)
 
 test-slow: $(DEV)
-	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist worksteal $(HUNG)1900 $(ARGS)
+	@$(PYTEST) --tier slow -n $(WAITING_JOBS) --dist loadgroup $(HUNG)3100 $(ARGS)
 
 # Tests are handed out by file, because those of a file share their servers.
 BY_FILE = -n $(JOBS) --dist loadfile --no-loadscope-reorder $(PATIENT)
@@ -98,7 +98,7 @@ test-long: $(DEV)
 	@$(PYTEST) --tier integration --tier deep --tier kill $(BY_FILE) $(ARGS)
 
 test-release: $(DEV)
-	@$(PYTEST) --release -n $(WAITING_JOBS) --dist load --maxschedchunk 1 $(PATIENT) $(ARGS)
+	@$(PYTEST) --release -n $(WAITING_JOBS) --dist loadgroup --timeout 600 $(HUNG)3100 $(ARGS)
 
 test-all: test test-integration test-deep sim kill-short test-slow
 

@@ -16,6 +16,8 @@ from pathlib import Path
 import pytest
 
 RECORD = "tests/last_release_run.txt"
+# The clusters of ``partial`` need a core, so these tests with one process each run beside them.
+FIRST = {"partial", "exhaustive", "growth", "property", "simulation", "stateful"}
 
 
 class Journal:
@@ -47,7 +49,7 @@ class Journal:
 
     def summary(self):
         minutes = sum(one["seconds"] for one in self.entries()) / 60
-        passed = self.tests("passed")
+        passed, failed = self.tests("passed"), self.tests("failed")
         commits = Counter(
             one.get("commit", self.commit) for one in self.entries() if one["outcome"] == "passed"
         )
@@ -57,7 +59,8 @@ class Journal:
             f"The release suite {how} at commit {self.commit}.",
             f"It had {len(passed)} tests, and took {minutes:.0f} minutes.",
             *(f"Passed at {commit}: {count}" for commit, count in commits.items() if not is_whole),
-            *(f"Passed only on a later try: {test}" for test in sorted(self.tests("failed"))),
+            *(f"Passed only on a later try: {test}" for test in sorted(failed & passed)),
+            *(f"Failed, and no longer has this name: {test}" for test in sorted(failed - passed)),
         ]
         return "\n".join(lines) + "\n"
 
@@ -68,11 +71,13 @@ class Recorder:
     def __init__(self, journal):
         self._journal = journal
         self._outcomes = {}
+        self._has_failed = False
         self._noted_s = time.monotonic()
 
     def pytest_runtest_logreport(self, report):
         if not report.passed and not hasattr(report, "wasxfail"):
             self._outcomes[report.nodeid] = "failed"
+            self._has_failed = True
         if report.when == "teardown":
             now_s, outcome = time.monotonic(), self._outcomes.pop(report.nodeid, "passed")
             self._journal.note(test=report.nodeid, outcome=outcome, seconds=now_s - self._noted_s)
@@ -84,7 +89,7 @@ class Recorder:
         is_over = exitstatus in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED)
         if not is_over or not passed:
             return
-        if not self._journal.tests("failed") <= passed:
+        if self._has_failed:
             session.exitstatus = pytest.ExitCode.TESTS_FAILED
             return
         session.exitstatus = pytest.ExitCode.OK
@@ -133,3 +138,4 @@ def pytest_collection_modifyitems(config, items):
         passed = journal.tests("passed")
         config.hook.pytest_deselected(items=[item for item in items if item.nodeid in passed])
         items[:] = [item for item in items if item.nodeid not in passed]
+        items.sort(key=lambda item: item.path.parent.name not in FIRST)

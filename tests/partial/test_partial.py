@@ -2,20 +2,34 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
-from tests.partial.cases import GROUPS
+from tests.partial.cases import CASES
 from tests.partial.runner import run_cases
 from tests.seeds import in_ci
 
 from woodpecker.testing.servers.network import why_not
 
-pytestmark = pytest.mark.timeout(1800)
+# One worker runs all cases. If each worker ran several clusters at once, they would all starve.
+pytestmark = [pytest.mark.timeout(3000), pytest.mark.xdist_group("partial")]
 
 
-@pytest.mark.parametrize("group", in_ci(["short"], ["short", *GROUPS]))
-async def test_only_a_broken_member_steps_aside_and_nothing_is_lost(group, minio, tmp_path):
+@pytest.fixture(scope="module")
+def outcomes(request, minio, tmp_path_factory):
+    """The failures and the timeline of every selected case."""
     if reason := why_not():
         pytest.skip(reason)
-    results = await run_cases(GROUPS.get(group, [group]), minio, tmp_path)
-    failed = {result.name: result.failures for result in results if result.failures}
-    assert not failed, "\n".join((tmp_path / name / "timeline.log").read_text() for name in failed)
+    selected = [item for item in request.session.items if item.path == request.path]
+    cases = [item.callspec.params["case"] for item in selected]
+    directory = tmp_path_factory.mktemp("partial")
+    return {
+        result.name: (result.failures, (directory / result.name / "timeline.log").read_text())
+        for result in asyncio.run(run_cases(cases, minio, directory))
+    }
+
+
+@pytest.mark.parametrize("case", in_ci(["short"], CASES))
+def test_only_a_broken_member_steps_aside_and_nothing_is_lost(case, outcomes):
+    failures, timeline = outcomes[case]
+    assert not failures, timeline

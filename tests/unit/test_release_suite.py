@@ -86,6 +86,14 @@ def test_after_a_late_fix_the_record_says_what_passed_at_which_commit(project):
     ]
 
 
+def test_renaming_a_failed_test_does_not_hide_its_failure(project):
+    assert project.run(trouble="c fails") == (1, "abc")
+    (project.root / "test_it.py").write_text(SUITE.replace('"abc"', '"abd"'))
+    project.commit()
+    assert project.run("--carry-over=HEAD~") == (0, "d")
+    assert "no longer has this name: test_it.py::test_it[c]" in project.record.read_text()
+
+
 def test_a_part_of_the_suite_or_uncommitted_code_is_refused(project):
     assert project.run("-k", "a") == (pytest.ExitCode.USAGE_ERROR, "")
     (project.root / "test_it.py").write_text("def test_nothing(): pass")
