@@ -11,13 +11,12 @@ from tests.seeds import in_ci
 
 from woodpecker.testing.servers.network import why_not
 
-# One worker runs all cases. If each worker ran several clusters at once, they would all starve.
-pytestmark = [pytest.mark.timeout(3000), pytest.mark.xdist_group("partial")]
+pytestmark = pytest.mark.timeout(3000)
 
 
 @pytest.fixture(scope="module")
 def outcomes(request, minio, tmp_path_factory):
-    """The failures and the timeline of every selected case."""
+    """The failures and the timeline of every selected case. ``release.py`` gives them to one worker."""
     if reason := why_not():
         pytest.skip(reason)
     selected = [item for item in request.session.items if item.path == request.path]
