@@ -15,7 +15,8 @@ PACKAGE = "woodpecker-wal[grpc,kafka]"
 
 def git_url(revision):
     commit = subprocess.check_output(["git", "rev-parse", revision], cwd=ROOT, text=True).strip()
-    return f"git+{ROOT.as_uri()}@{commit}"
+    # Older versions of pip refuse a URL without a host.
+    return f"git+file://localhost{ROOT}@{commit}"
 
 
 # Both of these releases call themselves 0.2.0.
