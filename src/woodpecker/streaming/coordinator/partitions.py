@@ -17,6 +17,7 @@ from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import in_waves
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.core.channels.modes import mode_attributes
+from woodpecker.streaming.core.cluster.placement import remaining
 from woodpecker.streaming.core.mirror.source import partition_attributes
 from woodpecker.streaming.core.records import MOST_PARTITIONS, Life, VchannelRecord, partition_name
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
@@ -103,7 +104,7 @@ class Partitions:
                 name=name,
                 request="",
                 exist_ok=True,
-                pchannel=places[index - begin],
+                pchannel=places[name],
                 retention_age_s=topic.retention_age_s,
                 attributes=mode_attributes(topic.attributes)
                 + partition_attributes(topic.attributes, is_added=index >= topic.partitions),
@@ -113,11 +114,25 @@ class Partitions:
                 raise _taken(name, topic.name)
             return made
 
-        async with self._spread(topic, end - begin) as places:
+        async with self._spread(topic, end - begin) as dealt:
+            places = self._places(
+                [partition_name(topic.name, at) for at in range(begin, end)], dealt
+            )
             # The first partition of a growth is created alone, because ``of`` looks only for it.
             alone = int(begin == topic.partitions)
             first = await in_waves(one, range(begin, begin + alone), MADE_AT_ONCE)
             return first + await in_waves(one, range(begin + alone, end), MADE_AT_ONCE)
+
+    def _places(self, names: Sequence[str], dealt: Sequence[str]) -> dict[str, str]:
+        """Give each partition a log. A repeat deals in another order, so it counts those that exist."""
+        known = self._catalog.channels
+        taken = {
+            name: known[name].pchannel
+            for name in names
+            if name in known and known[name].state is not Life.DELETING
+        }
+        missing = [name for name in names if name not in taken]
+        return taken | dict(zip(missing, remaining(dealt, taken.values()), strict=False))
 
     async def of(self, topic: VchannelRecord) -> list[VchannelRecord]:
         """All that are there, also those that nobody was told of yet."""

@@ -179,9 +179,9 @@ class Pchannels:
         Returns: whether any were added.
         Raises: Refused (LATER): the pchannels are not loaded yet. Unavailable, OutcomeUnknown.
         """
+        await self.wait_loaded()
         if self._is_fixed:
             return False
-        await self.wait_loaded()
         missing = max(least, self._nodes(), self._workers) - self._shared
         target = min(self._counted + missing, MOST_PCHANNELS)
         if target <= self._counted:

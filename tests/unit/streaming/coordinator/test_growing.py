@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 from tests.unit.streaming.coordinator.kit import World, owner_of
 
 from woodpecker.streaming.codec.records import COUNTERS, FEATURES
+from woodpecker.streaming.coordinator.placing import Placing
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.records import Counters, Features
+from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.requests import AddPchannels, CreateChannel, Drain, ListChannels
 from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import on_virtual_time
@@ -82,6 +86,50 @@ async def test_replacing_a_node_adds_no_log():
     await create(world, "orders", 3)
     assert await partitions_by_node(world, "orders") == {"n1": 1, "n2": 1, "new": 1}
     assert len(await world.pchannels()) == 3
+    await world.stop()
+
+
+@pytest.mark.parametrize("partitions", [3, 6, 9])
+@on_virtual_time
+async def test_a_creation_that_was_interrupted_spreads_evenly(partitions):
+    world = await running(3)
+    place = Placing.place
+
+    async def without_p2(placing, wanted, mode):
+        if wanted == "p2":
+            await world.sleep(1)
+            raise Refused(Refusal(kind=ErrorCode.LATER, message="p2 has no leader"))
+        return await place(placing, wanted, mode)
+
+    with patch.object(Placing, "place", without_p2), pytest.raises(Refused):
+        await create(world, "orders", partitions)
+    await world.sleep(5)
+    await create(world, "orders", partitions)
+    assert await logs_of(world, "orders") == dict.fromkeys(["p0", "p1", "p2"], partitions // 3)
+    await world.stop()
+
+
+@on_virtual_time
+async def test_a_topic_at_the_first_start_waits_for_all_chosen_logs():
+    world = World(replace(DEFAULTS, pchannels=3, expected_nodes=1))
+    make_log, has_leader = world.make_log, asyncio.Event()
+
+    async def slowly(name):
+        if name.endswith("p2"):
+            await world.sleep(20)
+            has_leader.set()
+            await world.sleep(1)
+        return await make_log(name)
+
+    world.make_log = slowly
+    await world.node("n0")
+    await world.coordinator()
+    await has_leader.wait()
+    with suppress(Refused):
+        await create(world, "orders", 3)
+    await world.sleep(10)
+    await create(world, "orders", 3)
+    assert len(await logs_of(world, "orders")) == 3
     await world.stop()
 
 

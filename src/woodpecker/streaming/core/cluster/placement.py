@@ -8,7 +8,7 @@ while it is small would need new splits when it grows again.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 # This bounds both the splits and the busy logs that write at full speed.
 LOGS_PER_PROCESS = 2
@@ -50,3 +50,13 @@ def deal(names: Sequence[str], room: Mapping[str, int], count: int) -> list[str]
         dealt += names
         turn += 1
     return dealt[:count]
+
+
+def remaining(dealt: Sequence[str], taken: Iterable[str]) -> list[str]:
+    """Leave out one turn of its log for each partition that an earlier attempt has created."""
+    owed, left = Counter(taken), list[str]()
+    for name in dealt:
+        owed[name] -= 1
+        if owed[name] < 0:
+            left.append(name)
+    return left
