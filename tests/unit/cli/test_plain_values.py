@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 import typer
 
+from woodpecker.cli.common import plain_values
 from woodpecker.cli.main import app
 
 VALUES = [
@@ -51,3 +52,18 @@ def test_every_parameter_converts_plain_values_as_typer_does():
                 assert outcome(parameter.process_value, ctx, value) == expected, parameter.name
             compared += 1
     assert compared > 500
+
+
+@pytest.mark.parametrize(("version", "is_replaced"), [("0.29", True), ("0.99", False)])
+def test_an_unknown_version_of_typer_converts_all_values_itself(version, is_replaced, monkeypatch):
+    class Command(plain_values.PlainValues, typer.core.TyperCommand):
+        pass
+
+    def greet(name: str):
+        pass
+
+    monkeypatch.setattr(plain_values, "TYPER_VERSION", version)
+    (small := typer.Typer()).command(cls=Command)(greet)
+    command = typer.main.get_command(small)
+    name, *_ = command.get_params(command.context_class(command))
+    assert ("process_value" in vars(name)) == is_replaced

@@ -11,6 +11,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+import typer
+
+# What a repeatable option becomes if it is not given. This module relies on typer's internals, so it
+# acts only for these versions, with which ``test_plain_values.py`` has compared it.
+ABSENT_LIST = {"0.29": (), "0.31": None}
+TYPER_VERSION = typer.__version__.rpartition(".")[0]
 NOT_PLAIN = object()
 MOST_DIGITS = 18
 
@@ -22,8 +28,11 @@ class PlainValues:
         """Return the command's parameters, including ``--help``."""
         parameters: list[Any] = super().get_params(ctx)  # type: ignore[misc]  # of the command
         for each in parameters:
-            # The versions of typer that do not use pydantic have no type descriptors.
-            if hasattr(each, "type_descriptor") and "process_value" not in vars(each):
+            if (
+                TYPER_VERSION in ABSENT_LIST
+                and hasattr(each, "type_descriptor")
+                and "process_value" not in vars(each)
+            ):
                 each.process_value = partial(_process, each, each.process_value)
         return parameters
 
@@ -38,7 +47,7 @@ def _process(parameter: Any, convert: Callable[..., object], ctx: object, value:
 def _plain(parameter: Any, value: object) -> object:  # noqa: ANN401  typer's own
     is_many = parameter.multiple or parameter.nargs == -1
     if value is None and not parameter.required:
-        return () if is_many else None
+        return ABSENT_LIST[TYPER_VERSION] if is_many else None
     kind, info = parameter.type_descriptor.annotation, parameter.type_descriptor.parameter_info
     if info.parser is not None:
         return NOT_PLAIN
