@@ -61,7 +61,7 @@ def _generate(cls: Any, name: str) -> object:  # noqa: ANN401  a dataclass
     options = NO_METHODS | OPTIONS_FOR[name]
     if name == "__init__":
         options["frozen"] = cls.__dataclass_params__.frozen
-    return vars(dataclasses.dataclass(**options)(type(cls.__name__, (), namespace)))[name]
+    return getattr(dataclasses.dataclass(**options)(type(cls.__name__, (), namespace)), name)
 
 
 def _freeze(cls: Any) -> None:  # noqa: ANN401  a dataclass
