@@ -13,6 +13,19 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+# Since Python 3.13, a default TLS context demands this usage and the identifiers of the keys.
+_SIGNS_CERTIFICATES = x509.KeyUsage(
+    digital_signature=False,
+    content_commitment=False,
+    key_encipherment=False,
+    data_encipherment=False,
+    key_agreement=False,
+    key_cert_sign=True,
+    crl_sign=True,
+    encipher_only=False,
+    decipher_only=False,
+)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Certificates:
@@ -43,13 +56,19 @@ def make_certificates(
     ca = (
         _builder(ca_name, ca_name, ca_key)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
+        .add_extension(_SIGNS_CERTIFICATES, critical=True)
+        .add_extension(
+            x509.SubjectKeyIdentifier.from_public_key(ca_key.public_key()), critical=False
+        )
         .sign(ca_key, hashes.SHA256())
     )
     (directory / "ca.pem").write_bytes(ca.public_bytes(serialization.Encoding.PEM))
+    issuer = x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key())
     for owner in ("server", "client"):
         key = ec.generate_private_key(ec.SECP256R1())
         name = f"woodpecker test {owner}" if owner == "server" or client == "client" else client
-        signed = _leaf(name, ca_name, key, days, addresses).sign(ca_key, hashes.SHA256())
+        leaf = _leaf(name, ca_name, key, days, addresses).add_extension(issuer, critical=False)
+        signed = leaf.sign(ca_key, hashes.SHA256())
         certificate = signed.public_bytes(serialization.Encoding.PEM)
         (directory / f"{owner}.pem").write_bytes(certificate)
         (directory / f"{owner}.key").write_bytes(
