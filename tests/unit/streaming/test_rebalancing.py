@@ -91,6 +91,14 @@ def test_a_dry_run_changes_nothing_and_leaves_out_a_frozen_member():
     run_cluster(scenario)
 
 
+def test_an_operator_has_nothing_to_do_if_only_empty_logs_would_move():
+    async def scenario(cluster):
+        await grown(cluster, partitions=1)
+        assert not (await cluster.rebalance()).steps
+
+    run_cluster(scenario, pchannels=3)
+
+
 def test_new_partitions_use_the_new_logs_and_a_fourth_member_gets_one_more():
     async def scenario(cluster):
         await grown(cluster)

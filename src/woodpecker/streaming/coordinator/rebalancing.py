@@ -230,6 +230,9 @@ class Rebalancer:
         steps = free = rebalancing.plan(logs, nodes, zones, self._splits_left(), is_bounded=False)
         if is_bounded and _splits_in(free):
             steps = rebalancing.plan(logs, nodes, zones, self._splits_left())
+        # Moving only empty logs changes no load, so that is left to the automatic plans.
+        if not any(step.partitions for step in steps):
+            steps = []
         split = {step.pchannel for step in steps if step.slots}
         return RebalancePlan(
             steps=steps,
