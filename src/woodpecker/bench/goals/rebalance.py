@@ -43,6 +43,8 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
     async with distant_store() as bucket:
         async with _server(base, bucket.url, 1) as (address, _):
             topic = await asyncio.to_thread(make_topic, address, {}, PARTITIONS)
+            # Otherwise the cluster might split the log before the command does.
+            await _run(bucket.url, "assignment", "policy", "--no-balance")
         async with _server(base, bucket.url, WORKERS) as (address, pids):
             say("filling the topic")
             await asyncio.to_thread(_fill, address, topic, megabytes)
@@ -52,7 +54,7 @@ async def measure(base: str, plan: Plan, say: Say) -> list[Found]:
                 before = await _shares(pids)
                 usual, first = median(producer.delays), len(producer.delays)
                 say("rebalancing")
-                await _rebalance(bucket.url)
+                await _run(bucket.url, "cluster", "rebalance")
                 await producer.settle(leaders=WORKERS)
                 after = await _shares(pids)
     longest, limit = max(producer.delays[first:]), f"p50 before: {usual * 1000:.0f} ms"
@@ -68,8 +70,7 @@ async def _server(base: str, store: str, workers: int) -> AsyncIterator[tuple[st
     """Yield the address for Kafka's clients, and the process ids of the workers."""
     address, http = f"{HOST}:{free_port(count=workers)}", f"{HOST}:{free_port()}"
     argv = [*WOODPECKER, "up", "--store", store, "--workers", str(workers), "--port", "0"]
-    # With a fixed number of logs, only the command splits them.
-    argv += ["--kafka", address, "--http", http, "--pchannels", "1"]
+    argv += ["--kafka", address, "--http", http]
     with TemporaryDirectory(dir=base) as directory:
         async with serving(argv, None, Path(directory, "log")) as process:
             yield address, [process.pid, *worker_pids(http)]
@@ -88,11 +89,11 @@ def _fill(address: str, topic: str, megabytes: int) -> None:
         raise Unavailable(f"the topic could not be filled: {errors[:1] or 'timed out'}")
 
 
-async def _rebalance(store: str) -> None:
-    argv = [*WOODPECKER, "--store", store, "cluster", "rebalance"]
+async def _run(store: str, *words: str) -> None:
+    argv = [*WOODPECKER, "--store", store, *words]
     async with running(argv, stdout=DEVNULL) as process:
         if await process.wait():
-            raise Unavailable("`woodpecker cluster rebalance` has failed, for the reason above")
+            raise Unavailable(f"`woodpecker {' '.join(words)}` has failed, for the reason above")
 
 
 async def _shares(pids: list[int]) -> list[float]:
