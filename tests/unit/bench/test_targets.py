@@ -75,8 +75,9 @@ async def test_a_part_makes_rows_of_the_table(part, tmp_path, monkeypatch):
     measured = [row for row in rows if row.figures]
     table = [row.name for row in rows if not row.figures]
     assert measured
-    # Only a backlog's growth and a count of leaks may be zero.
+    # Only a backlog's growth, a count of leaks and a backup's added delay may be zero.
+    may_be_zero = ("adds to the backlog", "leave behind", "added to the longest")
     zeros = [row.name for row in measured if not row.figures["value"] > 0]
-    assert all("adds to the backlog" in name or "leave behind" in name for name in zeros), zeros
+    assert all(any(words in name for words in may_be_zero) for name in zeros), zeros
     assert table[:2] == list(HEAD)
     assert len(table) == 2 + len(measured)
