@@ -63,7 +63,9 @@ class Producer:
                 stamp = STAMP.pack(1, number, due_s if due_s < free_s else now_s)
                 batches.append([stamp.ljust(JOB_BYTES, b".")])
                 number += 1
-            await self._put(batches)
+            # uvloop's timers can fire a little early.
+            if batches:
+                await self._put(batches)
         await self.drain(0)
         return list(self._board.latencies[:count])
 
