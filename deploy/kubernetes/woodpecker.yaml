@@ -95,7 +95,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: woodpecker
-          image: "woodpecker:0.3.0"
+          image: "woodpecker:0.4.0.dev0"
           imagePullPolicy: IfNotPresent
           args:
             - up

@@ -1,7 +1,7 @@
 # docs/guides/kubernetes.md explains how to install this chart.
 
 # Build it from deploy/container/Containerfile.
-image: woodpecker:0.3.0
+image: woodpecker:0.4.0.dev0
 imagePullSecrets: []
 
 # Drain the last member before you lower this number.
