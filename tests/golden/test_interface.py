@@ -20,6 +20,7 @@ RECORDS = {
     "6b252928": "interface-6b252928.json",
     "e1653240": "interface-e1653240.json",  # 0.2.0
     "e1953cc0": "interface-e1953cc0.json",
+    "06ecce13": "interface-06ecce13.json",  # 0.3.0
 }
 BY_POSITION = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 

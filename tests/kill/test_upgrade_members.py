@@ -27,7 +27,7 @@ from woodpecker.testing.servers.process import Host, ServerProcess, free_port
 pytestmark = pytest.mark.timeout(600)
 
 # The feature level of each release.
-RELEASES = {"27bd2caa": 4, "6b252928": 5, "e1653240": 6, "e1953cc0": 7}
+RELEASES = {"27bd2caa": 4, "6b252928": 5, "e1653240": 6, "e1953cc0": 7, "06ecce13": 8}
 *OLDER, NEWEST = RELEASES
 # From this level on, the members help a backup to find one moment.
 HELPS_BACKUPS = 6

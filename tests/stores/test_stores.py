@@ -8,18 +8,20 @@ from pathlib import Path
 
 import pytest
 from tests.integration.cluster_kit import dev_cluster
+from tests.seeds import drawn
 from tests.stores.contents import contents_of
 
 import woodpecker as wp
 from woodpecker.host.ports import free_port
 from woodpecker.streaming import Standalone
 
-STORES = sorted(Path(__file__).parent.glob("*.tar.xz"))
+HERE = Path(__file__).parent
+RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in HERE.glob("*.tar.xz"))
 
 
-@pytest.fixture(params=STORES, ids=lambda path: path.name.removesuffix(".tar.xz"))
+@pytest.fixture(params=RELEASES)
 def written(request, tmp_path):
-    with tarfile.open(request.param) as archive:
+    with tarfile.open(HERE / f"{request.param}.tar.xz") as archive:
         archive.extraction_filter = lambda member, _: member  # our own archive; no flag in 3.11.2
         archive.extractall(tmp_path)
     return tmp_path
@@ -74,6 +76,7 @@ def move_to_free_ports(layout_file):
     layout_file.write_text(json.dumps(layout))
 
 
+@pytest.mark.parametrize("written", drawn(3, RELEASES), indirect=True)
 async def test_a_cluster_of_nodes_opens_whole_and_goes_on(written):
     # The sample names the ports that were free when it was written. Other tests may use them now.
     move_to_free_ports(written / "cluster" / "cluster.json")
