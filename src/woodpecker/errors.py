@@ -172,10 +172,6 @@ class Corrupt(WoodpeckerError):
         self.where = where
 
 
-class StaleMetadata(Corrupt):
-    """The metadata is older than the data, as after a restore of etcd. Run ``woodpecker repair``."""
-
-
 class Closed(WoodpeckerError):
     """The handle or its client is closed, or has not been opened yet."""
 
