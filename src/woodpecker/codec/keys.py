@@ -43,6 +43,7 @@ from woodpecker.core.ids import check_name
 from woodpecker.errors import InvalidRequest
 
 STORE_MARKER = "woodpecker.json"
+METADATA_MARKER = "meta/store"
 LOGS = "meta/logs/"  # prefixes, for listings
 CURSORS = "meta/cursors/"
 LEASES = "meta/leases/"

@@ -10,7 +10,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from woodpecker.errors import Closed, Conflict, InvalidRequest, WoodpeckerError
+from woodpecker.codec.keys import METADATA_MARKER
+from woodpecker.codec.records import decode_store_marker
+from woodpecker.errors import Closed, Conflict, Corrupt, InvalidRequest, WoodpeckerError
 from woodpecker.metadata.base import Lease, Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.etcd_room import EtcdRoom
@@ -20,8 +22,9 @@ from woodpecker.runtime.runtime import Runtime
 try:
     import_grpc()
     from woodpecker.metadata import etcd_pb2 as pb
+    from woodpecker.metadata.etcd_channels import EtcdTls
     from woodpecker.metadata.etcd_lease import EtcdLeases
-    from woodpecker.metadata.etcd_rpc import RANGE, STATUS, TXN, EtcdConnection, EtcdLogin, EtcdTls
+    from woodpecker.metadata.etcd_rpc import RANGE, STATUS, TXN, EtcdConnection, EtcdLogin, Marker
     from woodpecker.metadata.etcd_watch import EtcdWatches
 except ImportError as missing:
     raise InvalidRequest(
@@ -71,7 +74,10 @@ class EtcdMetadata:
         return f"etcd://{','.join(self._connection.endpoints)}/{self._root.rstrip('/')}"
 
     async def get(self, key: str) -> Record | None:
-        reply = await self._range(pb.RangeRequest(key=self._key(key)))
+        if key == METADATA_MARKER and self._connection.marker is None:
+            reply = await self._find_store()
+        else:
+            reply = await self._range(pb.RangeRequest(key=self._key(key)))
         return self._record(reply.kvs[0]) if reply.kvs else None
 
     async def put(self, key: str, value: bytes, *, expect: str | None) -> str:
@@ -147,11 +153,31 @@ class EtcdMetadata:
             is_full=any("NOSPACE" in error for error in status.errors),
         )
 
+    async def strangers(self) -> Sequence[str]:
+        """Return a message for each endpoint that answers but lacks the store. Raises: as a read."""
+        await self.get(METADATA_MARKER)
+        await self._connection.verify_all()
+        return tuple(self._connection.strangers.values())
+
+    @property
+    def ignores_login(self) -> bool:
+        """Whether etcd has said that its authentication is turned off."""
+        return self._connection.ignores_login
+
     async def close(self) -> None:
         self._closed = True
         await self._leases.close()
         await self._watches.close()
         await self._connection.close()
+
+    async def _find_store(self) -> pb.RangeResponse:
+        """Read the store's marker, and from then on use only endpoints that have it [C472]."""
+        self._check_open()
+        key = self._key(METADATA_MARKER)
+        reply = await self._connection.search(key)
+        if reply.kvs and (ours := _store_id(reply.kvs[0].value)):
+            self._connection.marker = Marker(key=key, is_ours=lambda one: _store_id(one) == ours)
+        return reply
 
     async def _look(self, key: str) -> tuple[str | None, int]:
         reply = await self._range(pb.RangeRequest(key=self._key(key)))
@@ -186,6 +212,13 @@ class EtcdMetadata:
     def _check_open(self) -> None:
         if self._closed:
             raise Closed(f"metadata store {self.url} is closed; open a new one")
+
+
+def _store_id(marker: bytes) -> str:
+    try:
+        return decode_store_marker(marker).store_id
+    except (Corrupt, InvalidRequest):
+        return ""
 
 
 def _revision(version: str) -> int:

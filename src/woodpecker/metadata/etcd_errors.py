@@ -30,11 +30,24 @@ NOT_PROPOSED = (
 )
 
 
-def is_stale_token(error: AioRpcError) -> bool:
-    """True if logging in again may help; the request was not applied."""
-    return error.code() is StatusCode.UNAUTHENTICATED or (
-        error.code() is StatusCode.INVALID_ARGUMENT and "auth store is old" in _details(error)
-    )
+def needs_login(error: AioRpcError, *, had_token: bool) -> bool:
+    """Return whether a new login may help. If so, the request was not applied."""
+    if error.code() is StatusCode.INVALID_ARGUMENT:
+        return any(text in _details(error) for text in ("auth store is old", "user name is empty"))
+    if error.code() is StatusCode.PERMISSION_DENIED:
+        # Without a token, etcd takes the name in the client's certificate for the user.
+        return not had_token
+    return error.code() is StatusCode.UNAUTHENTICATED
+
+
+def has_no_logins(error: AioRpcError) -> bool:
+    """Return whether a login failed only because etcd accepts everybody."""
+    return "authentication is not enabled" in _details(error)
+
+
+def is_node_failure(error: AioRpcError) -> bool:
+    """Return whether a connection to another node of the cluster might do better."""
+    return error.code() in (StatusCode.UNAVAILABLE, StatusCode.DEADLINE_EXCEEDED)
 
 
 def map_error(error: AioRpcError, endpoint: str, *, repeatable: bool) -> WoodpeckerError:

@@ -7,39 +7,28 @@ the next endpoint is tried; once a write was sent, a lost reply is ``OutcomeUnkn
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
-from pathlib import Path
+import logging
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Generic, Protocol, TypeVar
 
 import grpc
 import grpc.aio
 
 from woodpecker.errors import Closed, InvalidRequest, OutcomeUnknown, Unavailable
-from woodpecker.host.pem import CERTIFICATE, PRIVATE_KEY, read_pem
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.metadata import etcd_pb2 as pb
-from woodpecker.metadata.etcd_errors import is_stale_token, map_error
+from woodpecker.metadata.etcd_channels import EtcdChannel, EtcdChannels, EtcdTls
+from woodpecker.metadata.etcd_errors import has_no_logins, is_node_failure, map_error, needs_login
 from woodpecker.runtime.forks import keep_after_fork, use_threads_of
 from woodpecker.runtime.runtime import Runtime
 
 CONNECT_POLL_MS = 5
 ROUND_PAUSE_MS = 50
 WHY_TIMEOUT_MS = 200
-CONNECT_MS = 10_000  # for one attempt: TLS over a slow link takes four round trips and more
-OPTIONS = (
-    ("grpc.enable_retries", 0),  # the caller decides by effect
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.use_local_subchannel_pool", 1),  # back-off belongs to this store alone
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", CONNECT_MS),
-    ("grpc.max_reconnect_backoff_ms", 1000),
-    ("grpc.dns_min_time_between_resolutions_ms", 1000),  # a pod returns with a new address
-    ("grpc.keepalive_time_ms", 10_000),  # etcd refuses less than 5 s
-    ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.http2.ping_timeout_ms", 5_000),  # the same for newer versions of gRPC
-    ("grpc.max_receive_message_length", -1),  # a page of large records
-    ("grpc.max_send_message_length", -1),
-)
+REQUIRE_LEADER = ("hasleader", "true")  # a cut-off member then refuses at once
+
+_log = logging.getLogger(__name__)
 
 
 class Message(Protocol):
@@ -98,23 +87,6 @@ AUTHENTICATE = Method(
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class EtcdTls:
-    """TLS files in PEM form. Without ``ca_file`` the system's authorities count."""
-
-    ca_file: str | Path | None = None
-    certificate_file: str | Path | None = None
-    key_file: str | Path | None = None
-
-    def credentials(self) -> grpc.ChannelCredentials:
-        """Read the files. Raises: InvalidRequest: one cannot be read."""
-        return grpc.ssl_channel_credentials(
-            _read(self.ca_file, "ca_file", CERTIFICATE),
-            _read(self.key_file, "key_file", PRIVATE_KEY),
-            _read(self.certificate_file, "cert_file", CERTIFICATE),
-        )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdLogin:
     """User and password, for a cluster with authentication."""
 
@@ -125,12 +97,29 @@ class EtcdLogin:
         return f"EtcdLogin(user={self.user!r})"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Marker:
+    """A key that only the right cluster holds, with a value that ``is_ours`` accepts.
+
+    etcd's own cluster id would not do. It comes from the addresses of the peers, so an empty
+    cluster can have the old id, and a restored one a new id.
+    """
+
+    key: bytes
+    is_ours: Callable[[bytes], bool]
+
+
 class EtcdConnection:
     """Channels to all endpoints; one is used until it fails.
 
     Args:
         endpoints: ``host`` or ``host:port``, IPv6 in brackets.
         timeout_ms: for one call with all its tries.
+
+    Attributes:
+        marker: once it is set, requests go only to nodes that have shown it [C472].
+        strangers: a message for each endpoint that lacked the marker when it was last asked.
+        ignores_login: etcd has answered the last login by saying that it needs none.
     """
 
     def __init__(
@@ -147,13 +136,13 @@ class EtcdConnection:
         use_threads_of("grpc")
         self.endpoints = tuple(_with_port(endpoint) for endpoint in endpoints)
         self._runtime = runtime
-        self._credentials = tls.credentials() if tls else None
+        self._channels = EtcdChannels(runtime, tls)
         self._login = login
-        self._token: str | None = None
         self._timeout_ms = timeout_ms
-        self._channels: dict[str, grpc.aio.Channel] = {}
         self._current = 0
-        self._closed = False
+        self.marker: Marker | None = None
+        self.strangers: dict[str, str] = {}
+        self.ignores_login = False
 
     async def call(self, method: Method[Reply], request: Message) -> Reply:
         """Send ``request`` and return the reply.
@@ -162,72 +151,93 @@ class EtcdConnection:
             Unavailable: certainly not applied, or ``method`` may be repeated.
             OutcomeUnknown: sent, no definite answer. InvalidRequest: refused for good.
         """
-        until_ms = self._runtime.monotonic_ms() + self._timeout_ms
+        return (await self._call(method, request))[1]
+
+    async def search(self, key: bytes) -> pb.RangeResponse:
+        """Read a key, and ask the other endpoints too before saying that it is absent.
+
+        Raises: as ``call``.
+        """
+        lacking: list[str] = []
         while True:
-            endpoint, channel = await self._connect(until_ms)
-            try:
-                return await self._send(channel, method, request, self._share(method, until_ms))
-            except grpc.aio.AioRpcError as error:
-                self._turn(endpoint)
-                failure = map_error(error, endpoint, repeatable=method.repeatable)
-            except asyncio.CancelledError:
-                task = asyncio.current_task()
-                if not self._closed or (task is not None and task.cancelling()):
-                    raise
-                raise self._cut_by_close(method) from None
-            if not isinstance(failure, Unavailable):
-                raise failure
-            if self._left_ms(until_ms) <= ROUND_PAUSE_MS:
-                raise failure
-            await self._runtime.sleep_ms(ROUND_PAUSE_MS)
+            endpoint, reply = await self._call(RANGE, pb.RangeRequest(key=key))
+            if reply.kvs:
+                # Another client may have created the key meanwhile, so the next call goes back and
+                # verifies the endpoints that lacked it.
+                self._current = self.endpoints.index([*lacking, endpoint][0])
+                return reply
+            if endpoint in lacking or len(lacking) + 1 == len(self.endpoints):
+                return reply
+            lacking.append(endpoint)
+            self._turn(endpoint)
+
+    async def verify_all(self) -> None:
+        """Ask each endpoint that can be reached for the marker, which updates ``strangers``."""
+        for endpoint in self.endpoints:
+            until_ms = self._runtime.monotonic_ms() + self._timeout_ms
+            async with self._channels.use(endpoint) as channel:
+                if await self._is_ready(channel, until_ms):
+                    with suppress(Unavailable):
+                        await self._prepare(channel, until_ms)
 
     async def stream(
         self, method: Method[Reply], requests: AsyncIterator[Message]
     ) -> AsyncGenerator[Reply, None]:
         """Open a stream and yield what arrives. Raises: Unavailable, InvalidRequest: it has ended."""
         until_ms = self._runtime.monotonic_ms() + self._timeout_ms
-        endpoint, channel = await self._connect(until_ms)
-        try:
-            call = self._open_stream(channel, method, requests, await self._metadata(channel))
-            try:
-                async for reply in call:
-                    yield reply
-            finally:
-                call.cancel()
-        except grpc.aio.AioRpcError as error:
-            self._turn(endpoint)
-            if is_stale_token(error):
-                self._token = None
-            raise map_error(error, endpoint, repeatable=True) from error
+        async with self._connected(until_ms) as channel:
+            await self._prepare(channel, until_ms)
+            with self._translating(channel, method):
+                call = self._open_stream(channel.grpc, method, requests, _headers(channel))
+                try:
+                    async for reply in call:
+                        yield reply
+                finally:
+                    call.cancel()
 
     async def close(self) -> None:
         """Close all channels; calls under way fail."""
-        self._closed = True
-        for channel in self._channels.values():
-            await channel.close()
+        await self._channels.close()
 
-    async def _connect(self, until_ms: float) -> tuple[str, grpc.aio.Channel]:
-        """The current endpoint's channel, or the next one's that can be connected in time."""
+    async def _call(self, method: Method[Reply], request: Message) -> tuple[str, Reply]:
+        """Return the endpoint that answered, and its reply."""
+        until_ms = self._runtime.monotonic_ms() + self._timeout_ms
+        while True:
+            try:
+                async with self._connected(until_ms) as channel:
+                    await self._prepare(channel, until_ms)
+                    return channel.endpoint, await self._send(channel, method, request, until_ms)
+            except Unavailable:
+                # A try with almost no time left would replace this error with a timeout.
+                if self._left_ms(until_ms) <= 2 * ROUND_PAUSE_MS:
+                    raise
+            await self._runtime.sleep_ms(ROUND_PAUSE_MS)
+
+    @asynccontextmanager
+    async def _connected(self, until_ms: float) -> AsyncIterator[EtcdChannel]:
+        """Yield the current endpoint's channel, or the next one that can be connected in time."""
         while True:
             for _ in self.endpoints:
-                endpoint = self.endpoints[self._current]
-                channel = self._channel(endpoint)
-                if await self._is_ready(channel, until_ms):
-                    return endpoint, channel
-                self._turn(endpoint)
+                async with self._channels.use(self.endpoints[self._current]) as channel:
+                    if await self._is_ready(channel, until_ms):
+                        yield channel
+                        return
+                self._turn(channel.endpoint)
             if self._left_ms(until_ms) <= ROUND_PAUSE_MS:
                 raise await self._unreachable()
             await self._runtime.sleep_ms(ROUND_PAUSE_MS)
 
-    async def _is_ready(self, channel: grpc.aio.Channel, until_ms: float) -> bool:
+    async def _is_ready(self, channel: EtcdChannel, until_ms: float) -> bool:
         give_up_ms = until_ms - self._left_ms(until_ms) * (1 - 1 / len(self.endpoints))
         while True:
-            if self._closed:
-                raise Closed("the metadata store was closed; open a new one")
-            state = channel.get_state(try_to_connect=True)
+            self._channels.check_open()
+            state = channel.grpc.get_state(try_to_connect=True)
             if state is grpc.ChannelConnectivity.READY:
                 return True
+            # gRPC connects again only on demand, so every new connection passes through here.
+            channel.is_verified = False
             if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+                channel.has_failed = True
                 return False
             if self._runtime.monotonic_ms() >= give_up_ms:
                 return False
@@ -235,11 +245,10 @@ class EtcdConnection:
 
     async def _unreachable(self) -> Unavailable:
         """The error when no endpoint could be connected; a read that fails at once tells why."""
-        endpoint = self.endpoints[self._current]
         try:
-            await self._unary(
-                self._channel(endpoint), RANGE, pb.RangeRequest(key=b"\0"), (), WHY_TIMEOUT_MS
-            )
+            async with self._channels.use(self.endpoints[self._current]) as channel:
+                request = pb.RangeRequest(key=b"\0")
+                await self._unary(channel.grpc, RANGE, request, (), WHY_TIMEOUT_MS)
             why = "it answers again"
         except grpc.aio.AioRpcError as error:
             why = error.details() or error.code().name
@@ -248,21 +257,84 @@ class EtcdConnection:
             f"({', '.join(self.endpoints)}); nothing was sent; the last one said: {why}"
         )
 
-    async def _send(
-        self, channel: grpc.aio.Channel, method: Method[Reply], request: Message, timeout_ms: float
-    ) -> Reply:
-        token = self._token
-        try:
-            return await self._unary(
-                channel, method, request, await self._metadata(channel), timeout_ms
+    async def _prepare(self, channel: EtcdChannel, until_ms: float) -> None:
+        """Log in and verify the node, unless that is done. Raises: Unavailable, InvalidRequest."""
+        if self._login is not None and channel.token is None:
+            async with channel.logging_in:
+                if channel.token is None:
+                    channel.token = await self._log_in(channel, self._login, until_ms)
+        if self.marker is not None and not channel.is_verified:
+            await self._verify(channel, self.marker, until_ms)
+
+    async def _log_in(self, channel: EtcdChannel, login: EtcdLogin, until_ms: float) -> str:
+        request = pb.AuthenticateRequest(name=login.user, password=login.password)
+        timeout_ms, token = self._share(AUTHENTICATE, until_ms), ""
+        with self._translating(channel, AUTHENTICATE):
+            try:
+                reply = await self._unary(
+                    channel.grpc, AUTHENTICATE, request, [REQUIRE_LEADER], timeout_ms
+                )
+                token = reply.token
+            except grpc.aio.AioRpcError as error:
+                if not has_no_logins(error):
+                    raise
+        if not token and not self.ignores_login:
+            _log.warning(
+                "etcd at %s: authentication is not enabled, so user %s will log in once it is",
+                channel.endpoint, login.user,
+            )  # fmt: skip
+        self.ignores_login = not token
+        return token
+
+    async def _verify(self, channel: EtcdChannel, marker: Marker, until_ms: float) -> None:
+        endpoint = channel.endpoint
+        reply = await self._send(channel, RANGE, pb.RangeRequest(key=marker.key), until_ms)
+        if reply.kvs and marker.is_ours(reply.kvs[0].value):
+            channel.is_verified = True
+            self.strangers.pop(endpoint, None)
+            return
+        if endpoint not in self.strangers:
+            self.strangers[endpoint] = (
+                f"etcd at {endpoint} does not hold this store, and is skipped: it has lost its data "
+                "or belongs to another cluster; compare the endpoints with `etcdctl member list`"
             )
+            _log.warning("%s", self.strangers[endpoint])
+        channel.has_failed = True
+        self._turn(endpoint)
+        raise Unavailable(self.strangers[endpoint])
+
+    async def _send(
+        self, channel: EtcdChannel, method: Method[Reply], request: Message, until_ms: float
+    ) -> Reply:
+        with self._translating(channel, method):
+            timeout_ms = self._share(method, until_ms)
+            reply = await self._unary(channel.grpc, method, request, _headers(channel), timeout_ms)
+        channel.has_failed = False
+        return reply
+
+    @contextmanager
+    def _translating(self, channel: EtcdChannel, method: Method[Reply]) -> Iterator[None]:
+        """Turn the failure of a request into one of our errors, and prepare for the next try."""
+        self._channels.check_open()
+        token, endpoint = channel.token, channel.endpoint
+        try:
+            yield
         except grpc.aio.AioRpcError as error:
-            if self._login is None or not is_stale_token(error):
+            may_log_in = self._login is not None and method.path != AUTHENTICATE.path
+            if may_log_in and needs_login(error, had_token=bool(token)):
+                # Another call may have logged in meanwhile.
+                if channel.token == token:
+                    channel.token = None
+                raise Unavailable(f"etcd at {endpoint}: {error.details()}; try again") from error
+            if is_node_failure(error):
+                channel.has_failed, channel.is_verified = True, False
+            self._turn(endpoint)
+            raise map_error(error, endpoint, repeatable=method.repeatable) from error
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if not self._channels.is_closed or (task is not None and task.cancelling()):
                 raise
-        if self._token == token:  # nobody has logged in meanwhile
-            self._token = None
-        metadata = await self._metadata(channel)
-        return await self._unary(channel, method, request, metadata, timeout_ms)
+            raise self._cut_by_close(method) from None
 
     async def _unary(
         self,
@@ -303,29 +375,6 @@ class EtcdConnection:
         )
         return keep_after_fork(streaming(requests, metadata=metadata, timeout=timeout_s))
 
-    async def _metadata(self, channel: grpc.aio.Channel) -> Sequence[tuple[str, str]]:
-        require_leader = ("hasleader", "true")  # a cut-off member then refuses at once
-        if self._login is None:
-            return (require_leader,)
-        if self._token is None:
-            request = pb.AuthenticateRequest(name=self._login.user, password=self._login.password)
-            reply = await self._unary(
-                channel, AUTHENTICATE, request, (require_leader,), self._timeout_ms
-            )
-            self._token = reply.token
-        return (require_leader, ("token", self._token))
-
-    def _channel(self, endpoint: str) -> grpc.aio.Channel:
-        if self._closed:
-            raise Closed("the metadata store was closed; open a new one")
-        if endpoint not in self._channels:
-            self._channels[endpoint] = keep_after_fork(
-                grpc.aio.secure_channel(endpoint, self._credentials, options=OPTIONS)
-                if self._credentials
-                else grpc.aio.insecure_channel(endpoint, options=OPTIONS)
-            )
-        return self._channels[endpoint]
-
     def _turn(self, endpoint: str) -> None:
         """Go on to the next endpoint, unless another call has done so."""
         if self.endpoints[self._current] == endpoint:
@@ -347,6 +396,10 @@ class EtcdConnection:
         return OutcomeUnknown("the metadata store was closed during the write; read the key again")
 
 
+def _headers(channel: EtcdChannel) -> Sequence[tuple[str, str]]:
+    return (REQUIRE_LEADER, ("token", channel.token)) if channel.token else (REQUIRE_LEADER,)
+
+
 def _with_port(endpoint: str) -> str:
     host, colon, port = endpoint.rpartition(":")
     if not colon or endpoint.endswith("]"):
@@ -354,10 +407,6 @@ def _with_port(endpoint: str) -> str:
     if not host or not port.isdecimal() or "/" in endpoint:
         raise InvalidRequest(f"etcd endpoint {endpoint!r} is not host:port")
     return endpoint
-
-
-def _read(file: str | Path | None, option: str, kind: str) -> bytes | None:
-    return None if file is None else read_pem(file, f"etcd's {option}", kind)
 
 
 def _encode(message: Message) -> bytes:

@@ -47,11 +47,12 @@ def open_etcd(url: str, runtime: Runtime, environ: Mapping[str, str]) -> EtcdMet
     )
 
 
-def lets_anybody_in(url: str, environ: Mapping[str, str]) -> bool:
+def lets_anybody_in(url: str, environ: Mapping[str, str], *, ignores_login: bool = False) -> bool:
     """Of an etcd that has answered: whether it asked for nothing."""
     parts = urlsplit(url)
     shows_certificate = "cert_file" in dict(parse_qsl(parts.query))
-    return login_of(parts.netloc.rpartition("@")[0], environ) is None and not shows_certificate
+    login = login_of(parts.netloc.rpartition("@")[0], environ)
+    return (login is None or ignores_login) and not shows_certificate
 
 
 def _tls(options: Mapping[str, str]) -> EtcdTls | None:

@@ -304,14 +304,6 @@ async def test_a_wait_sees_changes_after_its_login_has_ended(cluster):
     await store.close()
 
 
-async def test_login_against_a_cluster_without_authentication(cluster):
-    login = EtcdLogin(user="pecker", password="s3cret")
-    store = EtcdMetadata(cluster.endpoints, "", RUNTIME, login=login)
-    with pytest.raises(InvalidRequest, match="not enabled"):
-        await store.get(KEY)
-    await store.close()
-
-
 async def test_closing_under_calls_ends_them_with_our_errors(cluster, store):
     version = await store.put(KEY, b"one", expect=None)
     cluster.members[0].pause()

@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from woodpecker.errors import Unavailable
-from woodpecker.metadata import etcd_rpc
+from woodpecker.metadata import etcd_channels
 from woodpecker.server.roles.member import advertised_host
 from woodpecker.streaming.transport.grpc_settings import DEFAULTS
 
@@ -21,7 +21,7 @@ def test_a_bucket_whose_name_does_not_resolve_yet_is_no_wrong_setting(monkeypatc
         advertised_host("auto", "s3://bucket/wal?endpoint=http://127.0.0.1:9")
 
 
-@pytest.mark.parametrize("options", [DEFAULTS.client_options(), etcd_rpc.OPTIONS])
+@pytest.mark.parametrize("options", [DEFAULTS.client_options(), etcd_channels.OPTIONS])
 def test_grpc_resolves_a_name_again_as_often_as_it_reconnects(options):
     values = dict(options)
     reconnect_ms = values["grpc.max_reconnect_backoff_ms"]

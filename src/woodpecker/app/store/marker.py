@@ -22,7 +22,7 @@ from woodpecker.errors import (
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.storage.base import ObjectStore
 
-METADATA_KEY = "meta/store"
+METADATA_KEY = keys.METADATA_MARKER
 TRIES = 5
 
 

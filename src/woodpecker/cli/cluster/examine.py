@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 from woodpecker.app.client import open_objects
@@ -19,6 +20,7 @@ from woodpecker.cli.cluster.probes import (
 )
 from woodpecker.cli.common.exposure import others_can_read
 from woodpecker.cli.common.session import Session
+from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.host.filesystems import is_local
 from woodpecker.host.home import expanded
@@ -158,21 +160,23 @@ async def _examine_etcd(session: Session, found: Findings) -> None:
         return
     from woodpecker.metadata.etcd_url import lets_anybody_in, open_etcd
 
-    if lets_anybody_in(metadata, os.environ):
-        text = (
-            "etcd requires no login, so anyone who can reach it can change every log and add users"
-        )
-        found.add(
-            "etcd", ok=None, detail=f"{text}; `woodpecker docs access` explains how to secure it"
-        )
     etcd = open_etcd(metadata, SystemRuntime(), os.environ)
     try:
-        problem = (await etcd.room()).problem()
-    except InvalidRequest:  # this user may not ask
-        return
+        # Reading the marker makes the next question go to the right cluster.
+        await etcd.get(METADATA_MARKER)
+        problems = []
+        # This user may not be allowed to ask.
+        with suppress(InvalidRequest):
+            problems.append((await etcd.room()).problem())
+        if lets_anybody_in(metadata, os.environ, ignores_login=etcd.ignores_login):
+            problems.append(
+                "etcd requires no login, so anyone who can reach it can change every log and add "
+                "users; `woodpecker docs access` explains how to secure it"
+            )
+        problems += await etcd.strangers()
     finally:
         await etcd.close()
-    if problem:
+    for problem in filter(None, problems):
         found.add("etcd", ok=None, detail=problem)
 
 
