@@ -14,7 +14,8 @@ from woodpecker.errors import InvalidRequest
 FORMAT = 1
 _PLAIN = {
     "pairs", "creates", "gets", "lists", "peak_rss_mb", "open_fds", "late", "missed", "tasks",
-    "node_fds", "node_syncs",
+    "node_fds", "node_syncs", "errors", "slowed", "sick_members", "reopened_logs",
+    "coordinator_changes",
 }  # fmt: skip
 
 
@@ -78,14 +79,17 @@ def heading(report: Report) -> list[str]:
 
 def lines(report: Report) -> list[str]:
     """For people: a row a line, its limit below it."""
-    found = heading(report)
-    for row in report.rows:
-        ratio = "" if row.ratio is None else f"  ratio {row.ratio:.2f}"
-        found.append(f"{row.name:<40} {_figures(row.figures)}{ratio}")
-        if row.limit:
-            found.append(f"{'  limit':<40} {_figures(row.limit)}")
-        if row.note:
-            found.append(f"{'':<4}{row.note}")
+    return [*heading(report), *(line for row in report.rows for line in row_lines(row))]
+
+
+def row_lines(row: Row) -> list[str]:
+    """Return the text of one row."""
+    ratio = "" if row.ratio is None else f"  ratio {row.ratio:.2f}"
+    found = [f"{row.name:<40} {_figures(row.figures)}{ratio}"]
+    if row.limit:
+        found.append(f"{'  limit':<40} {_figures(row.limit)}")
+    if row.note:
+        found.append(f"{'':<4}{row.note}")
     return found
 
 

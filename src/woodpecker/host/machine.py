@@ -34,12 +34,25 @@ def cpu_seconds_of(pid: int) -> float:
 
 def user_and_kernel_seconds(pid: int) -> tuple[float, float]:
     """Return a process's user and kernel CPU time, or zeros if the system does not report them."""
-    try:
-        fields = (_PROC / str(pid) / "stat").read_text().rpartition(")")[2].split()
-    except OSError:
+    if not (fields := _stat(pid)):
         return 0.0, 0.0
     ticks = os.sysconf("SC_CLK_TCK")
     return int(fields[11]) / ticks, int(fields[12]) / ticks
+
+
+def page_faults_of(pid: int) -> int:
+    """Return a process's minor page faults, or 0 if the system does not report them."""
+    return int(fields[7]) if (fields := _stat(pid)) else 0
+
+
+def family_of(pid: int) -> list[int]:
+    """Return a process and its descendants, as far as the system reports them."""
+    stats = {int(path.name): _stat(int(path.name)) for path in _PROC.glob("[0-9]*")}
+    family, newest = [], [pid]
+    while newest:
+        family += newest
+        newest = [one for one, fields in stats.items() if fields and int(fields[1]) in newest]
+    return family
 
 
 def disk_bytes_of(pid: int) -> tuple[int, int]:
@@ -144,6 +157,13 @@ def boot_id() -> str:
     if sys.platform != "linux":
         return "0" * 32
     return (_PROC / "sys/kernel/random/boot_id").read_text().strip().replace("-", "")
+
+
+def _stat(pid: int) -> list[str]:
+    try:
+        return (_PROC / str(pid) / "stat").read_text(errors="replace").rpartition(")")[2].split()
+    except OSError:
+        return []
 
 
 def _status(pid: int | str, name: str) -> float:

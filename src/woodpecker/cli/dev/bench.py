@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -122,6 +123,34 @@ Link = Annotated[
 GuardStore = Annotated[
     str | None,
     typer.Option(metavar="DIR", help="The directory to run in. [default: a temporary directory]"),
+]
+LastingLoad = Annotated[
+    str,
+    typer.Option(
+        metavar="keyed|bulk",
+        help="keyed is 60 MB/s of 8 kB on 32 partitions, and bulk is 100 MB/s of 16 kB on 8.",
+    ),
+]
+ByteRate = Annotated[
+    float | None,
+    typer.Option(min=0, metavar="MB/S", help="The rate to offer. 0 sends as fast as possible."),
+]
+RecordSize = Annotated[
+    int | None, typer.Option(min=16, max=900_000, metavar="BYTES", help="The size of a record.")
+]
+TopicLimit = Annotated[
+    int | None, typer.Option(min=1 << 20, metavar="BYTES", help="Limit the topic to this size.")
+]
+ReadSeconds = Annotated[
+    float, typer.Option(min=0, help="The time limit of each read afterwards. 0 reads nothing.")
+]
+Checkouts = Annotated[
+    list[Path] | None,
+    typer.Option(metavar="DIR", help="Run the server from this source tree. Can be repeated."),
+]
+UpFlags = Annotated[
+    list[str] | None,
+    typer.Option(metavar="--FLAG=VALUE", help="Pass this to `woodpecker up`. Can be repeated."),
 ]
 
 
@@ -464,6 +493,58 @@ def stream(
         channels=channels,
     )
     measure(run, lambda target, say: bench.run(target, wanted, say))
+
+
+@app.command("lasting")
+@measuring
+def lasting(
+    run: Run,
+    load: LastingLoad = "keyed",
+    rate: ByteRate = None,
+    size: RecordSize = None,
+    partitions: Annotated[int | None, typer.Option(min=1, help="The number of partitions.")] = None,
+    client: Annotated[str, typer.Option(metavar="kafka|native", help="The clients.")] = "kafka",
+    seconds: Annotated[float, typer.Option(min=1, help="The duration of the load.")] = 180,
+    keep: TopicLimit = None,
+    read_seconds: ReadSeconds = 30,
+    quorum: Annotated[
+        bool, typer.Option("--quorum", help="Run three members in mode quorum.")
+    ] = False,
+    peer: Annotated[bool, typer.Option("--peer", help="Also measure Apache Kafka.")] = False,
+    checkout: Checkouts = None,
+    up_flag: UpFlags = None,
+) -> None:
+    """Measure whether a server keeps its speed under a load that lasts for minutes.
+
+    A busy topic and a quiet one are written and followed, and then read from their start.
+    The exit code is 1 if a client has errors, or if the rate drops or the archive's debt grows
+    in the last third. The debt of a light load needs two minutes to level off.
+    """
+    from woodpecker.bench.lasting import run as bench
+    from woodpecker.bench.lasting.plan import LOADS, LastingPlan
+
+    if (usual := LOADS.get(load)) is None:
+        raise InvalidRequest(f"--load {load!r}: choose one of {', '.join(LOADS)}")
+    if run.nodes is not None or run.plot is not None:
+        raise InvalidRequest("bench lasting takes no --plot, and --quorum instead of --nodes")
+    plan = LastingPlan(
+        load=replace(
+            usual,
+            mb_s=usual.mb_s if rate is None else rate,
+            size_bytes=size or usual.size_bytes,
+            partitions=partitions or usual.partitions,
+        ),
+        seconds=seconds,
+        client=client,
+        keep_bytes=keep,
+        read_s=read_seconds,
+        is_quorum=quorum,
+        has_peer=peer,
+        checkouts=checkout or (),
+        up_flags=up_flag or (),
+    )
+    if bench.has_failed(measure(run, partial(bench.run, plan=plan), bench.lines)):
+        raise typer.Exit(1)
 
 
 @app.command("console")

@@ -1,0 +1,1 @@
+"""``bench lasting``: whether a server keeps its speed under a load that lasts for minutes."""

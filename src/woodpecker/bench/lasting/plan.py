@@ -1,0 +1,64 @@
+"""What ``bench lasting`` sends, and to which servers."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import inf
+from pathlib import Path
+
+from woodpecker.errors import InvalidRequest
+
+CLIENTS = ("kafka", "native")
+STAMP = struct.Struct("<d")  # Each record begins with the time at which it was sent.
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Load:
+    """Keyed records for one topic. With ``mb_s`` 0, they are sent as fast as possible."""
+
+    mb_s: float
+    partitions: int
+    size_bytes: int
+    linger_ms: int  # of a Kafka producer
+
+
+LOADS = {
+    "keyed": Load(mb_s=60, partitions=32, size_bytes=8000, linger_ms=20),
+    "bulk": Load(mb_s=100, partitions=8, size_bytes=16_000, linger_ms=100),
+}
+QUIET = Load(mb_s=0.001, partitions=1, size_bytes=100, linger_ms=5)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LastingPlan:
+    """What to measure.
+
+    Attributes:
+        keep_bytes: the size limit of the busy topic, over all its partitions.
+        read_s: the time limit of each read after the load. With 0, nothing is read.
+        checkouts: source trees whose servers are measured in turn, instead of this one's.
+        up_flags: further arguments of ``woodpecker up``.
+    """
+
+    load: Load
+    seconds: float
+    client: str = "kafka"
+    keep_bytes: int | None = None
+    read_s: float = 0.0
+    is_quorum: bool = False
+    has_peer: bool = False
+    checkouts: Sequence[Path] = ()
+    up_flags: Sequence[str] = ()
+
+    def __post_init__(self) -> None:
+        if self.client not in CLIENTS:
+            raise InvalidRequest(f"--client {self.client!r}: choose one of {', '.join(CLIENTS)}")
+        if not all(0 <= value < inf for value in (self.load.mb_s, self.seconds, self.read_s)):
+            raise InvalidRequest("--rate, --seconds and --read-seconds must be finite numbers")
+        if self.has_peer and self.client != "kafka":
+            raise InvalidRequest("Kafka serves no native clients: leave out --peer or --client")
+        for checkout in self.checkouts:
+            if not (checkout / "src/woodpecker").is_dir():
+                raise InvalidRequest(f"--checkout {checkout}: name a folder with src/woodpecker")

@@ -1,0 +1,227 @@
+"""Runs a lasting load on each server in turn, and then reads its topics again."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import asdict, replace
+
+from woodpecker.bench import report
+from woodpecker.bench.append import Say
+from woodpecker.bench.lasting import samples as judged
+from woodpecker.bench.lasting.clients import Job, Progress
+from woodpecker.bench.lasting.plan import QUIET, LastingPlan
+from woodpecker.bench.lasting.samples import Sample
+from woodpecker.bench.lasting.servers import Server, apache_kafka, woodpecker
+from woodpecker.bench.peers.kafka import make_topic
+from woodpecker.bench.processes import running
+from woodpecker.bench.report import Report, Row
+from woodpecker.bench.target import Target
+from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.host.machine import cpu_seconds_of, now
+
+LEAST_ROWS, MOST_ROWS, ROW_S = 6, 18, 10
+SAMPLE_S = 2.0  # Each sample costs the server some milliseconds.
+FAILED = "failed: "
+COLUMNS = (
+    "second", "mb_s", "p50_ms", "p99_ms", "quiet_p99_ms", "debt_mb", "merge_debt_mb", "slowed",
+    "cores", "memory_mb", "stored_mb", "written_mb_s", "fetched_mb_s", "requests_s",
+)  # fmt: skip
+
+
+async def run(target: Target, say: Say, *, plan: LastingPlan) -> list[Row]:
+    """Return each server's figures over time, its summaries and its reads."""
+    if target.storage is not None:
+        raise InvalidRequest(
+            "bench lasting needs a directory or a bucket that holds its own metadata"
+        )
+    servers = [(str(one), woodpecker(target, plan, one)) for one in plan.checkouts]
+    servers = servers or [("Woodpecker", woodpecker(target, plan, None))]
+    if plan.has_peer:
+        servers.append(("Kafka", apache_kafka(target, plan)))
+    rows = []
+    for name, started in servers:
+        say(f"starting {name}")
+        async with started as server:
+            found = await _measure(server, plan, say)
+        rows += [replace(row, name=f"{name}, {row.name}") for row in found]
+    return rows
+
+
+def has_failed(found: Report) -> bool:
+    """Return whether a server other than Kafka did not keep its speed."""
+    return any(row.note.startswith(FAILED) for row in found.rows)
+
+
+def lines(found: Report) -> list[str]:
+    """Return the report as text, with the figures over time as a table."""
+    text, is_in_table = report.heading(found), False
+    for row in found.rows:
+        if "second" not in row.figures:
+            text += report.row_lines(row)
+        else:
+            text += [] if is_in_table else ["", "  ".join(COLUMNS)]
+            text.append("  ".join(_cell(name, row.figures).rjust(len(name)) for name in COLUMNS))
+        is_in_table = "second" in row.figures
+    return text
+
+
+def _cell(name: str, figures: Mapping[str, float]) -> str:
+    return f"{figures[name]:.{2 if name == 'cores' else 0}f}" if name in figures else "-"
+
+
+class _Client:
+    """A running client, and what it has reported."""
+
+    def __init__(self, job: Job, process: asyncio.subprocess.Process) -> None:
+        self.job = job
+        self.process = process
+        self.progress = Progress()
+        self.has_begun = asyncio.Event()
+        self._latencies: list[float] = []
+        self.listening = asyncio.create_task(self._listen())
+
+    @property
+    def done_bytes(self) -> int:
+        return self.progress.records * self.job.load.size_bytes
+
+    def take_latencies(self) -> list[float]:
+        taken, self._latencies = self._latencies, []
+        return taken
+
+    def check(self) -> None:
+        if self.process.returncode:
+            raise Unavailable(f"the client that should {self.job.role} failed: see its error above")
+
+    async def _listen(self) -> None:
+        assert self.process.stdout is not None
+        async for line in self.process.stdout:
+            self.progress = Progress(**json.loads(line))
+            self._latencies += self.progress.latencies
+            if self.progress.records or self.progress.errors:
+                self.has_begun.set()
+        await self.process.wait()
+        self.has_begun.set()
+
+
+@asynccontextmanager
+async def _client(job: Job) -> AsyncIterator[_Client]:
+    argv = [sys.executable, "-m", Job.__module__, json.dumps(asdict(job))]
+    async with running(argv) as process:
+        client = _Client(job, process)
+        try:
+            yield client
+        finally:
+            client.listening.cancel()
+
+
+async def _measure(server: Server, plan: LastingPlan, say: Say) -> list[Row]:
+    limit, jobs = {}, []
+    if plan.keep_bytes is not None:
+        limit["retention.bytes"] = str(plan.keep_bytes // plan.load.partitions)
+    kafka, address = server.addresses["kafka"], server.addresses[plan.client]
+    for load, config in ((QUIET, {}), (plan.load, limit)):
+        topic = await asyncio.to_thread(make_topic, kafka, config, load.partitions)
+        jobs.append(
+            Job(role="produce", client=plan.client, address=address, topic=topic, load=load)
+        )
+    quiet, busy = jobs
+    async with AsyncExitStack() as stack:
+        followers = [replace(job, role="follow") for job in jobs]
+        clients = [await stack.enter_async_context(_client(job)) for job in (*followers, *jobs)]
+        for producer in clients[len(followers) :]:
+            await producer.has_begun.wait()
+        rows = await _Watch(server, clients).run(plan, say)
+    if plan.read_s:
+        one = replace(busy, load=replace(busy.load, partitions=1))
+        for name, job in {
+            "the quiet topic": quiet,
+            "one partition": one,
+            "all partitions": busy,
+        }.items():
+            say(f"reading {name}")
+            read = replace(job, role="read", seconds=plan.read_s)
+            rows.append(await _read(f"reading {name}", server, read))
+    return rows
+
+
+class _Watch:
+    """Samples a server and its clients while the load lasts."""
+
+    def __init__(self, server: Server, clients: list[_Client]) -> None:
+        self._server = server
+        self._clients = clients
+        self._stored_bytes = 0
+        self._begun = now()
+
+    async def run(self, plan: LastingPlan, say: Say) -> list[Row]:
+        # Each third has whole rows.
+        count = min(MOST_ROWS, max(LEAST_ROWS, int(plan.seconds / ROW_S) // 3 * 3))
+        steps = max(1, round(plan.seconds / count / SAMPLE_S))
+        samples, rows = [await self._sample()], []
+        sizing = asyncio.create_task(self._follow_size(min(ROW_S, plan.seconds / count)))
+        try:
+            for number in range(1, count * steps + 1):
+                second = plan.seconds * number / (count * steps)
+                await asyncio.sleep(self._begun + second - now())
+                samples.append(await self._sample())
+                if number % steps == 0:
+                    figures = {"second": second, **judged.span_figures(samples[-steps - 1 :])}
+                    rows.append(Row(name=f"until {second:.1f} s", figures=figures))
+                    say(", ".join(f"{name} {_cell(name, figures)}" for name in COLUMNS[:6]))
+        finally:
+            sizing.cancel()
+        verdict = "; ".join(judged.failures(samples, plan.load.mb_s))
+        if verdict and self._server.http:
+            verdict = FAILED + verdict
+        errors = "; ".join(filter(None, (one.progress.last_error for one in self._clients)))
+        return [
+            *rows,
+            Row(name="whole run", figures=judged.whole_run_figures(samples), note=errors),
+            Row(name="last third", figures=judged.last_third_figures(samples), note=verdict),
+        ]
+
+    async def _follow_size(self, every_s: float) -> None:
+        """Measure the store beside the samples, so that they go on while a bucket is away."""
+        while True:
+            with suppress(Unavailable):
+                self._stored_bytes = await self._server.stored_bytes()
+            await asyncio.sleep(every_s)
+
+    async def _sample(self) -> Sample:
+        counts = await asyncio.to_thread(self._server.counts)
+        for client in self._clients:
+            client.check()
+        quiet_follower, follower, _, producer = self._clients
+        counts |= {
+            "acknowledged": producer.done_bytes,
+            "followed": follower.done_bytes,
+            "errors": sum(one.progress.errors for one in self._clients),
+            "client_cpu": sum(cpu_seconds_of(one.process.pid) for one in self._clients),
+            "stored": self._stored_bytes,
+        }
+        return Sample(
+            at_s=now() - self._begun,
+            counts=counts,
+            latencies=follower.take_latencies(),
+            quiet_latencies=quiet_follower.take_latencies(),
+        )
+
+
+async def _read(name: str, server: Server, job: Job) -> Row:
+    """Read from the start. The costs include whatever the server does in the background."""
+    before = await asyncio.to_thread(server.counts)
+    async with _client(job) as client:
+        await client.listening
+        client.check()
+    after, progress = await asyncio.to_thread(server.counts), client.progress
+    megabytes = client.done_bytes / 1e6
+    figures = {"seconds": progress.seconds, "mb": megabytes, "mb_s": megabytes / progress.seconds}
+    figures |= judged.cost_figures(before, after, client.done_bytes)
+    if "archived" in after:
+        figures["archived_meanwhile_mb"] = (after["archived"] - before["archived"]) / 1e6
+    note = "" if progress.is_at_end else "the time was over before the end"
+    return Row(name=name, figures=figures, note=progress.last_error or note)

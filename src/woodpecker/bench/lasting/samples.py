@@ -1,0 +1,131 @@
+"""Turns the samples of a lasting load into figures, and judges them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from woodpecker.bench.figures import latency_figures
+
+LEAST_RATE_SHARE = 0.95  # of the offered rate
+LEAST_SETTLED_SHARE = 0.8  # of the rate just before, if producers send as fast as they can
+MOST_GROWTH_SHARE = 0.05  # of the acknowledged rate
+
+# Each figure with its count and its unit. A server that lacks a count has no such figure.
+RATES = {
+    "mb_s": ("acknowledged", 1e6),
+    "followed_mb_s": ("followed", 1e6),
+    "cores": ("cpu", 1),
+    "client_cores": ("client_cpu", 1),
+    "archived_mb_s": ("archived", 1e6),
+    "written_mb_s": ("written", 1e6),
+    "fetched_mb_s": ("fetched", 1e6),
+    "requests_s": ("requests", 1),
+}
+PEAKS = {
+    "debt_mb": ("debt", 1e6),
+    "merge_debt_mb": ("merge_debt", 1e6),
+    "slowed": ("slowed", 1),
+    "memory_mb": ("memory", 1e6),
+    "stored_mb": ("stored", 1e6),
+}
+COSTS = {
+    "cpu_s_per_gb": ("cpu", 1e9),
+    "faults_per_mb": ("faults", 1e6),
+    "fetched_per_byte": ("fetched", 1),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sample:
+    """The counts at one moment, and the seconds from send to receipt since the previous sample."""
+
+    at_s: float
+    counts: Mapping[str, float]
+    latencies: Sequence[float] = ()
+    quiet_latencies: Sequence[float] = ()
+
+
+def span_figures(samples: Sequence[Sample]) -> dict[str, float]:
+    """Return the rates, latencies and peaks between the first sample and the last."""
+    known, later = samples[-1].counts, samples[1:]
+    found = {name: _rate(samples, of) / unit for name, (of, unit) in RATES.items() if of in known}
+    if busy := latency_figures([value for one in later for value in one.latencies]):
+        found |= {"p50_ms": busy["p50_ms"], "p99_ms": busy["p99_ms"]}
+    if quiet := latency_figures([value for one in later for value in one.quiet_latencies]):
+        found["quiet_p99_ms"] = quiet["p99_ms"]
+    return found | {
+        name: _peak(later, of) / unit for name, (of, unit) in PEAKS.items() if of in known
+    }
+
+
+def cost_figures(
+    before: Mapping[str, float], after: Mapping[str, float], moved_bytes: float
+) -> dict[str, float]:
+    """Return what the server has used between two counts, in proportion to ``moved_bytes``."""
+    return {
+        name: (after[of] - before[of]) / moved_bytes * unit
+        for name, (of, unit) in COSTS.items()
+        if of in after and moved_bytes
+    }
+
+
+def last_third_figures(samples: Sequence[Sample]) -> dict[str, float]:
+    """Return the figures by which a run is judged."""
+    last = _third(samples, 2)
+    before, after = last[0].counts, last[-1].counts
+    found = span_figures(last)
+    found |= cost_figures(before, after, after["acknowledged"] - before["acknowledged"])
+    # These rise and fall with every round, so growth is measured from one third's peak to the next.
+    for name in ("debt", "memory", "stored"):
+        if name in after:
+            growth = _peak(last, name) - _peak(_third(samples, 1), name)
+            found[f"{name}_growth_mb_s"] = growth / (last[-1].at_s - last[0].at_s) / 1e6
+    return found
+
+
+def whole_run_figures(samples: Sequence[Sample]) -> dict[str, float]:
+    """Return the rate and the latencies of the whole run, and what went wrong in it."""
+    first, last = samples[0].counts, samples[-1].counts
+    shown = ("mb_s", "p99_ms", "quiet_p99_ms")
+    found = {name: value for name, value in span_figures(samples).items() if name in shown}
+    found["errors"] = last["errors"]
+    if "terms" in last:
+        found["sick_members"] = _peak(samples, "sick")
+        found["reopened_logs"] = last["terms"] - first["terms"]
+        found["coordinator_changes"] = len({one.counts.get("epochs") for one in samples}) - 1
+    return found
+
+
+def failures(samples: Sequence[Sample], offered_mb_s: float) -> list[str]:
+    """Return the reasons why the server did not keep its speed."""
+    figures, last = last_third_figures(samples), _third(samples, 2)
+    found, mb_s = [], figures["mb_s"]
+    if not mb_s:
+        found.append("nothing was acknowledged in the last third")
+    elif mb_s < LEAST_RATE_SHARE * offered_mb_s:
+        found.append(f"the rate was {mb_s:.1f} instead of {offered_mb_s:g} MB/s")
+    elif not offered_mb_s:
+        halves = last[: len(last) // 2 + 1], last[len(last) // 2 :]
+        earlier, later = (_rate(half, "acknowledged") / 1e6 for half in halves)
+        if later < LEAST_SETTLED_SHARE * earlier:
+            found.append(f"the rate still dropped, from {earlier:.1f} to {later:.1f} MB/s")
+    if (growth := figures.get("debt_growth_mb_s", 0)) > MOST_GROWTH_SHARE * mb_s:
+        found.append(f"the debt still grew by {growth:.1f} MB/s")
+    if errors := samples[-1].counts["errors"]:
+        found.append(f"the clients had {errors:,.0f} errors")
+    return found
+
+
+def _third(samples: Sequence[Sample], number: int) -> Sequence[Sample]:
+    spans = len(samples) - 1
+    return samples[spans * number // 3 : spans * (number + 1) // 3 + 1]
+
+
+def _rate(samples: Sequence[Sample], name: str) -> float:
+    first, last = samples[0], samples[-1]
+    return (last.counts[name] - first.counts.get(name, 0)) / (last.at_s - first.at_s)
+
+
+def _peak(samples: Sequence[Sample], name: str) -> float:
+    return max(one.counts.get(name, 0) for one in samples)

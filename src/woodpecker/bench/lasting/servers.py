@@ -1,0 +1,137 @@
+"""Starts the servers of ``bench lasting``, and asks them what they have used."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import defaultdict
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from woodpecker.bench.lasting.plan import LastingPlan
+from woodpecker.bench.peers.kafka_server import kafka_server
+from woodpecker.bench.peers.run import cache_directory
+from woodpecker.bench.processes import HOST, free_port, running, serving
+from woodpecker.bench.target import Target, open_target
+from woodpecker.errors import Unavailable
+from woodpecker.host.children import WOODPECKER, as_arguments
+from woodpecker.host.direct_http import open_directly
+from woodpecker.host.machine import cpu_seconds_of, disk_bytes_of, family_of, page_faults_of, rss_mb
+from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.storage.cloud import CloudObjectStore
+
+MEMBERS, ASK_TIMEOUT_S = 3, 60.0
+# Each count is the sum of the metrics whose lines begin like this, after "woodpecker_".
+METRICS = {
+    "debt": "stream_archive_backlog_bytes",
+    "merge_debt": "stream_archive_merge_backlog_bytes",
+    "slowed": "stream_slowed_channels",
+    "archived": "stream_archive_written_bytes_total",
+    "written": "store_sent_bytes_total",
+    "fetched": "store_received_bytes_total",
+    "requests": "store_requests_total",
+    "sick": 'stream_trouble{kind="member"',
+    "epochs": "stream_epoch ",
+    "terms": 'stream_term_changes_total{reason="opened"',
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Server:
+    """A running server or cluster. ``addresses`` has one for each kind of client."""
+
+    addresses: Mapping[str, str]
+    pids: Sequence[int]
+    store: Target
+    http: Sequence[str] = ()
+
+    def counts(self) -> dict[str, float]:
+        """Return the sums over all processes. This blocks. Raises: Unavailable."""
+        found = defaultdict[str, float](float)
+        for address in self.http:
+            for line in _metrics(address):
+                for name, start in METRICS.items():
+                    if line.startswith(f"woodpecker_{start}"):
+                        found[name] += float(line.rpartition(" ")[2])
+        pids = [one for pid in self.pids for one in family_of(pid)]
+        if self.store.directory is not None:
+            # The store's metrics leave out the open segments on a disk.
+            found["written"] = sum(disk_bytes_of(pid)[0] for pid in pids)
+        uses = {"cpu": cpu_seconds_of, "faults": page_faults_of}
+        found["memory"] = sum(map(rss_mb, pids)) * 1e6
+        return {**found, **{name: sum(map(use, pids)) for name, use in uses.items()}}
+
+    async def stored_bytes(self) -> int:
+        """Return the size of the store. Raises: Unavailable."""
+        if self.store.directory is not None:
+            return await asyncio.to_thread(_occupied_bytes, self.store.directory)
+        objects = CloudObjectStore(self.store.settings, SystemRuntime())
+        try:
+            return sum([info.size async for page in objects.list("") for info in page])
+        finally:
+            await objects.close()
+
+
+@asynccontextmanager
+async def woodpecker(
+    target: Target, plan: LastingPlan, checkout: Path | None
+) -> AsyncIterator[Server]:
+    """Run one server, or three members in mode ``quorum``, on a new store below ``target``."""
+    source = [] if checkout is None else ["env", f"PYTHONPATH={checkout / 'src'}"]
+    pids, http = [], []
+    async with AsyncExitStack() as stack:
+        store = await stack.enter_async_context(open_target(target.url))
+        scratch = Path(stack.enter_context(TemporaryDirectory(dir=target.directory)))
+        command = [*source, *WOODPECKER, "--store", store.url]
+        for number in range(MEMBERS if plan.is_quorum else 1):
+            port, kafka = free_port(), f"{HOST}:{free_port()}"
+            http.append(f"{HOST}:{free_port()}")
+            flags = {"port": str(port), "kafka": kafka, "http": http[-1]}
+            if plan.is_quorum:
+                flags |= {"advertise": HOST, "name": f"member-{number}"}
+                flags |= {"dir": str(scratch / str(number)), "journal-port": str(free_port())}
+            argv = [*command, "up", *as_arguments(flags), *plan.up_flags]
+            started = serving(argv, None, scratch / f"up-{number}.log")
+            pids.append((await stack.enter_async_context(started)).pid)
+        if plan.is_quorum:
+            async with running([*command, "cluster", "mode", "quorum", "--yes"]) as switch:
+                await switch.communicate()
+            if switch.returncode:
+                raise Unavailable("the cluster did not switch to mode quorum: see the error above")
+        addresses = {"kafka": kafka, "native": f"{HOST}:{port}"}
+        yield Server(addresses=addresses, pids=pids, store=store, http=http)
+
+
+@asynccontextmanager
+async def apache_kafka(target: Target, plan: LastingPlan) -> AsyncIterator[Server]:
+    """Run a Kafka of one node, in the temporary directory if ``target`` is a bucket."""
+    settings = ""
+    if plan.keep_bytes is not None:
+        # Kafka deletes only whole segments, which have 1 GiB by default.
+        segment_bytes = min(1 << 30, max(1 << 20, plan.keep_bytes // plan.load.partitions))
+        settings = f"log.segment.bytes={segment_bytes}\n"
+    with TemporaryDirectory(dir=target.directory) as name:
+        folder = Path(name)
+        async with kafka_server(folder, cache_directory(), settings=settings) as (address, pid):
+            store = Target(folder.as_uri(), folder)
+            yield Server(addresses={"kafka": address}, pids=[pid], store=store)
+
+
+def _metrics(address: str) -> list[str]:
+    try:
+        with open_directly(f"http://{address}/metrics", timeout_s=ASK_TIMEOUT_S) as response:
+            return [line.decode() for line in response]
+    except OSError as error:
+        raise Unavailable(f"the server at {address} does not tell its metrics: {error}") from error
+
+
+def _occupied_bytes(directory: Path) -> int:
+    total = 0
+    for folder, _, names in os.walk(directory):
+        for name in names:
+            with suppress(FileNotFoundError):
+                total += Path(folder, name).stat().st_blocks * 512
+    return total

@@ -1,0 +1,35 @@
+"""``bench lasting`` with real processes, for a few seconds."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+from tests.lasting.bucket import GO, NEEDS_GO
+from tests.processes import SRC, clean_env
+
+
+@pytest.mark.skipif(GO is None, reason=NEEDS_GO)
+@pytest.mark.parametrize(
+    "case",
+    [
+        "tls",
+        pytest.param("native --disk --checkout .", marks=pytest.mark.slow),
+        pytest.param("quorum --keep 1000000000", marks=pytest.mark.slow),
+    ],
+)
+def test_a_rate_that_no_server_holds_fails_and_the_topics_are_read_again(case):
+    flags = "--rate 1000000 --partitions 2 --seconds 1 --memory-mb 1 --json -"
+    argv = [sys.executable, "-m", "tests.lasting", *case.split(), *flags.split()]
+    done = subprocess.run(
+        argv, cwd=SRC.parent, env=clean_env(), stdout=subprocess.PIPE, timeout=240, check=False
+    )
+    *over_time, whole, last_third, quiet, one, both = json.loads(done.stdout)["rows"]
+    assert done.returncode == 1
+    assert last_third["note"].startswith("failed: ")
+    assert len(over_time) == 6
+    assert {"debt_mb", "memory_mb", "cores", "written_mb_s"} <= over_time[-1]["figures"].keys()
+    assert whole["figures"]["errors"] == 0
+    assert [read["note"] for read in (quiet, one, both)] == ["", "", ""]
+    assert quiet["figures"]["mb"] > 0
+    assert both["figures"]["mb"] >= max(one["figures"]["mb"], 0.008)

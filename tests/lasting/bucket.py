@@ -1,0 +1,49 @@
+"""Builds and starts ``bucket.go``."""
+
+import shutil
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from tests.processes import running
+
+from woodpecker.bench.distant.distance import Distance
+from woodpecker.bench.distant.server import PUT_MS
+from woodpecker.bench.processes import end_with_parent
+from woodpecker.host.ports import HOST, free_port
+from woodpecker.host.programs import MADE
+from woodpecker.testing.servers.certificates import make_certificates
+
+GO = shutil.which("go") or shutil.which(MADE / "go")
+NEEDS_GO = "the cheap bucket needs Go: make servers"
+KEYS = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any", "AWS_REGION": "us-east-1"}
+DISTANT = Distance(put_ms=PUT_MS)
+
+
+@contextmanager
+def cheap_bucket(*, memory_mb, distance=DISTANT, tls=False, outage=(0, 0)):
+    """Yields the URL of a store. ``outage`` is the seconds until one begins, and its length."""
+    with TemporaryDirectory() as folder:
+        program, address = Path(folder, "bucket"), f"{HOST}:{free_port()}"
+        source = Path(__file__).with_suffix(".go")
+        subprocess.run([GO, "build", "-o", program, source], check=True, timeout=600)
+        flags = {
+            "listen": address,
+            "memory-mb": memory_mb,
+            "put-ms": distance.put_ms,
+            "get-ms": distance.get_ms,
+            "sigma": distance.sigma,
+            "mb-s": distance.request_mb_s,
+            "away-at": outage[0],
+            "away-for": outage[1],
+        }
+        query = f"endpoint=http://{address}"
+        if tls:
+            files = make_certificates(Path(folder))
+            flags |= {"cert": files.server_certificate_file, "key": files.server_key_file}
+            query = f"endpoint=https://{address}&ca_file={files.ca_file}"
+        argv = [program, *(f"-{name}={value}" for name, value in flags.items())]
+        with running(argv, preexec_fn=end_with_parent) as process:
+            assert process.stdout.readline() == b"ready\n"
+            yield f"s3://bench/wal?{query}"

@@ -1,0 +1,44 @@
+"""How ``bench lasting`` judges a run."""
+
+import pytest
+
+from woodpecker.bench.lasting.samples import Sample, failures, last_third_figures
+
+
+def a_run(mb_s=lambda _: 60, debt_mb=lambda _: 100, errors=0):
+    samples, sent = [], 0
+    for second in range(181):
+        sent += mb_s(second) * 1e6
+        counts = {"acknowledged": sent, "debt": debt_mb(second) * 1e6, "errors": errors}
+        counts |= {"cpu": second * 0.6, "merge_debt": sent}
+        samples.append(Sample(at_s=second, counts=counts, latencies=[9 if second <= 120 else 0.2]))
+    return samples
+
+
+@pytest.mark.parametrize(
+    ("offered", "run", "expected"),
+    [
+        (60, {}, []),
+        (60, {"debt_mb": lambda s: (s - 1) % 60 * 60}, []),
+        (60, {"debt_mb": lambda s: min(s, 100) * 60}, []),
+        (60, {"debt_mb": lambda s: s * 4}, ["the debt still grew by 4.0 MB/s"]),
+        (60, {"mb_s": lambda s: 70 if s < 120 else 50}, ["the rate was 50.0 instead of 60 MB/s"]),
+        (60, {"errors": 2}, ["the clients had 2 errors"]),
+        (0, {"mb_s": lambda s: 200 if s < 90 else 80}, []),
+        (
+            0,
+            {"mb_s": lambda s: 9 if s <= 150 else 6},
+            ["the rate still dropped, from 9.0 to 6.0 MB/s"],
+        ),
+        (0, {"mb_s": lambda s: s < 100}, ["nothing was acknowledged in the last third"]),
+    ],
+)
+def test_a_run_fails_if_its_rate_drops_or_its_debt_keeps_growing(offered, run, expected):
+    assert failures(a_run(**run), offered) == expected
+
+
+def test_the_figures_cover_the_last_third_and_only_what_the_server_reports():
+    figures = last_third_figures(a_run())
+    assert (figures["p99_ms"], figures["cpu_s_per_gb"]) == pytest.approx((200, 10))
+    assert "merge_debt_mb" in figures
+    assert "slowed" not in figures
