@@ -130,6 +130,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Archiving of log {{ $labels.pchannel }} is more than 15 minutes late"
+      - alert: WoodpeckerProducersAreSlowed
+        expr: max by (job, pchannel) (woodpecker_stream_slowed_channels) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The heaviest producers of log {{ $labels.pchannel }} are slowed, because archiving cannot keep up"
       # 26 hours suit a daily backup. A store that was never backed up has no such series.
       - alert: WoodpeckerBackupIsOld
         expr: min by (job) (woodpecker_backup_age_seconds) > 26 * 3600

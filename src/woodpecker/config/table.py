@@ -286,6 +286,12 @@ _STREAMING = (
         default="on",
         bounds="on, off",
     ),
+    Setting(
+        name="streaming.slow_producers",
+        text="if archiving has fallen behind for a minute, the producers of the heaviest topics are slowed",
+        default="on",
+        bounds="on, off",
+    ),
     _number(
         "streaming.metrics_limit",
         "how many topics, groups and subscriptions each metric names; the rest are summed, and 0 turns these metrics off",

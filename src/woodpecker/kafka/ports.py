@@ -10,7 +10,7 @@ NOT_LEADER_OR_FOLLOWER. Everything here runs on one event loop, and nothing is t
 from __future__ import annotations
 
 import re
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import field
 from typing import Any, Protocol
 
@@ -476,6 +476,10 @@ class Partitions(Protocol):
         It is always the same mapping. A partition leaves it as soon as it moves or is deleted,
         or its settings or quotas change, and ``open`` puts it back.
         """
+
+    @property
+    def slowed(self) -> Collection[str]:
+        """The logs that throttle some partitions without a quota. It is always the same collection."""
 
     async def open(self, topic: str, index: int) -> Partition:
         """Return the partition if this member leads it. A known one is returned without waiting.

@@ -246,6 +246,24 @@ class Gauge(Name):
         ("pchannel",),
         "messages that are not in the archive yet, including those that are too young",
     )
+    STREAM_ARCHIVE_MERGE_BACKLOG = (
+        "stream_archive_merge_backlog_bytes",
+        "bytes",
+        ("pchannel",),
+        "slices that wait to be merged or moved",
+    )
+    STREAM_ARCHIVE_COMPACTION_BACKLOG = (
+        "stream_archive_compaction_backlog_bytes",
+        "bytes",
+        ("pchannel",),
+        "slices that wait for compaction",
+    )
+    STREAM_SLOWED_CHANNELS = (
+        "stream_slowed_channels",
+        "channels",
+        ("pchannel",),
+        "channels whose producers are slowed because archiving cannot keep up",
+    )
     STREAM_ARCHIVE_LAG = (
         "stream_archive_lag_ms",
         "ms",

@@ -335,6 +335,9 @@ class PchannelStatus:
     splits: int = 0  # how many splits of any log its leader knows
     split_state: str = ""  # of a split in this term: preparing, paused or over
     revision: int = 0  # changes within a term when a partition's start or end does; 0 if unknown
+    slowed_channels: Sequence[str] = ()  # the first few whose producers wait for archiving
+    slowed_count: int = 0  # the number of all of them
+    slowed_bytes_s: int = 0  # the rate that each of them gets
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -66,6 +66,7 @@ class StreamSettings:
     linger_ms: int = 0  # the time between the partial blocks of a busy log
     max_cost_per_month: int | None = None  # dollars for the requests of all nodes together
     put_budget: bool = True  # whether the logs of a cluster that has shrunk write less often
+    slow_producers: bool = True  # whether the heaviest topics wait if archiving cannot keep up
     metrics_limit: int = 500  # names with a series of their own, per metric; 0 turns them off
     metrics_interval_ms: int = 5_000  # between measurements of topics and lag
     archive_interval_ms: int = 60_000  # between rounds, and between checks of age and size

@@ -130,6 +130,7 @@ FIRING = [
     ("JournalFills", {on("a", "logstore_pressure"): between(20, 60, 1)}),
     ("JournalOutOfTouch", {on("a", "logstore_beat_age_ms"): between(20, 60, 40_000)}),
     ("UpkeepFails", {ERRORS: [min(minute, 60) for minute in range(121)]}),
+    ("ProducersAreSlowed", {on("a", "stream_slowed_channels", pchannel="p0"): rising(1, 0, 60)}),
     ("ArchiveFallsBehind", {on("a", "stream_archive_lag_ms", pchannel="p0"): rising(60_000, 0, 60)}),
     ("BackupIsOld", {on(name, "backup_age_seconds"): between(20, 60, 95_000, 600) for name in "ab"}),
     ("MirrorStopped", {MIRROR_STOPPED: between(20, 60, 1), mirror_age("b"): rising(60, 20, 60)}),

@@ -42,6 +42,7 @@ GIVEN = {
     "streaming.pchannels": "7",
     "streaming.linger_ms": "50",
     "streaming.put_budget": "off",
+    "streaming.slow_producers": "off",
     "streaming.expected_nodes": "2",
     "streaming.workers": "2",
     "streaming.metrics_limit": "0",

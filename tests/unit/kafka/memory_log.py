@@ -139,6 +139,7 @@ class MemoryLog:
         self.by_name = {}
         self.settings = {}
         self.current = {}
+        self.slowed = ()
         self.groups = GroupTable()
         self.consumer_groups = ConsumerGroupTable()
         self.share_groups = {}

@@ -29,7 +29,12 @@ COMMON = (
     "streaming.session_ttl_ms", "streaming.beat_ms",
 )  # fmt: skip
 STORE = ("store", "metadata", "buffer")
-PACING = ("streaming.linger_ms", "streaming.max_cost_per_month", "streaming.put_budget")
+PACING = (
+    "streaming.linger_ms",
+    "streaming.max_cost_per_month",
+    "streaming.put_budget",
+    "streaming.slow_producers",
+)
 BROKER = (
     "streaming.kafka_auto_create", "streaming.kafka_partitions", "streaming.kafka_rebalance_delay_ms",
     "streaming.kafka_min_session_ms", "streaming.kafka_max_session_ms",

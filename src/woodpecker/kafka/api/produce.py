@@ -87,6 +87,7 @@ class ProduceHandler:
         self._connection = context.session.producers
         self._early = context.session.early
         self._current = context.partitions.current.get
+        self._slowed = context.partitions.slowed
         self._inspector = Inspector(context.runtime)
         # The client may write to these topics, for as long as the rules and its login stay the same.
         self._permitted: set[str] = set()
@@ -111,7 +112,8 @@ class ProduceHandler:
         if not (envelope.is_plain and envelope.topics <= self._permitted):
             return False
         partitions: list[Any] = [*map(self._current, envelope.names)]
-        if None in partitions or (self._has_quotas and _throttle_ms(partitions)):
+        has_limits = self._has_quotas or self._slowed
+        if None in partitions or (has_limits and _throttle_ms(partitions)):
             return False
         batches = call.batches
         try:
@@ -122,7 +124,7 @@ class ProduceHandler:
             return False
         call.partitions = partitions
         call.outcomes = [*map(self._put, envelope.names, partitions, batches, heads)]
-        if self._has_quotas:
+        if has_limits:
             call.throttle_ms = _throttle_ms(partitions)
         return True
 
@@ -135,7 +137,7 @@ class ProduceHandler:
         context, envelope = self._context, call.envelope
         login.admit_request(context, envelope.header.api.name)
         rules = context.authorizer.rules
-        if rules is not None and rules.quotas:
+        if self._slowed or (rules is not None and rules.quotas):
             await _wait_for_quotas(context, await _limited(context, envelope.names))
         txn = None if envelope.transactional_id is None else await _verify(context, call)
         batches = list(zip(envelope.names, call.batches, strict=True))

@@ -67,6 +67,7 @@ class LedPartitions:
         self._led: dict[str, _Led] = {}
         # It is emptied whenever a partition may have ceased to be current.
         self.current: dict[tuple[str, int], LedPartition] = {}
+        self.slowed = node.quotas.slowed
         node.authorizer.watch(self._forget_open)
 
     @property

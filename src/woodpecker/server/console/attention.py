@@ -35,6 +35,7 @@ def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
     found += _of_clocks(state.pchannels)
     found += _of_full_disks(state.pchannels)
     found += _of_archives(state.pchannels)
+    found += _of_slowed(state.pchannels)
     if advice := state.rebalance_advice:
         found.append(Need(level=NOTICE, text=advice, command="woodpecker cluster rebalance"))
     if state.needs_more_logs:
@@ -180,6 +181,22 @@ def _of_archives(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
             f"Either producers write faster than {node} can copy, or archiving fails. Check that member's output.",
             command=f"woodpecker node show {node}",
         )
+
+
+def _of_slowed(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:
+    """A notice for each log that slows its producers."""
+    for one in pchannels:
+        if (status := one.status) and status.slowed_channels:
+            more = status.slowed_count - len(status.slowed_channels)
+            names = ", ".join(map(repr, status.slowed_channels)) + f" and {more} more" * (more > 0)
+            each = " for each channel" * (status.slowed_count > 1)
+            yield Need(
+                level=NOTICE,
+                text=f"Producers of {names} are slowed to {status.slowed_bytes_s / 1e6:.2f} MB/s{each} "
+                f"on {one.pchannel}, because they write faster than {one.node} can archive. "
+                "For more speed, add a member or a worker.",
+                command="woodpecker docs cluster",
+            )
 
 
 def _of_clocks(pchannels: Sequence[PchannelInfo]) -> Iterator[Need]:

@@ -28,6 +28,7 @@ from woodpecker.streaming.settings import DEFAULTS, StreamSettings
 AUTO_MOST_WORKERS, AUTO_WORKER_BYTES = 8, 512 << 20
 TEST_VARIABLE = "WOODPECKER_TEST_SETTINGS"
 # The fields of ``StreamSettings`` that a user can set.
+SWITCHES = ("put_budget", "slow_producers")
 STREAM = (
     "pchannels",
     "expected_nodes",
@@ -160,7 +161,7 @@ def make_settings(
         )
     if node and values.get("max_cost_per_month") is not None:
         _check_cost_limit(values)
-    stream, switches = None, {} if is_on(values, "put_budget") else {"put_budget": False}
+    stream, switches = None, {name: False for name in SWITCHES if not is_on(values, name)}
     if chosen is None:
         given: dict[str, Any] = {name: values[name] for name in STREAM if name in values}
         stream = _checked(replace(DEFAULTS, **given | switches))

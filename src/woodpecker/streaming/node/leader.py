@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import field
 from typing import Protocol
@@ -60,7 +60,7 @@ from woodpecker.streaming.node.known_layout import KnownLayout
 from woodpecker.streaming.node.questions import DurableState, SequencedState
 from woodpecker.streaming.node.queues.leading import QueueLoad
 from woodpecker.streaming.node.queues.registry import Queues
-from woodpecker.streaming.node.quotas import Quotas
+from woodpecker.streaming.node.quotas import Account, Quotas
 from woodpecker.streaming.node.read.ages import Ages
 from woodpecker.streaming.node.read.isolation import Isolation
 from woodpecker.streaming.node.read.known_starts import KnownStarts
@@ -106,7 +106,7 @@ class NodeContext:
     incarnation: str
     authorizer: Authorizer
     quotas: Quotas
-    archive_budget: ArchiveBudget = field(default_factory=ArchiveBudget)
+    archive_budget: ArchiveBudget
     queue_load: QueueLoad = field(default_factory=QueueLoad)
     layouts: KnownLayout = field(default_factory=KnownLayout)
 
@@ -141,7 +141,7 @@ class PchannelLeader:
     Attributes:
         refusal: the reason why the leader admits nothing, or None while it is serving.
         on_change: are called when the leader stops, its log stalls, a channel leaves, or the
-            settings of a topic change. Until then, what was found out about a channel still holds.
+            settings or limits of a topic change. Until then, what is known of a channel holds.
     """
 
     def __init__(
@@ -173,7 +173,9 @@ class PchannelLeader:
         self.sequenced = SequencedState(self.sequencer, context.quotas)
         self.tail = budget.open(fold.next_seq, lambda: writer.visible)
         self.runs = Runs(self.lineage, runtime, budget)
-        self.archive = ArchiveStore(self.lineage, self.sequencer, runtime, settings, start)
+        self.archive = ArchiveStore(
+            self.lineage, self.sequencer, runtime, settings, start, context.archive_budget
+        )
         self.counts = Counts(context.observer, name, self.runtime)
         self.slices = Slices(self.archive, fold, runtime, budget, self.prove, self.counts.corrupt)
         self.timers = Timers(self.sequencer, runtime, max_age_ms=settings.transaction_max_age_ms)
@@ -471,6 +473,11 @@ class PchannelLeader:
         if rate.frame_value != before.frame_value:
             for stream in list(self._streams.values()):
                 stream.tell_rate(rate.frame_value)
+
+    def slow_topics(self, accounts: Mapping[str, Account]) -> None:
+        """Hold these topics to the rates of their accounts, and no others."""
+        self.context.quotas.slow(self.name, self.sequencer.fold, accounts)
+        self._changed()
 
     # --- for consumers ---
 

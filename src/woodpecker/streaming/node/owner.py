@@ -38,6 +38,7 @@ from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.write.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.node.archive.slowing import NAMED_TOPICS
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.read.lineage import open_lineage
 from woodpecker.streaming.node.splitting import Splitting, delete_cancelled_children, settled_layout
@@ -205,6 +206,9 @@ class PchannelOwner:
             archive_bytes=archive.stored_bytes,
             archive_backlog_bytes=archive.backlog_bytes,
             archive_lag_ms=archive.lag_ms,
+            slowed_channels=tuple(archive.slowed_topics[:NAMED_TOPICS]),
+            slowed_count=len(archive.slowed_topics),
+            slowed_bytes_s=archive.slowed_bytes_s,
             splits=len(leader.layout.splits),
             split_state=self._split_state,
             revision=leader.sequencer.acked + leader.earliest,

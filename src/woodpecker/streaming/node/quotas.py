@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Hashable, Iterable, Mapping, Sequence
 
 from msgspec import Struct
 
@@ -28,6 +28,7 @@ from woodpecker.streaming.core.access.quotas import (
     together,
 )
 from woodpecker.streaming.core.archive.expiry import stored_bytes
+from woodpecker.streaming.core.archive.slowing import slowed
 from woodpecker.streaming.core.cluster.quota_totals import RESEND_MS
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal
@@ -50,19 +51,28 @@ _NOT_LOOKED_UP = Refusal(
 
 
 class Account(Struct, eq=False):
-    """One quota on writing, as this node applies it.
+    """One quota on writing as this node applies it, or the rate of a slowed topic [C433].
 
     Attributes:
         names: the channels that it applies to.
+        slowed_topic: that topic, or "" for a quota.
         spare_bytes: so many more bytes are certainly within it. ``Quotas.throttle_ms`` renews this.
+        delayed_until_ms: when the last wait of a slowed topic's producer ends.
     """
 
     names: str
     quota: Quota
+    slowed_topic: str = ""
     spare_bytes: float = 0
+    delayed_until_ms: float = float("-inf")
 
 
 Accounts = tuple[Account, ...]
+
+
+def slowed_as(channel: str) -> str:
+    """Return the name under which a channel is slowed. The partitions of a topic share a rate."""
+    return possible_topic(channel) or channel
 
 
 class Quotas:
@@ -73,6 +83,7 @@ class Quotas:
 
     Attributes:
         reads: the quotas on reading. ``observer`` and ``named_series`` are for their metrics.
+        slowed: by pchannel, the fold of each log that slows topics, and their accounts.
     """
 
     def __init__(
@@ -84,6 +95,7 @@ class Quotas:
         named_series: int = 0,
     ) -> None:
         self.reads = ReadQuotas(authorizer, runtime, self._topic_of, observer, named_series)
+        self.slowed: dict[str, tuple[Fold, Mapping[str, Account]]] = {}
         self._authorizer = authorizer
         self._runtime = runtime
         self._catalog = catalog
@@ -148,9 +160,19 @@ class Quotas:
             for names, quota in quotas_of(rules, channel.name, topic or "")
             if quota.bytes_s or quota.bytes_kept
         )
+        for own_fold, accounts in self.slowed.values():
+            if own_fold is fold and (account := accounts.get(slowed_as(channel.name))):
+                found += (account,)
         if topic is not None:
             self._known[vcid] = found
         return found
+
+    def slow(self, pchannel: str, fold: Fold, accounts: Mapping[str, Account]) -> None:
+        """Replace the accounts of a log's slowed topics."""
+        self.slowed[pchannel] = fold, accounts
+        if not accounts:
+            del self.slowed[pchannel]
+        self._known.clear()
 
     def knows(self, vcid: int, accounts: Accounts) -> bool:
         """Return whether these are a channel's accounts for as long as the rules stay the same."""
@@ -170,7 +192,7 @@ class Quotas:
         for one in accounts:
             refusal = self._kept_problem(one.names, one.quota, now_ms)
             if refusal is None and rate:
-                refusal = self._rate_problem(one.names, one.quota, now_ms)
+                refusal = self._rate_problem(one, now_ms)
             if refusal is not None:
                 return refusal
         return None
@@ -180,8 +202,8 @@ class Quotas:
         now_ms, wait_ms = self._runtime.monotonic_ms(), 0
         for one in accounts:
             names, quota = one.names, one.quota
-            if refusal := self._rate_problem(names, quota, now_ms):
-                wait_ms = max(wait_ms, refusal.after_ms + YIELD_MS)
+            if refusal := self._rate_problem(one, now_ms):
+                wait_ms = max(wait_ms, refusal.after_ms + (0 if one.slowed_topic else YIELD_MS))
             if self._kept_problem(names, quota, now_ms):
                 # After this wait the batch is either accepted or rejected permanently.
                 wait_ms = max(wait_ms, int(self._full_ms[names] + SETTLED_MS - now_ms) + 2)
@@ -194,10 +216,15 @@ class Quotas:
         for one in self._accounts.values():
             one.spare_bytes = 0
 
-    def _rate_problem(self, names: str, quota: Quota, now_ms: float) -> Refusal | None:
+    def _rate_problem(self, account: Account, now_ms: float) -> Refusal | None:
+        names, quota = account.names, account.quota
         bucket, others = self._buckets.get(names, NO_DEBT), self._others.get(names, NOTHING)
         refusal = rate_problem(names, quota, bucket, others, now_ms)
-        if refusal is not None:
+        if refusal is not None and account.slowed_topic:
+            # A native producer sends its whole window again after each refusal, so those must be rare.
+            refusal = slowed(account.slowed_topic, quota.bytes_s, refusal.after_ms + YIELD_MS)
+            account.delayed_until_ms = now_ms + refusal.after_ms
+        elif refusal is not None:
             self._waiting.add(names)
         return refusal
 
@@ -228,9 +255,11 @@ class Quotas:
 
     def admit_ephemeral(self, fold: Fold, vcid: int, size_bytes: int) -> Refusal | None:
         """Charge an ephemeral batch to the rates of its channel, or return why it must wait."""
-        accounts, now_ms = self.accounts_of(fold, vcid), self._runtime.monotonic_ms()
+        # What is never written adds nothing to the archive's debt.
+        accounts = [one for one in self.accounts_of(fold, vcid) if not one.slowed_topic]
+        now_ms = self._runtime.monotonic_ms()
         for one in accounts:
-            if refusal := self._rate_problem(one.names, one.quota, now_ms):
+            if refusal := self._rate_problem(one, now_ms):
                 return refusal
         for one in accounts:
             one.spare_bytes -= size_bytes
@@ -279,7 +308,8 @@ class Quotas:
             self._counted[pchannel] = basis, now_ms
 
     def forget(self, pchannel: str) -> None:
-        """Stop counting the stored bytes of a pchannel that this node no longer serves."""
+        """Drop the stored bytes and slowed topics of a pchannel that this node no longer serves."""
+        self.slowed.pop(pchannel, None)
         self._kept.pop(pchannel, None)
         self._counted.pop(pchannel, None)
         self._known.clear()
@@ -376,7 +406,12 @@ class Quotas:
     def _tend(self, rules: Rules, now_ms: float) -> None:
         """Drop the buckets of removed quotas, and note which storage quotas are full by now."""
         quotas = rules.quotas
-        self._buckets = {names: one for names, one in self._buckets.items() if names in quotas}
+        slowing = {one.names for _, accounts in self.slowed.values() for one in accounts.values()}
+        self._buckets = {
+            names: one
+            for names, one in self._buckets.items()
+            if names in quotas or names in slowing
+        }
         full_elsewhere = [
             names
             for names, use in self._others.items()

@@ -26,6 +26,7 @@ from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
 from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.billing import Billing, Spent
 from woodpecker.streaming.node.catalog import NodeCatalog
 from woodpecker.streaming.node.channel_authorizer import ChannelAuthorizer
@@ -172,6 +173,7 @@ class StreamingNode:
             incarnation=self._session.incarnation,
             authorizer=authorizer,
             quotas=Quotas(authorizer, runtime, self.catalog, observer, settings.metrics_limit),
+            archive_budget=ArchiveBudget(settings),
         )
         self._owners: dict[str, PchannelOwner] = {}
         self._watchers: dict[object, Callable[[], None]] = {}

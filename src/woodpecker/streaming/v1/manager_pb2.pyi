@@ -199,7 +199,7 @@ class LogTraffic(_message.Message):
     def __init__(self, pchannel: _Optional[str] = ..., vcids: _Optional[_Iterable[int]] = ..., bytes_s: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class PchannelStatus(_message.Message):
-    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision")
+    __slots__ = ("pchannel", "term", "state", "done_bytes", "total_bytes", "reason", "bytes_s", "lag_ms", "memory_bytes", "vchannels", "vchannels_limit", "messages_s", "delivered_s", "ticks_ahead_min", "archive_bytes", "archive_backlog_bytes", "archive_lag_ms", "splits", "split_state", "revision", "slowed_channels", "slowed_count", "slowed_bytes_s")
     PCHANNEL_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
     STATE_FIELD_NUMBER: _ClassVar[int]
@@ -220,6 +220,9 @@ class PchannelStatus(_message.Message):
     SPLITS_FIELD_NUMBER: _ClassVar[int]
     SPLIT_STATE_FIELD_NUMBER: _ClassVar[int]
     REVISION_FIELD_NUMBER: _ClassVar[int]
+    SLOWED_CHANNELS_FIELD_NUMBER: _ClassVar[int]
+    SLOWED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    SLOWED_BYTES_S_FIELD_NUMBER: _ClassVar[int]
     pchannel: str
     term: int
     state: str
@@ -240,7 +243,10 @@ class PchannelStatus(_message.Message):
     splits: int
     split_state: str
     revision: int
-    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ...) -> None: ...
+    slowed_channels: _containers.RepeatedScalarFieldContainer[str]
+    slowed_count: int
+    slowed_bytes_s: int
+    def __init__(self, pchannel: _Optional[str] = ..., term: _Optional[int] = ..., state: _Optional[str] = ..., done_bytes: _Optional[int] = ..., total_bytes: _Optional[int] = ..., reason: _Optional[str] = ..., bytes_s: _Optional[float] = ..., lag_ms: _Optional[int] = ..., memory_bytes: _Optional[int] = ..., vchannels: _Optional[int] = ..., vchannels_limit: _Optional[int] = ..., messages_s: _Optional[int] = ..., delivered_s: _Optional[int] = ..., ticks_ahead_min: _Optional[int] = ..., archive_bytes: _Optional[int] = ..., archive_backlog_bytes: _Optional[int] = ..., archive_lag_ms: _Optional[int] = ..., splits: _Optional[int] = ..., split_state: _Optional[str] = ..., revision: _Optional[int] = ..., slowed_channels: _Optional[_Iterable[str]] = ..., slowed_count: _Optional[int] = ..., slowed_bytes_s: _Optional[int] = ...) -> None: ...
 
 class AssignRequest(_message.Message):
     __slots__ = ("pchannel", "log", "log_id", "term", "incarnation", "epoch")

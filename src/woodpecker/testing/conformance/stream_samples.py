@@ -91,6 +91,9 @@ STATUS = frames.PchannelStatus(
     archive_bytes=1 << 40,
     archive_backlog_bytes=7,
     archive_lag_ms=8,
+    slowed_channels=["orders"],
+    slowed_count=3,
+    slowed_bytes_s=1 << 20,
 )
 ENTRY = frames.MapEntry(
     pchannel="p0", term=3, node="n1", incarnation="f" * 32, address="h:1", serving=True

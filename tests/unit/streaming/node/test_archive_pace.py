@@ -6,30 +6,38 @@ import asyncio
 
 import pytest
 
-from woodpecker.streaming.node.archive.pace import ArchiveBudget, ArchivePace
+from woodpecker.streaming.core.archive.pacing import Work
+from woodpecker.streaming.node.archive.pace import ArchiveBudget, ArchivePace, Debt
+from woodpecker.streaming.settings import DEFAULTS
 from woodpecker.testing.virtual import VirtualRuntime, on_virtual_time
 
 
 @pytest.mark.parametrize(
-    ("is_busy", "is_late", "copying", "tidying"),
-    [(True, False, 0.1, 0.1), (True, True, 0.2, 0.05), (False, True, 0.8, 0.8)],
+    ("is_busy", "objects", "shares"),
+    [
+        (True, (1, 4), (0.1, 0.1)),
+        (True, (2.5, 0), (0.5, 0.1)),
+        (True, (0, 100), (0.1, 0.5)),
+        (True, (100, 100), (0.9, 0.1)),
+        (False, (0, 0), (0.8, 0.8)),
+    ],
 )
 @on_virtual_time
-async def test_all_tasks_of_a_kind_share_one_part_of_the_time(is_busy, is_late, copying, tidying):
-    runtime, budget = VirtualRuntime(), ArchiveBudget()
+async def test_all_tasks_of_a_kind_share_the_time_that_their_debt_allows(is_busy, objects, shares):
+    runtime, budget = VirtualRuntime(), ArchiveBudget(DEFAULTS)
+    if is_busy:
+        budget.note_producer(float("inf"))
+    for kind, count in zip(Work, objects, strict=True):
+        for _ in ("one log", "another"):
+            Debt(budget, kind).set(int(count * DEFAULTS.archive_object_bytes / 2))
 
-    async def part_of(share) -> float:
-        async def work() -> None:
-            pace = ArchivePace(
-                runtime, budget, share, is_busy=lambda: is_busy, is_late=lambda: is_late
-            )
-            for _ in range(100):
-                await runtime.sleep_ms(5)
-                await pace.rest()
+    async def work(kind) -> None:
+        pace = ArchivePace(runtime, budget, kind)
+        for _ in range(100):
+            await runtime.sleep_ms(5)
+            await pace.rest()
 
+    for kind, share in zip(Work, shares, strict=True):
         begun_ms = runtime.monotonic_ms()
-        await asyncio.gather(work(), work(), work())
-        return 1500 / (runtime.monotonic_ms() - begun_ms)
-
-    assert await part_of(budget.copying_share) == pytest.approx(copying, rel=0.02)
-    assert await part_of(budget.tidying_share) == pytest.approx(tidying, rel=0.02)
+        await asyncio.gather(work(kind), work(kind), work(kind))
+        assert 1500 / (runtime.monotonic_ms() - begun_ms) == pytest.approx(share, rel=0.02)

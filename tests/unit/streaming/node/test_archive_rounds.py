@@ -13,12 +13,14 @@ from woodpecker.errors import Corrupt
 from woodpecker.streaming.codec import slices
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.archive.expiry import stored_bytes
+from woodpecker.streaming.core.archive.pacing import Work
 from woodpecker.streaming.core.archive.records import Policy, SetPolicy
 from woodpecker.streaming.core.archive.rules import name_of
 from woodpecker.streaming.core.batch_meta import Delete, Keep, Trim
 from woodpecker.streaming.core.records import Features
-from woodpecker.streaming.node.archive import copying, store
+from woodpecker.streaming.node.archive import store
 from woodpecker.streaming.node.archive.pace import ArchivePace
+from woodpecker.streaming.node.archive.scan import LogScan
 from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.streaming.node.read.lineage import Lineage
 from woodpecker.testing.virtual import on_virtual_time
@@ -41,7 +43,7 @@ async def copied(member):
 async def write_object(member, new):
     leader = member.leader
     budget = leader.context.archive_budget
-    pace = ArchivePace(leader.runtime, budget, budget.tidying_share, is_busy=bool, is_late=bool)
+    pace = ArchivePace(leader.runtime, budget, Work.TIDYING)
     await leader.archive.write(new, pace)
 
 
@@ -157,9 +159,9 @@ async def copied_at_last(member):
 @pytest.mark.parametrize(
     ("tail_bytes", "first_s", "is_read_again"),
     [
-        (400_000, range(20, 40), False),
+        (400_000, range(15, 30), False),
         (5_000_000, range(55, 70), False),
-        (50_000, range(55, 70), True),
+        (20_000, range(10), True),
     ],
     ids=["before it leaves memory", "when it is old enough", "a flood"],
 )
@@ -370,8 +372,8 @@ async def test_an_idle_log_follows_the_level_and_numbers_its_history(small):
 
 @on_virtual_time
 async def test_transactions_that_straddle_a_round_share_one_more_read_of_the_log(monkeypatch):
-    reads, batches_of = [], copying.packed_batches_of
-    monkeypatch.setattr(copying, "packed_batches_of", lambda *a: reads.append(a) or batches_of(*a))
+    reads, steps = [], LogScan.steps
+    monkeypatch.setattr(LogScan, "steps", lambda *args: reads.append(args) or steps(*args))
     async with shared_log() as (_, member, producing):
         for number in range(6):
             await producing.put(b"%d begins" % number, txn_number=number, begin=True)

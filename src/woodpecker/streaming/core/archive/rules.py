@@ -21,6 +21,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 
+from woodpecker.streaming.core.archive.kept import size_of
 from woodpecker.streaming.core.archive.records import (
     ArchiveObject,
     ChangeArchives,
@@ -82,6 +83,11 @@ def log_low(fold: Fold, vcid: int) -> int:
 def needed_from(fold: Fold) -> int:
     """Return the seq from which the log holds messages that are in no archive [C51]."""
     return min(fold.uncopied.values(), default=fold.low)
+
+
+def uncopied_bytes(fold: Fold) -> int:
+    """Return about how large the messages are that are in no archive."""
+    return sum(size_of(fold.kept.get(vcid, ())) for vcid in fold.uncopied)
 
 
 def may_extend(fold: Fold, change: Extension) -> bool:

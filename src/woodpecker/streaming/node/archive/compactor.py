@@ -44,7 +44,9 @@ class Compactor:
         leader = self._leader
         # Small channels share their reads and their new object, because each request is billed.
         most_bytes = leader.settings.archive_object_bytes // 2
-        for jobs in in_portions(await self._jobs(), most_bytes):
+        due, debt = await self._jobs(), leader.archive.figures.compacting
+        debt.set(sum(job.size_bytes for job in due))
+        for jobs in in_portions(due, most_bytes):
             async with leader.context.archive_budget.tidying:
                 loaded: Mapping[tuple[int, int], memoryview] = {}
                 if sum(job.size_bytes for job in jobs) <= most_bytes:
@@ -53,6 +55,7 @@ class Compactor:
                 with _Output(leader, self._pace) as output:
                     for job in jobs:
                         await self._compact(job, loaded, output)
+                        debt.pay(job.size_bytes)
                     await output.flush()
 
     async def _jobs(self) -> list[_Job]:

@@ -1,16 +1,27 @@
-"""How large a log's archive is and how far its rounds are behind, for metrics and ``status``."""
+"""How large a log's archive is and how far its rounds are behind, for pacing, metrics and ``status``."""
 
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Sequence
+
+from msgspec import Struct
 
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.core.archive.kept import size_of
-from woodpecker.streaming.core.archive.rules import is_archived
+from woodpecker.streaming.core.archive.pacing import Work
+from woodpecker.streaming.core.archive.rules import is_archived, uncopied_bytes
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.damage import DamagedSlices
+from woodpecker.streaming.node.archive.pace import ArchiveBudget, Debt
 
 COUNT_EVERY_MS = 5_000.0  # counting looks at every object and every channel that is being written
+MOST_DUE = 1_024  # portions; any further ones count as part of the last
+
+
+class _Due(Struct):
+    seq: int
+    since_ms: float
+    size_bytes: int
 
 
 class ArchiveFigures:
@@ -22,29 +33,60 @@ class ArchiveFigures:
         dead_bytes: the part of them that no slice uses any more.
         backlog_bytes: the size of the messages that are not copied yet, including young ones.
         damaged_slices: the number of slices that merging or compaction could not read.
+        copying: what is due, and has not been gathered by a round.
+        merging, compacting: what their last passes have found to do, and have not done.
+        copied_bytes: the messages that this leader's recorded rounds have read.
+        slowed_topics, slowed_bytes_s: the topics that wait for copying, and the rate of each.
     """
 
-    def __init__(self, fold: Fold, runtime: Runtime, damaged: DamagedSlices) -> None:
+    def __init__(
+        self, fold: Fold, runtime: Runtime, damaged: DamagedSlices, budget: ArchiveBudget
+    ) -> None:
+        self.copying = Debt(budget, Work.COPYING)
+        self.merging, self.compacting = Debt(budget, Work.TIDYING), Debt(budget, Work.TIDYING)
+        self.copied_bytes = self.slowed_bytes_s = 0
+        self.slowed_topics: Sequence[str] = ()
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
         self._damaged = damaged
         self._fold = fold
         self._runtime = runtime
         self._counted = (-1, float("-inf"))  # the fold's seq and the time
-        self._due: deque[tuple[int, float]] = deque()  # each seq with the time it became due
+        self._due: deque[_Due] = deque()
+        self._recorded_ms = runtime.monotonic_ms()
 
     @property
     def lag_ms(self) -> int:
         """For how long the oldest uncopied messages have been due for copying."""
-        return int(self._runtime.monotonic_ms() - self._due[0][1]) if self._due else 0
+        return int(self._runtime.monotonic_ms() - self._due[0].since_ms) if self._due else 0
 
-    def became_due(self, seq: int) -> None:
-        """Note that the log is old enough to be copied up to ``seq``."""
-        self._due.append((seq, self._runtime.monotonic_ms()))
+    @property
+    def stuck_ms(self) -> float:
+        """For how long something has been due without any round being recorded."""
+        return min(self.lag_ms, self._runtime.monotonic_ms() - self._recorded_ms)
 
-    def copied(self, seq: int) -> None:
-        """Note that rounds have reached ``seq``."""
-        while self._due and self._due[0][0] <= seq:
+    def became_due(self, seq: int, size_bytes: int) -> None:
+        """Note that a portion of the log, which ends at ``seq``, is to be copied."""
+        if len(self._due) < MOST_DUE:
+            self._due.append(_Due(seq, self._runtime.monotonic_ms(), 0))
+        self._due[-1].seq = seq
+        self._due[-1].size_bytes += size_bytes
+        self.copying.set(self.copying.size_bytes + size_bytes)
+
+    def gathered(self, seq: int) -> None:
+        """Note where the next round begins, which after a failure is further back."""
+        self.copying.set(sum(one.size_bytes for one in self._due if one.seq > seq))
+
+    def recorded(self, seq: int, read_bytes: int) -> None:
+        """Note that a round has reached ``seq``."""
+        self.copied_bytes += read_bytes
+        self._recorded_ms = self._runtime.monotonic_ms()
+        while self._due and self._due[0].seq <= seq:
             self._due.popleft()
+
+    def close(self) -> None:
+        """Take this leader's debts out of those of its node."""
+        for debt in (self.copying, self.merging, self.compacting):
+            debt.set(0)
 
     def count(self) -> None:
         """Update the sizes, unless nothing has changed or they were counted a moment ago."""
@@ -59,4 +101,4 @@ class ArchiveFigures:
             one.size_bytes * one.live_bytes // one.used_bytes for one in objects
         )
         self.dead_bytes = self.stored_bytes - sum(one.live_bytes for one in objects)
-        self.backlog_bytes = sum(size_of(fold.kept.get(vcid, ())) for vcid in fold.uncopied)
+        self.backlog_bytes = uncopied_bytes(fold)

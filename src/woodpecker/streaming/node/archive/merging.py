@@ -30,6 +30,14 @@ class _Job:
         return sum(one.size_bytes for one in self.old)
 
 
+def _size_class(job: _Job) -> int:
+    """Order jobs so that small slices come first, which gain most for the least work.
+
+    The classes are wide, so that the slices of one object still tend to be read together.
+    """
+    return (job.size_bytes // len(job.old)).bit_length() // 4
+
+
 class Merger:
     """Carries out the rules of ``core/archive/merging.py`` for one leader."""
 
@@ -41,8 +49,9 @@ class Merger:
 
     async def run(self) -> None:
         """Merge and rewrite whatever is due. Raises: WoodpeckerError: try again later."""
-        await self._carry_out(await self._merges())
-        await self._carry_out(await self._moves())
+        await self._carry_out(await self._merges(), other_debt_bytes=0)
+        left_bytes = self._leader.archive.figures.merging.size_bytes
+        await self._carry_out(await self._moves(), other_debt_bytes=left_bytes)
 
     async def _merges(self) -> list[_Job]:
         fold, jobs, settled = self._leader.sequencer.fold, [], {}
@@ -73,7 +82,21 @@ class Merger:
             await self._pace.rest()
         return jobs
 
-    async def _carry_out(self, jobs: list[_Job]) -> None:
+    async def _carry_out(self, jobs: list[_Job], *, other_debt_bytes: int) -> None:
+        """Work for at most an interval, so that a backlog does not hold up the other tidying."""
+        leader, debt = self._leader, self._leader.archive.figures.merging
+        until_ms = leader.runtime.monotonic_ms() + leader.settings.archive_interval_ms
+        portions = sorted(self._portions(jobs), key=lambda some: _size_class(some[0]))
+        debt.set(other_debt_bytes + sum(job.size_bytes for some in portions for job in some))
+        for some in portions:
+            async with leader.context.archive_budget.tidying:
+                await self._write_object(some)
+            debt.pay(sum(job.size_bytes for job in some))
+            if leader.runtime.monotonic_ms() >= until_ms:
+                return
+
+    def _portions(self, jobs: list[_Job]) -> Iterator[list[_Job]]:
+        """Group the jobs by the objects that they will write."""
         leader = self._leader
         by_vcid: dict[int, list[_Job]] = {}
         sizes: Counter[int] = Counter()
@@ -83,11 +106,9 @@ class Merger:
                 sizes[job.vcid] += job.size_bytes
         fold, settings = leader.sequencer.fold, leader.settings
         for vcids in sharing_objects(fold, sizes, settings.archive_apart_bytes):
-            shared = [job for vcid in vcids for job in by_vcid[vcid]]
+            shared = sorted((job for vcid in vcids for job in by_vcid[vcid]), key=_size_class)
             # The old slices and the new object are in memory together.
-            for some in in_portions(shared, settings.archive_object_bytes // 2):
-                async with leader.context.archive_budget.tidying:
-                    await self._write_object(some)
+            yield from in_portions(shared, settings.archive_object_bytes // 2)
 
     async def _write_object(self, jobs: Sequence[_Job]) -> None:
         store, fold = self._leader.archive, self._leader.sequencer.fold

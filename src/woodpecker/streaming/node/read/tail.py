@@ -1,6 +1,7 @@
 """A node's tail buffers, which keep references to the most recently acknowledged batches.
 
-They share one memory budget with the runs that are read for lagging consumers (``runs.py``).
+They share one memory budget with the runs that are read for lagging consumers (``runs.py``), and
+with the objects that are on their way into the archive.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class TailBudget:
         self.observer = observer
         self._show_size = binder_of(observer).gauge_of(Gauge.STREAM_BUFFER_BYTES)
         self._holders: dict[int, Holder] = {}
-        self._made = 0
+        self._made = self._lent_bytes = 0
 
     def open(self, next_seq: int, visible: Callable[[], int]) -> Tail:
         """Create the tail buffer of a log whose acknowledged end is ``next_seq``.
@@ -87,6 +88,16 @@ class TailBudget:
         self._show_size(self.size_bytes)
         if is_evicted:
             self.observer.count(Counter.STREAM_EVICTED_BYTES, by_bytes)
+
+    def lend(self, more_bytes: int) -> None:
+        """Make room for memory that cannot be evicted, or take it back if ``more_bytes`` is negative.
+
+        Readers keep half of the budget in any case [C434].
+        """
+        before = min(self._lent_bytes, self.limit_bytes // 2)
+        self._lent_bytes += more_bytes
+        if change := min(self._lent_bytes, self.limit_bytes // 2) - before:
+            self.grew(change)
 
     def closed(self, number: int) -> None:
         """Unregister a holder, which must already have reported its bytes to ``freed``."""

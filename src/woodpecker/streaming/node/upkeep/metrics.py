@@ -46,6 +46,7 @@ class Counts:
     Attributes:
         newest: by vcid, the batch with the newest messages that this leader has written.
         last_second: what the partitions received and served between the last two calls of ``tell``.
+        received_bytes: by vcid, what they received in that time.
     """
 
     def __init__(self, observer: Observer, pchannel: str, runtime: Runtime) -> None:
@@ -59,6 +60,8 @@ class Counts:
         self._recent = defaultdict[int, Traffic](Traffic)  # not in the sums yet
         self._traffic = defaultdict[int, Traffic](Traffic)
         self._moved_bytes = defaultdict[int, int](int)  # received and served, by vcid
+        self._received_bytes = defaultdict[int, int](int)
+        self.received_bytes: Mapping[int, int] = {}
         self.last_second = LogTraffic(pchannel=pchannel)
         self.newest: dict[int, BatchMeta] = {}
         self._archived = 0  # the bytes written to the archive that the observer has been told of
@@ -118,6 +121,7 @@ class Counts:
             self._messages += recent.messages
             self._delivered += recent.delivered
             self._moved_bytes[vcid] += recent.size_bytes + recent.delivered_bytes
+            self._received_bytes[vcid] += recent.size_bytes
             traffic = self._traffic[vcid]
             traffic.messages += recent.messages
             traffic.size_bytes += recent.size_bytes
@@ -159,6 +163,7 @@ class Counts:
         self.messages_s, self.delivered_s = self._messages, self._delivered
         self._bytes = self._repeats = self._delivered = self._messages = 0
         self._others.clear()
+        self.received_bytes, self._received_bytes = self._received_bytes, defaultdict(int)
         if self._moved_bytes or self.last_second.vcids:
             self.last_second = report(self._pchannel, self._moved_bytes)
             self._moved_bytes.clear()
@@ -191,6 +196,9 @@ class Counts:
             (Gauge.STREAM_ARCHIVE_BACKLOG, figures and figures.backlog_bytes),
             (Gauge.STREAM_ARCHIVE_LAG, figures and figures.lag_ms),
             (Gauge.STREAM_ARCHIVE_DAMAGED, figures and figures.damaged_slices),
+            (Gauge.STREAM_ARCHIVE_MERGE_BACKLOG, figures and figures.merging.size_bytes),
+            (Gauge.STREAM_ARCHIVE_COMPACTION_BACKLOG, figures and figures.compacting.size_bytes),
+            (Gauge.STREAM_SLOWED_CHANNELS, figures and len(figures.slowed_topics)),
         ):
             self._observer.gauge(name, value or 0, pchannel=self._pchannel)
         if written_bytes > self._archived:

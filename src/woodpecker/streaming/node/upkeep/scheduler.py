@@ -17,6 +17,7 @@ from woodpecker.streaming.core.records import CheckpointsRecord
 from woodpecker.streaming.core.refusals import Refused
 from woodpecker.streaming.core.write import rates
 from woodpecker.streaming.node.archive.archiver import Archiver
+from woodpecker.streaming.node.archive.slowing import SlowedTopics
 from woodpecker.streaming.node.leader import PchannelLeader
 from woodpecker.streaming.node.queues.figures import keep_measuring_queues
 from woodpecker.streaming.node.upkeep.checkpoints import (
@@ -69,10 +70,13 @@ class Upkeep:
         self._said = ""  # the last error logged by _save, so that it is not logged again
         spawn = leader.runtime.spawn
         self._saving: asyncio.Task[None] | None = None
+        self._slowed = SlowedTopics(leader)
         archiver = Archiver(leader)
         self._tasks = [
             spawn(self._guarded(leader.timers.run()), f"transaction timers of {leader.name}"),
             spawn(self._guarded(self._run()), f"upkeep of {leader.name}"),
+            spawn(self._guarded(archiver.keep_checking()), f"archive checks of {leader.name}"),
+            spawn(self._guarded(archiver.keep_following()), f"archive portions of {leader.name}"),
             spawn(self._guarded(archiver.keep_copying()), f"archive rounds of {leader.name}"),
             spawn(self._guarded(archiver.keep_tidying()), f"archive merges of {leader.name}"),
             spawn(self._guarded(self._tend_subscriptions()), f"subscriptions of {leader.name}"),
@@ -85,6 +89,7 @@ class Upkeep:
     async def stop(self) -> None:
         """Cancel all tasks and stop counting the pchannel's stored bytes against quotas."""
         await cancel_and_wait(*self._tasks, self._saving)
+        self._leader.archive.figures.close()
         self._leader.context.quotas.forget(self._leader.name)
 
     async def write_checkpoint(self) -> CheckpointsRecord | None:
@@ -146,6 +151,7 @@ class Upkeep:
             loads = loads_of(leader, self.uncheckpointed_bytes)
             leader.set_rate(rates.step(leader.rate, loads, measured_bytes_s=self.bytes_s))
             self._show()
+            self._slowed.look()
             if leader.counts.messages_s:
                 leader.context.archive_budget.note_producer(leader.runtime.monotonic_ms() + LOOK_MS)
             await leader.context.quotas.count_stored_bytes(

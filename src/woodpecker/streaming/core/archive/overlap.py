@@ -1,0 +1,88 @@
+"""What rounds must know of each other, because one begins before the earlier ones are recorded.
+
+- [C430] A round continues each channel where the previous round left it, and rounds are recorded in
+  order. If a channel's part of a round is not recorded, neither are the parts that continue it, nor
+  their cuts. The channel then starts again from the fold.
+- [C431] A round that skips expired messages also removes what earlier rounds have yet to record. So
+  its cut is judged and described as if those were recorded.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+from woodpecker.streaming.core.archive.expiry import cut_after, removed_end_of
+from woodpecker.streaming.core.archive.records import Extension, Slice
+from woodpecker.streaming.core.archive.rules import may_extend
+from woodpecker.streaming.core.batch_meta import Cut
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.read.start import moves_start
+
+
+class Part(Struct, eq=False):
+    """One round's result for one channel.
+
+    Attributes:
+        cut: where the channel's start must be raised to before the extension is recorded [C53].
+        is_abandoned: whether it will never be recorded.
+    """
+
+    extension: Extension
+    cut: Cut | None = None
+    is_abandoned: bool = False
+
+
+class Unrecorded:
+    """The parts of a leader's rounds in flight, seen together with its fold."""
+
+    def __init__(self, fold: Fold) -> None:
+        self._fold = fold
+        self._parts: dict[int, list[Part]] = {}  # by vcid, oldest first
+
+    def newest(self, vcid: int) -> Part | None:
+        """Return the part that the next round continues, or None if that begins at the fold."""
+        parts = self._parts.get(vcid)
+        return parts[-1] if parts else None
+
+    def add(self, part: Part, after: Part | None) -> None:
+        """Add a part, given what ``newest`` returned when its round began [C430]."""
+        if after is not None and after.is_abandoned:
+            part.is_abandoned = True
+        else:
+            self._parts.setdefault(part.extension.vcid, []).append(part)
+
+    def may_record(self, part: Part) -> bool:
+        """Return whether a part's cut and extension may be written now [C430]."""
+        fold, vcid = self._fold, part.extension.vcid
+        # A channel that was emptied before its first round no longer holds the log back [C57].
+        is_wanted = vcid in fold.uncopied or vcid in fold.archives
+        return is_wanted and not part.is_abandoned and may_extend(fold, part.extension)
+
+    def recorded(self, part: Part) -> None:
+        """Forget a part that the fold now has."""
+        parts = self._parts[part.extension.vcid]
+        parts.remove(part)
+        if not parts:
+            del self._parts[part.extension.vcid]
+
+    def abandon(self, part: Part) -> None:
+        """Give up a part whose turn has come, and all that continue it [C430]."""
+        if not part.is_abandoned:
+            for one in self._parts.pop(part.extension.vcid):
+                one.is_abandoned = True
+
+    def last_slice(self, vcid: int) -> Slice | None:
+        """Return a channel's newest slice, whether it is recorded or not."""
+        for part in reversed(self._parts.get(vcid, ())):
+            if part.extension.slices:
+                return part.extension.slices[-1]
+        slices = self._fold.archives.of(vcid).slices
+        return slices[-1] if slices else None
+
+    def removed_end(self, vcid: int) -> tuple[int, int]:
+        """Return where the messages of earlier rounds end that a new round's cut removes [C431]."""
+        cuts = [part.cut for part in self._parts.get(vcid, ())]
+        if last := self.last_slice(vcid):
+            cuts.append(cut_after(last))
+        moving = (cut for cut in cuts if cut is not None and moves_start(self._fold, vcid, cut))
+        return max(map(removed_end_of, moving), default=(0, 0))

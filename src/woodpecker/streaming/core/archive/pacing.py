@@ -1,0 +1,77 @@
+"""How much of a node's time and memory the work on its archives gets.
+
+[C432] Each kind of work is paced by its *debt*, the bytes that wait for it. With little debt it is
+hardly felt. With more it gets more time, and copying comes first, because a log cannot be trimmed
+until it is copied. ``slowing.py`` says what happens if that is not enough.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import Enum, auto
+
+from msgspec import Struct
+
+from woodpecker.streaming.settings import StreamSettings
+
+GENTLE_SHARE = 0.1
+IDLE_SHARE = 0.8  # the least while no producer is active
+LONGEST_STEP_MS = 4.0
+FEWEST_UPLOADS, MOST_UPLOADS = 2, 8
+SLOW_UPLOAD_MS = 5_000.0
+
+
+class Work(Enum):
+    """The kinds of work that are paced. Tidying is merging and compaction."""
+
+    COPYING = auto()
+    TIDYING = auto()
+
+
+# The debts, in objects, between which the share rises, and the share that it reaches. Tidying finds
+# a whole interval's work at once, so more debt is normal for it.
+_RISES = {Work.COPYING: (1, 4, 0.9), Work.TIDYING: (4, 64, 0.5)}
+
+
+class Allowance(Struct, frozen=True):
+    """What all tasks of one kind of work get together.
+
+    Attributes:
+        share: their part of the event loop's time.
+        step_ms: how long each may work without yielding. A busy loop gives every connection a turn
+            between two steps, so shorter steps would never add up to a large share.
+    """
+
+    share: float
+    step_ms: float
+
+
+def allowance(
+    work: Work, debts: Mapping[Work, int], settings: StreamSettings, *, has_producers: bool
+) -> Allowance:
+    """Return what a kind of work gets, given the debts of all of a node's logs in bytes [C432]."""
+    little, much, most_share = _RISES[work]
+    objects = debts[work] / settings.archive_object_bytes
+    urgency = min(max((objects - little) / (much - little), 0.0), 1.0)
+    share = GENTLE_SHARE + urgency * (most_share - GENTLE_SHARE)
+    if work is not Work.COPYING:
+        share = min(share, 1 - allowance(Work.COPYING, debts, settings, has_producers=True).share)
+    step_ms = LONGEST_STEP_MS * max(share - GENTLE_SHARE, 0.0) / (1 - 2 * GENTLE_SHARE)
+    return Allowance(share if has_producers else max(share, IDLE_SHARE), step_ms)
+
+
+def most_uploads(settings: StreamSettings) -> int:
+    """Return how many rounds of a node may hold an object in memory at once [C434].
+
+    They take that memory from the tail buffers, and leave them at least half.
+    """
+    fitting = settings.tail_bytes // 2 // settings.archive_object_bytes
+    return min(max(fitting, FEWEST_UPLOADS), MOST_UPLOADS)
+
+
+def uploads_after(uploads: int, took_ms: float) -> int:
+    """Return how many rounds of a log may upload at once, after one has taken this long.
+
+    On a full link, more uploads would only delay each other and the log's own writes.
+    """
+    return max(uploads // 2, 1) if took_ms > SLOW_UPLOAD_MS else min(uploads + 1, MOST_UPLOADS)

@@ -1,0 +1,171 @@
+"""Runs rounds that overlap: one gathers while several upload, and all are recorded in order [C430]."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from contextlib import ExitStack
+
+from woodpecker.client.space import LogSpace
+from woodpecker.codec.compression import code_of
+from woodpecker.runtime.tasks import cancel_and_wait
+from woodpecker.streaming.core.archive import pacing, timing
+from woodpecker.streaming.core.archive.overlap import Unrecorded
+from woodpecker.streaming.core.archive.pacing import Work
+from woodpecker.streaming.node.archive.pace import ArchivePace
+from woodpecker.streaming.node.archive.portions import Portions
+from woodpecker.streaming.node.archive.rounds import Goal, Round
+from woodpecker.streaming.node.archive.scan import LogScan
+from woodpecker.streaming.node.archive.starts import Starts
+from woodpecker.streaming.node.leader import PchannelLeader
+
+# Rounds that are uploaded hold no messages, but one that hangs must not collect any number of them.
+MOST_UNRECORDED = 64
+
+
+class Pipeline:
+    """Copies one leader's log up to the goal of ``portions``, which may move meanwhile.
+
+    Args:
+        on_recorded: is called after each round.
+
+    Attributes:
+        recorded_seq: the seq that the last recorded round has reached.
+    """
+
+    def __init__(
+        self,
+        leader: PchannelLeader,
+        starts: Starts,
+        portions: Portions,
+        on_recorded: Callable[[], None],
+    ) -> None:
+        self.recorded_seq = 0
+        self._gathered: Goal | None = None  # the last goal that rounds have reached
+        self._leader = leader
+        self._starts = starts
+        self._portions = portions
+        self._on_recorded = on_recorded
+        self._figures = leader.archive.figures
+        self._in_flight: deque[asyncio.Task[None]] = deque()
+        self._uploads, self._most_uploads = 0, pacing.FEWEST_UPLOADS
+        self._has_failed = False
+        self._changed = asyncio.Event()
+        self._options_ms = float("-inf")  # when the log's options were last read
+
+    def wake(self) -> None:
+        """Note that the goal may have moved."""
+        if self._next_goal() is not None:
+            self._changed.set()
+
+    async def wait_for_work(self) -> None:
+        """Return once something is due."""
+        while self._next_goal() is None:
+            await self._wait()
+
+    async def run(self) -> None:
+        """Run rounds until all that is due is recorded.
+
+        Raises: Refused, WoodpeckerError: a round failed, and the later ones were given up.
+        """
+        in_flight, scan = self._in_flight, LogScan(self._leader)
+        unrecorded = Unrecorded(self._leader.sequencer.fold)
+        try:
+            while (goal := self._next_goal()) is not None or in_flight:
+                has_room = self._uploads < self._most_uploads and len(in_flight) < MOST_UNRECORDED
+                if in_flight and in_flight[0].done():
+                    in_flight.popleft().result()
+                elif goal is not None and has_room and not self._has_failed:
+                    await self._begin_round(goal, scan, unrecorded)
+                else:
+                    await self._wait()
+        except Exception:
+            self._gathered, self._most_uploads = None, 1
+            raise
+        finally:
+            await cancel_and_wait(*in_flight)
+            in_flight.clear()
+            self._has_failed = False
+            self._figures.gathered(self.recorded_seq)
+            await scan.aclose()
+
+    def _next_goal(self) -> Goal | None:
+        goal = self._portions.goal
+        return None if goal is self._gathered else goal
+
+    async def _wait(self) -> None:
+        self._changed.clear()
+        await self._changed.wait()
+
+    async def _begin_round(self, goal: Goal, scan: LogScan, unrecorded: Unrecorded) -> None:
+        """Gather a round, and start the task that finishes it."""
+        leader, budget = self._leader, self._leader.context.archive_budget
+        await self._follow_options()
+        if leader.sequencer.acked < goal.seq:
+            await leader.settled()
+        pace = ArchivePace(leader.runtime, budget, Work.COPYING)
+        with ExitStack() as stack:
+            one = stack.enter_context(Round(leader, self._starts, pace, goal, unrecorded))
+            await budget.copying.acquire()
+            self._uploads += 1
+            upload = stack.enter_context(ExitStack())
+            upload.callback(self._end_upload)
+            await self._gather(one, scan)
+            held = stack.pop_all()
+
+        def on_done(_: object) -> None:
+            held.close()
+            self._changed.set()
+
+        previous = self._in_flight[-1] if self._in_flight else None
+        work = self._finish(one, upload, previous)
+        self._in_flight.append(leader.runtime.spawn(work, f"a round of {leader.name}"))
+        # Unlike a `finally` in the task, this also runs if it is cancelled before its first step.
+        self._in_flight[-1].add_done_callback(on_done)
+
+    async def _gather(self, one: Round, scan: LogScan) -> None:
+        try:
+            await one.gather(scan)
+        except Exception:
+            # Otherwise the rounds before a damaged block would be given up at every attempt.
+            await asyncio.gather(*self._in_flight, return_exceptions=True)
+            raise
+        self._figures.gathered(one.end_seq)
+        if one.end_seq >= one.goal.seq:
+            self._gathered = one.goal
+
+    async def _finish(
+        self, one: Round, upload: ExitStack, previous: asyncio.Task[None] | None
+    ) -> None:
+        leader, now_ms = self._leader, self._leader.runtime.monotonic_ms
+        begun_ms = now_ms()
+        with upload:
+            try:
+                await one.upload()
+            except Exception:
+                # Later rounds could not be recorded, so none begins while earlier ones finish.
+                self._has_failed = True
+                raise
+            self._most_uploads = pacing.uploads_after(self._most_uploads, now_ms() - begun_ms)
+        if previous is not None:
+            await previous
+        tail = leader.tail.describe(leader.sequencer.acked)
+        age_ms = now_ms() - one.goal.noted_ms
+        if delay_ms := timing.record_delay_ms(one.end_seq, age_ms, tail, leader.settings):
+            await leader.runtime.sleep_ms(delay_ms)
+        await one.record()
+        self.recorded_seq = one.end_seq
+        self._figures.recorded(one.end_seq, one.read_bytes)
+        self._on_recorded()
+
+    def _end_upload(self) -> None:
+        self._leader.context.archive_budget.copying.release()
+        self._uploads -= 1
+        self._changed.set()
+
+    async def _follow_options(self) -> None:
+        leader, now_ms = self._leader, self._leader.runtime.monotonic_ms()
+        if now_ms - self._options_ms >= leader.settings.archive_interval_ms / 2:
+            leader.archive.compression = code_of(await LogSpace(leader.writer).compression())
+            self._options_ms = now_ms

@@ -1,0 +1,83 @@
+"""Divides a log into portions, and finds those that are due. ``core/archive/timing.py`` has the rules."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.archive import timing
+from woodpecker.streaming.core.archive.rules import needed_from, uncopied_bytes
+from woodpecker.streaming.node.archive.rounds import Goal
+from woodpecker.streaming.node.leader import PchannelLeader
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Portion:
+    """The part of the log from the seq ``begin`` up to a goal."""
+
+    begin: int
+    goal: Goal
+    size_bytes: int
+
+
+class Portions:
+    """Notes the end of one leader's log from time to time, and keeps the notes until they are due.
+
+    Attributes:
+        goal: the end of the newest portion that is due, or None if none has been yet.
+    """
+
+    def __init__(self, leader: PchannelLeader) -> None:
+        self.goal: Goal | None = None
+        self._leader = leader
+        self._fold = leader.sequencer.fold
+        self._young: deque[_Portion] = deque()
+        # The time, the end of the log and its written bytes when the newest goal was noted.
+        self._noted_ms, self._noted_seq, self._noted_bytes = float("-inf"), 0, 0
+        self._full_seq = 0  # the end of the newest portion that has the full size
+
+    def advance_by_clock(self) -> None:
+        """Note the end of the log unless that was done recently, and take the goal that is due."""
+        fold, settings = self._fold, self._leader.settings
+        # Timers may fire a moment early, which must not cost a whole interval.
+        now_ms = self._leader.runtime.monotonic_ms() + settings.archive_interval_ms / 10
+        if fold.uncopied and now_ms >= self._noted_ms + timing.round_interval_ms(fold, settings):
+            self._note()
+        self._take_due(now_ms)
+
+    def advance_by_size(self) -> None:
+        """Note the end of the log if it has grown by a portion, and take the goal that is due."""
+        leader, fold = self._leader, self._fold
+        new_bytes = leader.written_bytes - self._noted_bytes
+        if fold.uncopied and new_bytes >= timing.portion_bytes(fold, leader.settings):
+            self._note()
+        # A slow log is left to the clock, because each round costs requests.
+        if self._young and self._young[0].goal.seq <= self._full_seq:
+            self._take_due(leader.runtime.monotonic_ms())
+
+    def _note(self) -> None:
+        leader, fold = self._leader, self._fold
+        goal = Goal.of(fold, leader.runtime.monotonic_ms())
+        size_bytes = leader.written_bytes - self._noted_bytes
+        # The first portion includes what earlier leaders have left.
+        if not self._noted_seq:
+            size_bytes = max(size_bytes, uncopied_bytes(fold))
+        if size_bytes >= timing.portion_bytes(fold, leader.settings):
+            self._full_seq = goal.seq
+        begin = max(self._noted_seq, needed_from(fold))
+        self._young.append(_Portion(begin=begin, goal=goal, size_bytes=size_bytes))
+        self._noted_ms, self._noted_seq = goal.noted_ms, goal.seq
+        self._noted_bytes = leader.written_bytes
+
+    def _take_due(self, now_ms: float) -> None:
+        """Make the newest portion that is old enough, or will soon leave memory, the goal."""
+        leader = self._leader
+        tail = leader.tail.describe(leader.sequencer.acked)
+        while self._young:
+            one = self._young[0]
+            is_old = now_ms - one.goal.noted_ms >= leader.settings.archive_min_age_ms
+            is_early = one.goal.seq <= self._full_seq and timing.is_due_early(one.begin, tail)
+            if not (is_old or is_early):
+                return
+            self.goal = self._young.popleft().goal
+            leader.archive.figures.became_due(one.goal.seq, one.size_bytes)
