@@ -19,14 +19,13 @@ def test_lost_metadata(shell: Shell) -> None:
         export WOODPECKER_STORE=/tmp/woodpecker-lost
         woodpecker log create orders
         printf 'paid\\npacked\\n' | woodpecker append orders
-        mkdir /tmp/woodpecker-backup && cp $WOODPECKER_STORE/metadata.sqlite* /tmp/woodpecker-backup
         echo shipped | woodpecker append orders
         woodpecker log gc
         rm $WOODPECKER_STORE/metadata.sqlite*
     """)
     shell.run(RESCUE)
-    found = shell.run("woodpecker --store /tmp/woodpecker-new read orders")
-    assert found.splitlines()[:2] == ["paid", "packed"]
+    found = shell.run("woodpecker --store /tmp/woodpecker-lost read orders")
+    assert found.splitlines() == ["paid", "packed", "shipped"]
 
 
 def test_a_deleted_channel_comes_back_with_its_offsets(shell: Shell) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -19,7 +21,7 @@ from woodpecker.app.store.directory import (
     check_sqlite_place,
     keeps_sqlite,
 )
-from woodpecker.app.store.marker import check_metadata, check_store, store_at
+from woodpecker.app.store.marker import check_metadata, check_store, lost_marker, store_at
 from woodpecker.app.store.places import Claims, GuardedStore
 from woodpecker.app.store.urls import as_url
 from woodpecker.client.client import Client
@@ -57,6 +59,7 @@ REACH_TIMEOUT_S = 10.0
 # This allows for the recovery of a whole segment over the network.
 SHARED_BUFFER_TIMEOUT_S = 60.0
 
+_allows_lost_metadata = ContextVar("allows_lost_metadata", default=False)
 _shared_memory: dict[str, tuple[MemoryBucket, MemoryRecords]] = {}
 
 
@@ -147,6 +150,16 @@ def connect_through(
     wishes = _ConnectOptions(observer=observer, runtime=runtime, options={}, adapter=objects)
     parts = _Parts(parse_store_url(url), wishes, Cluster(make_access({}), runtime))
     return Client(parts.open, parts.close, background=background)
+
+
+@contextmanager
+def allowing_lost_metadata() -> Iterator[None]:
+    """Let the clients that open inside the block accept empty metadata, for a repair."""
+    before = _allows_lost_metadata.set(True)
+    try:
+        yield
+    finally:
+        _allows_lost_metadata.reset(before)
 
 
 def cluster_of(client: Client) -> Cluster:
@@ -269,6 +282,8 @@ class _Parts:
         metadata = self._open_metadata(objects)
         if not self._read_only:
             await self._probe(objects)
+        if _allows_lost_metadata.get() and (lost := await lost_marker(objects, metadata)):
+            return metadata, lost
         marker = await check_store(
             objects, metadata, new_id=self._runtime.token(), may_create=self._may_create
         )

@@ -108,6 +108,7 @@ SECTIONS = {
         Listed("backup", "log.backups", "Copy the whole store to a bucket or a directory."),
         Listed("restore", "log.backups", "Restore a backup, or some of its channels and logs."),
         Listed("backups", "log.backups", "List, verify and remove the backups in a place."),
+        Listed("repair", "log.repair", "Rebuild old or lost metadata from the data."),
         Listed("export", "log.portable", "Write one log to a file."),
         Listed("import", "log.portable", "Create a log from an exported file."),
     ),

@@ -302,6 +302,7 @@ class BackgroundWorker:
             if not is_import(manifest, env.runtime.now_us() // 1000):
                 report.deleted += await finish_deletions(env, name)
             return
+        await env.staleness.check_unless_recent(manifest)
         # Alternate between trimming and sealing. Under full load sealing never catches up, and the
         # disk would fill if trimming had to wait for it.
         while await self._trim_and_seal(manifest, job, report):

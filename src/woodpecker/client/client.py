@@ -111,7 +111,11 @@ class Client:
             Unavailable: The store is unreachable.
         """
         check_name(name)
-        manifest = await self._env.catalog.read(name)
+        try:
+            manifest = await self._env.catalog.read(name)
+        except NotFound:
+            await self._env.staleness.check(name)
+            raise
         return Log(self._env, name, manifest.log_id)
 
     async def log_exists(self, name: str) -> bool:

@@ -12,6 +12,7 @@ from itertools import chain
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
+from woodpecker.client.notes import complete_notes
 from woodpecker.codec import keys
 from woodpecker.codec.endmark import is_mark_size
 from woodpecker.codec.keys import BlockKey, PageKey, RegisterKey, SealedKey
@@ -26,6 +27,7 @@ from woodpecker.core.collect import (
 )
 from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import Manifest, Segment
+from woodpecker.core.staleness import stale_error
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.observability.names import Counter, Span
 from woodpecker.segments.base import SegmentRef, SegmentStore
@@ -49,6 +51,9 @@ async def collect_log(
     manifest = await env.catalog.read(name, log_id=log_id)
     count = 0
     with env.observer.span(Span.GC, log=name):
+        if not files_only:
+            search = await env.staleness.check_log(manifest)
+            await complete_notes(env, manifest, search.notes)
         for storage in manifest.storages:
             count += await _collect_files(env, manifest, storage)
             if not files_only:
@@ -73,10 +78,9 @@ async def _collect_objects(env: Environment, manifest: Manifest, objects: Object
 
 
 def _older(env: Environment, manifest: Manifest, where: str) -> Corrupt:
-    return Corrupt(
+    return stale_error(
         f"log {manifest.name!r}: {where} belongs to a later segment than the metadata at "
-        f"{env.catalog.store.url} knows: an old copy of the metadata was put in place. Nothing is "
-        "deleted; stop all writers and put the newest metadata back",
+        f"{env.catalog.store.url} knows",
         where=where,
     )
 

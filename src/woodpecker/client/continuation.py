@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
+from woodpecker.client.notes import note_import
 from woodpecker.core.commands import ImportLog
 from woodpecker.core.manifest import Anchor, Manifest
 
@@ -31,6 +32,7 @@ async def create_continuation(
         trim_point=seq,
     )
     await env.catalog.change(name, ImportLog(log_id=manifest.log_id, manifest=manifest))
+    await note_import(env, manifest)
     return Log(env, name, manifest.log_id)
 
 

@@ -16,14 +16,16 @@ from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.held_deletions import leave_for_holders
 from woodpecker.client.holds import is_held
+from woodpecker.client.notes import try_note
 from woodpecker.client.sealing import hand_over
 from woodpecker.client.takeover import close_open_segment, raise_epoch
-from woodpecker.codec import keys
+from woodpecker.codec import keys, notes
 from woodpecker.core.collect import BlockItem
 from woodpecker.core.commands import BuryLog, Ownership, RemoveGrave
 from woodpecker.core.manifest import Grave, Manifest
 from woodpecker.core.retention import clocks_agree
 from woodpecker.core.service_logs import check_free
+from woodpecker.core.staleness import is_reservation
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -50,7 +52,7 @@ async def delete_log(
     call or run ``gc``.
 
     Args:
-        force: skip fencing, and the check whether a service uses the log. A person must decide
+        force: skip fencing, and the checks for a service and for old metadata. A person must decide
             this, because a running writer may keep acknowledging entries, which are lost, until it
             next reads the metadata.
         log_id: delete the log only if it has this id.
@@ -66,6 +68,7 @@ async def delete_log(
         raise NotFound(f"log {name!r} does not exist in {env.url}")
     if not force:
         check_free(manifest)
+        await env.staleness.check_in_use(manifest)
     await _bury(env, manifest, force=force)
     env.observer.event(Event.DELETED, log=name)
     try:
@@ -90,6 +93,8 @@ async def finish_deletions(env: Environment, name: str) -> int:
     if manifest.deleting and not manifest.is_tombstone:
         if is_import(manifest, env.runtime.now_us() // 1000):
             return 0
+        if is_reservation(manifest):
+            await env.staleness.check_log(manifest)
         await _bury(env, manifest, force=False)
     seen = await env.catalog.load(name)
     graves = seen.manifest.graves if seen.manifest is not None else ()
@@ -114,12 +119,7 @@ async def drop_dead_files(env: Environment, manifest: Manifest) -> int:
 
 def is_import(manifest: Manifest, now_ms: int) -> bool:
     """Whether the name is reserved by an import that may still be running."""
-    return (
-        manifest.deleting
-        and manifest.epoch == 0
-        and not manifest.is_tombstone
-        and now_ms - manifest.created_at_ms < IMPORT_MS
-    )
+    return is_reservation(manifest) and now_ms - manifest.created_at_ms < IMPORT_MS
 
 
 async def _bury(env: Environment, manifest: Manifest, *, force: bool) -> None:
@@ -181,6 +181,9 @@ async def _empty_grave(env: Environment, name: str, grave: Grave) -> int:
     if await is_held(env, grave.log_id):
         return 0
     is_due = await _is_due(env, grave)
+    if not is_due:
+        await try_note(env, notes.plain(grave.log_id, notes.DELETED), None)
+    await env.places.objects("").delete([notes.name_prefix(name) + grave.log_id])
     count = 0
     for storage in grave.storages:
         count += await _delete_objects(env, grave.log_id, storage, keep_fence=not is_due)
@@ -201,7 +204,7 @@ async def _delete_objects(env: Environment, log_id: str, storage: str, *, keep_f
         for info in page:
             item = item_of(info)
             is_mark = isinstance(item, BlockItem) and item.is_mark
-            if not (keep_fence and is_mark):
+            if not (keep_fence and (is_mark or info.key == notes.plain(log_id, notes.DELETED))):
                 doomed.append(info.key)
         if keys.last_manifest(log_id) in doomed:
             # A backup whose hold has expired must notice that before it misses any of the objects.

@@ -11,6 +11,7 @@ from dataclasses import field
 from typing import Protocol
 
 from woodpecker.client.heartbeats import CallListener
+from woodpecker.client.staleness import StalenessGuard
 from woodpecker.client.written_index import WrittenIndexes
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Segment
@@ -105,8 +106,10 @@ class Environment:
     levels: Levels = field(init=False)
     senders: Senders = field(init=False)
     standby_calls: CallListener = field(init=False)
+    staleness: StalenessGuard = field(init=False)
 
     def __post_init__(self) -> None:
+        self.staleness = self.catalog.guard = StalenessGuard(self)
         self.levels = Levels(self.observer)
         self.senders = Senders(self.runtime)
         self.standby_calls = CallListener(self.catalog, self.runtime)

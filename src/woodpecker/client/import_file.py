@@ -24,6 +24,7 @@ from woodpecker.client.deletion import delete_log
 from woodpecker.client.environment import Environment
 from woodpecker.client.export import OBJECTS_AHEAD_BYTES, OBJECTS_AT_ONCE, ExportReport, Progress
 from woodpecker.client.export_output import Advance
+from woodpecker.client.notes import note_import
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.codec import export_file as form
 from woodpecker.codec import keys, records
@@ -99,6 +100,7 @@ async def import_frames(
         with contextlib.suppress(WoodpeckerError):
             await delete_log(env, name, force=True, log_id=log_id)
         raise
+    await note_import(env, full)
     await _warn_without_nodes(env, new)
     return plan.report
 

@@ -135,9 +135,11 @@ class LogObjects:
         """Delete objects. Names that do not exist are ignored."""
         self._check_writable()
         doomed = [keys.caller_object(self._log_id, name) for name in names]
-        for objects in await self._stores():
-            if doomed:
-                await objects.delete(doomed)
+        manifest = await self._manifest()
+        if doomed:
+            await self._env.staleness.check_unless_recent(manifest)
+            for storage in manifest.storages:
+                await self._env.places.objects(storage).delete(doomed)
 
     async def _search(
         self, stores: Sequence[ObjectStore], name: str, key: str, start: int, length: int | None

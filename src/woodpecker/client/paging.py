@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from woodpecker.client.environment import Environment
 from woodpecker.core.commands import SpillPage
+from woodpecker.core.manifest import Manifest, PageRef
 from woodpecker.core.retention import fold_due, spill_due
 from woodpecker.errors import Conflict
 
@@ -18,15 +19,7 @@ async def spill(env: Environment, name: str, *, log_id: str | None = None) -> in
     count = 0
     while True:
         manifest = await env.catalog.read(name, log_id=log_id)
-        history = env.history(manifest)
-        run = fold_due(manifest)
-        segments = spill_due(manifest)
-        if segments:
-            page = await history.store_page(manifest.log_id, 0, segments)
-        elif run is not None:
-            level, first, end = run
-            page = await history.store_page(manifest.log_id, level + 1, manifest.pages[first:end])
-        else:
+        if (page := await write_due_page(env, manifest)) is None:
             return count
         try:
             await env.catalog.change(name, SpillPage(log_id=manifest.log_id, page=page))
@@ -34,3 +27,14 @@ async def spill(env: Environment, name: str, *, log_id: str | None = None) -> in
             continue  # trimmed, or spilled by another worker
         env.hub.moved(manifest.log_id)
         count += 1
+
+
+async def write_due_page(env: Environment, manifest: Manifest) -> PageRef | None:
+    """Write the next page that is due, if any, without changing the manifest."""
+    history = env.history(manifest)
+    if segments := spill_due(manifest):
+        return await history.store_page(manifest.log_id, 0, segments)
+    if (run := fold_due(manifest)) is None:
+        return None
+    level, first, end = run
+    return await history.store_page(manifest.log_id, level + 1, manifest.pages[first:end])

@@ -147,9 +147,12 @@ class _Finder:
     async def manifest(self) -> Manifest:
         while True:
             try:
-                return await self._env.catalog.read(self._name, log_id=self._log_id)
+                manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
+                await self._env.staleness.check_unless_recent(manifest)
             except Unavailable as error:
                 await self._retries.back_off(error)
+            else:
+                return manifest
 
     async def tail(self) -> int:
         while True:

@@ -13,7 +13,9 @@ from woodpecker.client.cursor import cursors_of
 from woodpecker.client.environment import Environment
 from woodpecker.client.holds import held_from
 from woodpecker.client.kept import on_kept
+from woodpecker.client.notes import try_note
 from woodpecker.client.reader_start import tail
+from woodpecker.codec import notes
 from woodpecker.codec.holds import holders_of
 from woodpecker.core import holds
 from woodpecker.core.commands import DropSegments, SetTrimPending, TrimLog
@@ -143,9 +145,23 @@ async def drop_trimmed(env: Environment, name: str, *, log_id: str | None = None
         held = await held_from(env, manifest.log_id)
         if held is not None and held < anchor.seq:
             return count
+        after = replace(manifest, anchor=anchor)
+        is_noted = await try_note(env, notes.anchor(after), after)
+        if not is_noted and anchor.seq == manifest.next_seq:
+            # Only the last segment still shows where the log ends [L39].
+            if not (doomed := doomed[:-1]):
+                _log.warning(
+                    "log %s keeps a trimmed segment until %s accepts writes", name, env.url
+                )
+                return count
+            anchor = await _anchor_after(env, manifest, doomed[-1])
+            after = replace(manifest, anchor=anchor)
         await env.catalog.change(name, DropSegments(log_id=manifest.log_id, anchor=anchor))
         env.hub.moved(manifest.log_id)
         await delete_segments(env, manifest, doomed)
+        is_noted = is_noted or await try_note(env, notes.anchor(after), after)
+        if is_noted and manifest.anchor.first_segment:
+            await env.places.objects("").delete([notes.anchor(manifest)])
         count += len(doomed)
 
 

@@ -416,6 +416,9 @@ class SegmentChain:
         """Stop all appends to the segment and return its end, or None if it has no blocks."""
         if not at.blocks:
             await at.writer.abandon()
+            if at.segment.kind is Kind.OBJECT:
+                # Without an end mark, this segment would hide the later ones from a search [L37].
+                await self.recover_open()
             return None
         end = End(block=at.blocks - 1, seq=at.next_seq, digest=at.prev_digest.hex())
         await at.writer.finish(end)

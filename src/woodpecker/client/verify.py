@@ -122,6 +122,7 @@ class _Walk:
         self._timestamp_us = 0
 
     async def run(self) -> VerifyReport:
+        await self._env.staleness.check_log(await self._manifest(), is_thorough=True)
         tries = 0
         while True:
             manifest = await self._manifest()

@@ -22,6 +22,8 @@ Object store, relative to its root prefix:
 ``probe/health-<node>-<number>``                    short-lived object by which a member tests the store
 ``<log id>/<segment>/<number>``                     block or end mark of a segment of kind object
 ``<log id>/sealed/<segment>-<end seq>-<digest>``    sealed segment
+``<log id>/sealed/note-<kind>``                     note of a trim, move, import or deletion (``notes.py``)
+``names/<xx>/<digest of name>-<log id>``            note of a log's name and first options
 ``<log id>/pages/<level>-<first>-<last>-<digest>``  page of older segments
 ``<log id>/registers/end-<segment>-<digest>``       register at the end of that segment, too large
                                                     for the manifest
@@ -44,6 +46,7 @@ from woodpecker.errors import InvalidRequest
 
 STORE_MARKER = "woodpecker.json"
 METADATA_MARKER = "meta/store"
+PLACE_MARKERS = "stores/"
 LOGS = "meta/logs/"  # prefixes, for listings
 CURSORS = "meta/cursors/"
 LEASES = "meta/leases/"
@@ -159,7 +162,7 @@ def proof(process: str) -> str:
 
 def place_marker(store_id: str) -> str:
     """Marker that a store leaves in the storages that its logs were given later."""
-    return f"stores/{_hex(store_id)}"
+    return PLACE_MARKERS + _hex(store_id)
 
 
 def health_probe(node: str, number: int) -> str:

@@ -247,20 +247,22 @@ class GetStatus(Message, frozen=True, tag="get_status"):
 
 
 class Status(Message, frozen=True, tag="status"):
-    """JSON, for people and tools."""
+    """JSON, for people and tools. ``floor`` is that of the log, if one log was asked for."""
 
     text: bytes
+    floor: int = 0
 
 
 class ListSegments(Message, frozen=True, tag="list_segments"):
     """Lists the node's copies from (log_id, segment_id) on.
 
-    The reply is Status, with a JSON array.
+    The reply is Status, with a JSON array. ``one_log`` leaves out other logs, except on older nodes.
     """
 
     log_id: str = ""
     segment_id: int = -1
     limit: int = 1000
+    one_log: bool = False
 
 
 class Ping(Message, frozen=True, tag="ping"):

@@ -13,6 +13,9 @@ because an upload that hung for a day may still be adopted.
 the segment was rewritten. A worker's own rewrite proves nothing, because another worker may have
 indexed the segment first.
 
+[L40] Every fact that allows a deletion is final, so an old manifest allows no more than the current
+one. That holds only while nobody builds on the old one, which L38 prevents.
+
 These are the possible references:
 
 - A block is needed by its segment while that is OPEN, CLOSED or indexed. Blocks past E of a closed

@@ -58,6 +58,14 @@ class ImportLog:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class RepairLog:
+    """Replace the record ``stale``, or its absence, with a manifest that was rebuilt from the data."""
+
+    stale: Manifest | None
+    manifest: Manifest
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class OpenWriter:
     """Take the log over with epoch + 1 and ``token``, unless the epoch is past ``seen_epoch``."""
 
@@ -184,6 +192,7 @@ class RemoveGrave:
 Command = (
     CreateLog
     | ImportLog
+    | RepairLog
     | OpenWriter
     | OpenSegment
     | CloseSegment

@@ -15,12 +15,13 @@ another one has deleted. Whoever deletes checks for a hold first [L33].
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from woodpecker.core.manifest import Loss
 from woodpecker.lazy_dataclasses import dataclass
 
 CURSOR_PREFIX = "woodpecker.snapshots."
+OBJECT_PREFIX = "woodpecker.snapshots/"
 MOST_KEPT = 100
 
 _PART = re.compile(r"([0-9]{20})-([0-9a-f]{32})-[0-9]{6,}\Z")
@@ -46,7 +47,7 @@ Kept = tuple[Snapshot, ...]
 
 def prefix_of(replica: str) -> str:
     """Return the prefix of the names of a replica's objects."""
-    return f"woodpecker.snapshots/{replica}/"
+    return f"{OBJECT_PREFIX}{replica}/"
 
 
 def part_names(replica: str, snapshot: Snapshot) -> list[str]:
@@ -103,3 +104,19 @@ def can_restore(kept: Kept, replica: str, objects: Collection[str], earliest: in
         one.seq >= earliest and all(name in objects for name in part_names(replica, one))
         for one in kept
     )
+
+
+def newest_complete(sizes: Mapping[str, int], part_bytes: int) -> dict[str, Snapshot]:
+    """Return each replica's newest snapshot that is certainly complete, without its digest.
+
+    Only the last part of a snapshot can be shorter than ``part_bytes``.
+    """
+    newest = {}
+    for name in sorted(sizes):
+        replica, _, rest = name.removeprefix(OBJECT_PREFIX).partition("/")
+        if (found := _PART.match(rest)) and sizes[name] < part_bytes:
+            parts = int(rest.rpartition("-")[2]) + 1
+            snapshot = Snapshot(seq=int(found[1]), token=found[2], parts=parts, digest="")
+            if all(part in sizes for part in part_names(replica, snapshot)):
+                newest[replica] = snapshot
+    return newest

@@ -24,7 +24,7 @@ class StaleMetadata(Corrupt):
 def stale_error(what: str, *, where: str) -> StaleMetadata:
     """Return the error for old metadata. ``what`` says what was found."""
     return StaleMetadata(
-        f"{what}: the metadata is older than the data, because an old copy of it was put in place. "
+        f"{what}: the metadata is older than the data, as when an old copy of the metadata is restored. "
         "Stop all writers, and run `woodpecker repair`",
         where=where,
     )

@@ -39,6 +39,7 @@ from woodpecker.core.commands import (
     Refusal,
     RefusalReason,
     RemoveGrave,
+    RepairLog,
     SealSegment,
     SetTrimPending,
     SpillPage,
@@ -53,10 +54,8 @@ Answer = Manifest | Refusal
 
 def apply(manifest: Manifest | None, command: Command) -> Answer:
     """Carry out one command on the state read; the answer is the whole new state, or a refusal."""
-    if isinstance(command, CreateLog):
-        return _create(manifest, command)
-    if isinstance(command, ImportLog):
-        return _import(manifest, command)
+    if (install := _INSTALLS.get(type(command))) is not None:
+        return install(manifest, command)
     if manifest is None:
         return Refusal(why=RefusalReason.NOT_FOUND, detail="no such log")
     if isinstance(command, RemoveGrave):
@@ -89,6 +88,10 @@ def took_effect(manifest: Manifest | None, command: Command) -> bool:
 
 def _is_created(manifest: Manifest, command: CreateLog) -> bool:
     return manifest.log_id == command.log_id
+
+
+def _is_repaired(manifest: Manifest, command: RepairLog) -> bool:
+    return manifest.token == command.manifest.token
 
 
 def _is_opened(manifest: Manifest, command: OpenWriter) -> bool:
@@ -184,6 +187,14 @@ def _import(manifest: Manifest | None, command: ImportLog) -> Answer:
     if fault is not None or new.log_id != command.log_id or new.open_segment is not None:
         return Refusal(why=RefusalReason.BROKEN, detail=f"the log to import is not sound: {fault}")
     return replace(new, graves=manifest.graves if manifest is not None else ())
+
+
+def _repair(manifest: Manifest | None, command: RepairLog) -> Answer:
+    if manifest != command.stale:
+        return Refusal(why=RefusalReason.STALE, detail="it was changed during the repair")
+    if (fault := check(command.manifest)) is not None:
+        return Refusal(why=RefusalReason.BROKEN, detail=f"the repaired log is not sound: {fault}")
+    return replace(command.manifest, graves=manifest.graves if manifest is not None else ())
 
 
 def _is_reserved(manifest: Manifest, new: Manifest) -> bool:
@@ -478,6 +489,12 @@ def _owned(manifest: Manifest, owner: Ownership) -> bool:
     return manifest.owned_by(owner.log_id, owner.epoch, owner.token)
 
 
+_INSTALLS: dict[type[Any], Callable[[Manifest | None, Any], Answer]] = {
+    CreateLog: _create,
+    ImportLog: _import,
+    RepairLog: _repair,
+}
+
 _RULES: dict[type[Any], Callable[[Manifest, Any], Answer]] = {
     OpenWriter: _open_writer,
     OpenSegment: _open_segment,
@@ -493,6 +510,7 @@ _RULES: dict[type[Any], Callable[[Manifest, Any], Answer]] = {
 
 _EFFECTS: dict[type[Any], Callable[[Manifest, Any], bool]] = {
     CreateLog: _is_created,
+    RepairLog: _is_repaired,
     OpenWriter: _is_opened,
     OpenSegment: _is_segment_open,
     CloseSegment: _is_closed_as_told,

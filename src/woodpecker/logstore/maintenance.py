@@ -158,7 +158,8 @@ class NodeMaintenance:
         now = (await self._env.catalog.load(manifest.name)).manifest
         if now is None or now.log_id != manifest.log_id or now.deleting or now.is_tombstone:
             return  # the object is deleted with its log
-        if any(kept.id == closed.id for kept in now.segments):
+        # An old copy of the manifest does not know the segment, which proves nothing [L40].
+        if closed.id >= now.next_segment_id or any(kept.id == closed.id for kept in now.segments):
             return
         if any([kept.id == closed.id async for kept in self._env.segments(now)]):
             return
@@ -331,7 +332,8 @@ class NodeMaintenance:
             self._unknown.add(name)
             _log.error(
                 "log %s is not in the metadata at %s: this node keeps its blocks. That is expected if the log was "
-                "deleted more than 30 days ago. Otherwise the metadata was replaced with an old copy",
+                "deleted more than 30 days ago. Otherwise the metadata was replaced with an old copy: run "
+                "`woodpecker repair`",
                 name,
                 self._env.catalog.store.url,
             )

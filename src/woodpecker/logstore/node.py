@@ -350,7 +350,10 @@ class Node:
     ) -> None:
         if request.limit < 1:
             raise InvalidRequest(f"limit={request.limit}: ask for at least one segment")
-        _reply_json(responder, self.segments(request.log_id, request.segment_id, request.limit))
+        log_id, one_log = request.log_id, request.one_log
+        copies = segments_of(self, log_id, request.segment_id, request.limit, one_log=one_log)
+        floor = self.copies.floor(log_id) if one_log else 0
+        responder.reply(Status(text=json.dumps(copies).encode(), floor=floor))
 
     def _needed_keeper(self) -> Maintenance:
         if self._keeper is None:
@@ -470,9 +473,12 @@ def status_of(node: Node) -> Facts:
     }
 
 
-def segments_of(node: Node, log_id: str, segment_id: int, limit: int) -> list[Facts]:
+def segments_of(
+    node: Node, log_id: str, segment_id: int, limit: int, *, one_log: bool = False
+) -> list[Facts]:
     """List the copies from the given one on, ordered by log id and segment."""
-    logs = sorted(name for name in node.copies.logs if name >= log_id)
+    among = node.copies.logs.keys() & {log_id} if one_log else node.copies.logs
+    logs = sorted(name for name in among if name >= log_id)
     copies = (
         copy
         for name in logs

@@ -11,10 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache
+from typing import Protocol
 
 from woodpecker.codec import keys, records
 from woodpecker.core.commands import Command, Refusal, RefusalReason
 from woodpecker.core.manifest import Manifest
+from woodpecker.core.staleness import Progress
 from woodpecker.core.transitions import apply, took_effect
 from woodpecker.errors import (
     AlreadyExists,
@@ -45,11 +47,25 @@ class Versioned:
     version: str | None
 
 
+class Guard(Protocol):
+    """Refuses manifests that are older than their data. ``client/staleness.py`` documents it."""
+
+    def progress(self, name: str) -> Progress | None: ...
+    def remember(self, manifest: Manifest) -> None: ...
+    async def after_load(
+        self, name: str, before: Progress | None, manifest: Manifest | None
+    ) -> None: ...
+    async def before_change(
+        self, found: Manifest | None, command: Command, after: Manifest
+    ) -> None: ...
+
+
 class Catalog:
     """Manifests by log name. Any number of tasks; each operation stands for itself."""
 
     def __init__(self, store: MetadataStore, runtime: Runtime, *, read_only: bool = False) -> None:
         self.store = store
+        self.guard: Guard | None = None
         self._runtime = runtime
         self._read_only = read_only
 
@@ -58,6 +74,15 @@ class Catalog:
 
         Raises: Unavailable; Corrupt or InvalidRequest (newer format): the record cannot be read.
         """
+        if self.guard is None:
+            return await self.load_unchecked(name)
+        before = self.guard.progress(name)
+        seen = await self.load_unchecked(name)
+        await self.guard.after_load(name, before, seen.manifest)
+        return seen
+
+    async def load_unchecked(self, name: str) -> Versioned:
+        """Do the same as ``load``, but also return a manifest that is known to be stale."""
         record = await self.store.get(keys.manifest(name))
         if record is None:
             return Versioned(manifest=None, version=None)
@@ -125,14 +150,15 @@ class Catalog:
         """
         if self._read_only:
             raise InvalidRequest("this client was opened read_only=True: nothing can be changed")
-        is_sent = False
+        is_sent = is_guarded = False
+        planned: tuple[Manifest | None, Command, Manifest] | None = None
 
         async def read() -> tuple[Manifest | None, str | None]:
             seen = await self.load(name)
             return seen.manifest, seen.version
 
         def decide(found: Manifest | None) -> Write[Manifest | None] | None:
-            nonlocal command, is_sent
+            nonlocal command, is_sent, planned
             if callable(command):
                 command = command(found)
             if is_sent and took_effect(found, command):
@@ -144,7 +170,14 @@ class Catalog:
                 return None
             is_sent = True
             after = replace(after, nonce=self._runtime.token())
+            planned = found, command, after
             return Write(after, records.encode_manifest(after))
+
+        async def before_write(_version: str | None) -> None:
+            nonlocal is_guarded
+            if self.guard is not None and planned is not None and not is_guarded:
+                await self.guard.before_change(*planned)
+                is_guarded = True
 
         manifest, _ = await Swap(
             store=self.store,
@@ -154,8 +187,11 @@ class Catalog:
             decide=decide,
             what=f"log {name!r}",
             timeout_ms=timeout_ms,
+            before_write=before_write,
         ).run()
         assert manifest is not None
+        if self.guard is not None:
+            self.guard.remember(manifest)
         return manifest
 
 

@@ -95,6 +95,15 @@ class NodeDirectory:
             if record.is_up and self._sightings[node].silent_ms < record.dead_after_ms
         ]
 
+    async def members(self) -> Sequence[Member]:
+        """Return all nodes that may hold blocks; see the port."""
+        await self._refresh(CHOOSE_AGE_MS)
+        return [
+            Member(node=node, incarnation=record.incarnation)
+            for node, record in sorted(self._nodes.items())
+            if record.state not in (NodeState.FORGOTTEN, NodeState.DRAINED)
+        ]
+
     def zone_of(self, node: str) -> str:
         """The zone of a node as last read; "" if unknown."""
         record = self._nodes.get(node)

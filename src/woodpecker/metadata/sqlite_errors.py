@@ -66,8 +66,8 @@ def map_error(error: sqlite3.Error, path: Path, *, writes: bool) -> WoodpeckerEr
         return InvalidRequest(f"{path} is not a SQLite database; choose another path")
     if code == sqlite3.SQLITE_CORRUPT:
         return Corrupt(
-            f"the metadata database {path} is damaged ({error}); check the disk, and do not replace "
-            'this file with an older copy: see "Lost metadata" in `woodpecker docs recovery`',
+            f"the metadata database {path} is damaged ({error}); check the disk, and then see "
+            '"Lost metadata" in `woodpecker docs recovery`',
             where=str(path),
         )
     if writes:

@@ -19,8 +19,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Protocol, runtime_checkable
 
-from woodpecker.codec.block import Block, PackedBlock
-from woodpecker.core.ids import Kind
+from woodpecker.codec.block import Block, BlockHeader, PackedBlock
+from woodpecker.core.ids import ZERO_DIGEST, Kind, State
 from woodpecker.core.manifest import End, Manifest, Place, Segment
 from woodpecker.core.register import BlockFacts
 from woodpecker.lazy_dataclasses import dataclass
@@ -202,6 +202,51 @@ class ScansFile(Protocol):
         ``take`` gets each block and its bytes with the padding. It runs in a thread, and must not
         keep them. Raises: NotFound, Corrupt, Unavailable.
         """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """What a buffer directory or the LogStore nodes know of a log.
+
+    Attributes:
+        last: the highest of the segments asked for that was certainly opened, if any.
+        floor: all segments below it were sealed or removed.
+        silent: the nodes that did not respond.
+        is_conclusive: no acknowledged block can have been overlooked.
+    """
+
+    where: str
+    last: int | None
+    floor: int = 0
+    silent: tuple[str, ...] = ()
+    is_conclusive: bool = True
+
+
+@runtime_checkable
+class KeepsSegments(Protocol):
+    """A ``SegmentStore`` outside the bucket, which can be searched without a manifest [L37]."""
+
+    async def survey(self, log_id: str, first: int, *, is_thorough: bool) -> Survey:
+        """Look for segments from id ``first`` on. Raises: Unavailable."""
+
+    async def discover(self, log_id: str, first: int) -> tuple[Survey, Sequence[Segment]]:
+        """Also describe those that have blocks, well enough to recover and read them."""
+
+    async def log_names(self) -> dict[str, str]:
+        """Return the store's logs that have data here, by id. An unknown name is empty."""
+
+
+def begun_by(first: BlockHeader, kind: Kind, token: str = ZERO_DIGEST) -> Segment:
+    """Describe the OPEN segment that has this first block."""
+    return Segment(
+        id=first.segment_id,
+        kind=kind,
+        state=State.OPEN,
+        epoch=first.epoch,
+        token=token,
+        base_seq=first.base_seq,
+        prev_digest=first.prev_digest.hex(),
+    )
 
 
 class SegmentStore(Protocol):

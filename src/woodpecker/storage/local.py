@@ -19,7 +19,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from woodpecker.codec import endmark
+from woodpecker.codec import endmark, notes
 from woodpecker.errors import (
     AlreadyExists,
     Closed,
@@ -58,7 +58,7 @@ class LocalObjectStore:
         root: the directory; made, durably, by the first write.
         runtime: names temporary files and tells the time for sweeping them.
         read_only: every write is InvalidRequest; nothing on disk is touched.
-        reserve: a file that keeps room for records and end marks, without which nothing could be
+        reserve: a file that keeps room for records, end marks and notes, without which nothing could be
             trimmed or deleted on a full disk.
     Concurrency: many tasks of one event loop; any number of processes and machines on one directory.
     """
@@ -96,8 +96,8 @@ class LocalObjectStore:
             )
             return version.etag
         create = partial(self._create, key, data, token)
-        is_mark = endmark.is_mark_size(len(data))
-        return await self._write(key, self._with_reserve(create) if is_mark else create)
+        frees_space = endmark.is_mark_size(len(data)) or notes.parse(key) is not None
+        return await self._write(key, self._with_reserve(create) if frees_space else create)
 
     async def replace(self, key: str, data: Buffer, *, etag: str) -> str:
         if not is_record(key):

@@ -116,7 +116,7 @@ async def test_a_segment_that_was_sealed_unread_equals_a_copy(tmp_path: Path) ->
         await seal_log(client.environment, "orders")
     async with wp.connect(tmp_path / "b", background=False) as client:
         await seal_log(client.environment, "orders")
-    ours, copied = (next((tmp_path / place).rglob("sealed/*")) for place in "ab")
+    ours, copied = (next((tmp_path / place).rglob("sealed/0*")) for place in "ab")
     assert ours.read_bytes() == copied.read_bytes()
 
 

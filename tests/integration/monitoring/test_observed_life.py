@@ -103,7 +103,7 @@ async def live(store: Path, mode: str, observer: Observer) -> None:
         async with await log.open_writer() as third:
             await third.append_many([b""] * 5)
         await client.run_background()
-        victim = max((store / "objects" / log.log_id / "sealed").iterdir())
+        victim = max((store / "objects" / log.log_id / "sealed").glob("0*"))
         sound = victim.read_bytes()
         victim.chmod(0o600)
         victim.write_bytes(sound[:100] + b"!" + sound[101:])

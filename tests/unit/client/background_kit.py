@@ -14,7 +14,7 @@ from typing import Any
 from woodpecker.client.environment import Environment
 from woodpecker.client.log import Log
 from woodpecker.client.reader import read
-from woodpecker.codec import endmark, keys
+from woodpecker.codec import endmark, keys, notes
 from woodpecker.core.commands import CreateLog
 from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest, Options
@@ -296,6 +296,7 @@ async def orphans(env: Environment, world: World, log: Log) -> list[str]:
     needed = {manifest.register_key, manifest.anchor.register_key}
     needed |= {page.key for page in manifest.pages}
     needed |= {page.key async for page in env.history(manifest).inner_pages(manifest)}
+    needed |= {notes.anchor(manifest), notes.plain(log.log_id, notes.IMPORTED)}
     blocks_of = set()
     async for segment in env.segments(manifest):
         if segment.sealed is not None:

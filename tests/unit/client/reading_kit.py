@@ -142,6 +142,9 @@ class KitPlaces:
     def segments(self, kind: Kind, storage: str) -> OpenStore:
         return OpenStore(self._kit)
 
+    def next_kind(self, kind: Kind, storage: str) -> Kind:
+        return kind
+
 
 class Metadata(MemoryMetadata):
     """Can be away, and counts what it is asked."""

@@ -27,7 +27,7 @@ from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import GRAVE_MS, delete_log
 from woodpecker.client.log import Log
 from woodpecker.client.sealing import first_to_seal, seal_log, seal_segments
-from woodpecker.codec import keys
+from woodpecker.codec import keys, notes
 from woodpecker.codec.endmark import END_MARK_BYTES
 from woodpecker.codec.records import encode_manifest
 from woodpecker.core import retention
@@ -202,7 +202,7 @@ async def test_age_by_the_stores_clock_takes_whole_segments() -> None:
     assert manifest.anchor.digest == manifest.digest
     blocks = [k for k in world.bucket.objects if k.startswith(log.log_id)]
     assert await orphans(world.env(), world, log) == []
-    assert all(isinstance(keys.parse_object(k), keys.BlockKey) for k in blocks)  # end marks
+    assert all(isinstance(keys.parse_object(k), keys.BlockKey) or notes.parse(k) for k in blocks)
 
 
 async def test_a_cursor_holds_retention() -> None:
@@ -347,7 +347,9 @@ async def test_end_marks_go_after_30_days_and_the_record_after_them() -> None:
     world, log = await made(2)
     await delete_log(world.env(), NAME)
     marks = [k for k in world.bucket.objects if k.startswith(log.log_id)]
-    assert {len(world.bucket.objects[k].data) for k in marks} == {END_MARK_BYTES}
+    assert {len(world.bucket.objects[k].data) for k in marks if not notes.parse(k)} == {
+        END_MARK_BYTES
+    }
     assert len(marks) >= 2
     world.bucket.put(marks[0][:-1] + "9", b"x" * 500, 0)  # a block that arrived late
     world.runtime.ahead_us += GRAVE_MS * 1000 - 10_000_000

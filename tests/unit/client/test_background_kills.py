@@ -25,7 +25,7 @@ from woodpecker.client.deletion import delete_log
 from woodpecker.client.import_file import import_log
 from woodpecker.client.log import Log
 from woodpecker.client.retention import trim
-from woodpecker.codec import endmark
+from woodpecker.codec import endmark, notes
 from woodpecker.core import retention
 from woodpecker.errors import NotFound
 
@@ -137,7 +137,8 @@ async def test_deletion_killed_at_every_write() -> None:
             await Log(env, NAME, log_id).open_writer()
         report = await BackgroundWorker(env).run_once(NAME)
         assert not report.errors
-        stored = env.world.bucket.objects
+        stored = dict(env.world.bucket.objects)
+        del stored[notes.plain(log.log_id, notes.DELETED)]
         assert {len(item.data) for item in stored.values()} == {endmark.END_MARK_BYTES}
         assert not [key for key in env.world.records.by_key if "cursors" in key]
         again = await create(env)  # the name is free
@@ -176,7 +177,7 @@ async def test_import_killed_at_every_write(tmp_path: Path) -> None:
         report = await BackgroundWorker(env).run_once("copy")
         assert not report.errors
         left = [key for key in env.world.bucket.objects if key.startswith(manifest.log_id)]
-        assert left == []
+        assert left == [notes.plain(manifest.log_id, notes.DELETED)]
         again = await import_log(env, "copy", path)
         assert again.entries == 12
 

@@ -1,12 +1,21 @@
-"""Old metadata put beside newer data: the sweep proves it, says so, and deletes nothing."""
+"""Old metadata put beside newer data: it is noticed, nothing is deleted, and a repair helps."""
 
 from __future__ import annotations
+
+from dataclasses import replace
 
 import pytest
 
 import woodpecker as wp
+from woodpecker.app.repair.store import apply_repair, plan_repair
 from woodpecker.client.collect import collect_log
+from woodpecker.client.deletion import finish_deletions
+from woodpecker.client.retention import drop_trimmed
 from woodpecker.codec import keys
+from woodpecker.codec.records import encode_manifest
+from woodpecker.core.manifest import Manifest
+from woodpecker.core.staleness import StaleMetadata
+from woodpecker.metadata.catalog import Catalog
 
 
 async def test_a_sweep_with_old_metadata_deletes_nothing() -> None:
@@ -28,3 +37,94 @@ async def test_a_sweep_with_old_metadata_deletes_nothing() -> None:
         with pytest.raises(wp.Corrupt, match="old copy of the metadata"):
             await collect_log(env, "a")
         assert [info.key async for page in objects.list(log.log_id) for info in page] == before
+
+
+@pytest.fixture
+async def client():
+    async with wp.connect("memory://", background=False) as opened:
+        yield opened
+
+
+async def write(log, *payloads):
+    async with log.open_writer() as writer:
+        return await writer.append_many(payloads)
+
+
+async def put_back(client, old):
+    store = client.environment.catalog.store
+    for record in await store.list("meta/"):
+        await store.remove(record.key, expect=record.version)
+    for record in old:
+        await store.put(record.key, record.value, expect=None)
+
+
+async def repair(client):
+    findings = await apply_repair(client.environment, await plan_repair(client.environment))
+    assert findings.changes and not findings.problems
+
+
+async def test_a_running_client_notices_at_once_and_goes_on_after_the_repair(client):
+    log = await client.create_log("a")
+    old = await client.environment.catalog.store.list("meta/")
+    await write(log, b"one")
+    await put_back(client, old)
+    for call in (log.tail, log.describe, log.verify):
+        with pytest.raises(StaleMetadata):
+            await call()
+    await repair(client)
+    assert await write(log, b"two") == range(1, 2)
+
+
+async def test_a_takeover_lists_twice_and_appends_and_rolls_never(client, monkeypatch):
+    await write(await client.create_log("a", segment_max_blocks=2), b"one")
+    objects, listed = client.environment.places.objects(""), []
+    real = objects.list
+    monkeypatch.setattr(objects, "list", lambda at, **more: listed.append(at) or real(at, **more))
+    async with (await client.open_log("a")).open_writer() as writer:
+        for _ in range(9):
+            await writer.append(b"more")
+        assert len(listed) == 2
+
+
+async def test_an_import_that_has_finished_is_not_cleared_away(client, tmp_path):
+    log, env = await client.create_log("a"), client.environment
+    await write(log, b"one")
+    await log.export(str(tmp_path / "a"))
+    await client.import_log("b", str(tmp_path / "a"))
+    full, version = await env.catalog.look("b")
+    reserved = Manifest(name="b", log_id=full.log_id, created_at_ms=0, deleting=True)
+    await env.catalog.store.put(keys.manifest("b"), encode_manifest(reserved), expect=version)
+    restarted = replace(env, catalog=Catalog(env.catalog.store, env.runtime))
+    with pytest.raises(StaleMetadata):
+        await finish_deletions(restarted, "b")
+    await repair(client)
+    assert [one.payload async for one in (await client.open_log("b")).read()] == [b"one"]
+
+
+async def test_a_replica_gets_back_the_snapshot_that_its_log_was_trimmed_to(client):
+    log, loaded = await client.create_log("a"), []
+    old = await client.environment.catalog.store.list("meta/")
+    await write(log, b"one")
+    uses = {"save": lambda file: file.write(b"state"), "load": lambda f: loaded.append(f.read())}
+    async with log.replica(lambda _: None, keep_snapshots=1, **uses) as replica:
+        await replica.snapshot()
+    await client.run_background()
+    await put_back(client, old)
+    await repair(client)
+    async with log.replica(lambda _: None, **uses):
+        assert loaded == [b"state"]
+
+
+async def test_a_store_that_takes_no_note_is_freed_up_to_the_last_segment(client, monkeypatch):
+    log, env = await client.create_log("a"), client.environment
+    for _ in range(3):
+        await write(log, b"one")
+    await log.trim(3)
+
+    async def refuse(*_):
+        raise wp.NotWritten("the bucket is full")
+
+    monkeypatch.setattr(env.places.objects(""), "create", refuse)
+    assert await drop_trimmed(env, "a") == 2
+    monkeypatch.undo()
+    assert await drop_trimmed(env, "a") == 1

@@ -98,6 +98,9 @@ class FakeNodes:
     async def address(self, member: Member) -> str:
         raise NotImplementedError
 
+    async def members(self) -> list[Member]:
+        raise NotImplementedError
+
     def zone_of(self, node: str) -> str:
         return ""
 

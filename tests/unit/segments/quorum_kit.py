@@ -25,10 +25,12 @@ from woodpecker.codec.messages import (
     Fence,
     Find,
     Found,
+    ListSegments,
     Read,
     RefusedReply,
     Repair,
     Request,
+    Status,
     Stored,
     Tell,
     Upload,
@@ -187,6 +189,9 @@ class FakeNode:
             case Upload():
                 self.uploads.append(request)
                 responder.reply(Done())
+            case ListSegments():
+                # The metadata of these tests is never old, so there are no later segments.
+                responder.reply(Status(text=b"[]"))
             case Tell():
                 self._told(request)
                 responder.reply(Done())
@@ -501,6 +506,9 @@ class FakeNodes:
             error.retryable = False
             raise error
         return member.node
+
+    async def members(self) -> list[Member]:
+        return [node.member for node in self.cluster.nodes.values()]
 
     def zone_of(self, node: str) -> str:
         return self.cluster.nodes[node].zone

@@ -81,6 +81,20 @@ async def store_id_in(metadata: MetadataStore) -> str:
     return "" if marker is None else marker.store_id
 
 
+async def lost_marker(objects: ObjectStore, metadata: MetadataStore) -> StoreMarker | None:
+    """Return the marker that the metadata should have, if only the objects have one."""
+    if await _in_metadata(metadata) is not None or (store_id := await store_at(objects)) is None:
+        return None
+    return StoreMarker(store_id=store_id)
+
+
+async def restore_marker(objects: ObjectStore, metadata: MetadataStore) -> bool:
+    """Pair rebuilt metadata with its objects, and return whether that was necessary."""
+    if (marker := await lost_marker(objects, metadata)) is not None:
+        await metadata.put(METADATA_KEY, records.encode_store_marker(marker), expect=None)
+    return marker is not None
+
+
 async def allow_indexing(metadata: MetadataStore) -> None:
     """Make ``sealing=auto`` the default of new logs, for clients that connect from now on [L36].
 
@@ -106,7 +120,7 @@ def _refuse_strangers(
     if in_metadata is None:
         raise InvalidRequest(
             f"{objects.url} belongs to a store whose metadata is not at {metadata.url}: pass the metadata= that the "
-            "store was made with, or restore the lost metadata"
+            "store was made with. If that metadata is lost for good, `woodpecker repair` rebuilds it from the data"
         )
     raise InvalidRequest(
         f"two stores with one root: {objects.url} is store {in_objects}, but the metadata at {metadata.url} belongs "

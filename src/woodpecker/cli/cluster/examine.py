@@ -8,6 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from woodpecker.app.client import open_objects
+from woodpecker.app.repair.finding import check_all
 from woodpecker.app.store.directory import refuse_directory_on_windows
 from woodpecker.app.store.urls import as_url
 from woodpecker.cli.cluster.probes import (
@@ -141,6 +142,7 @@ async def _examine_store(session: Session, found: Findings) -> None:
     try:
         async with session.connect(reads=True) as client:
             count = len(await client.list_logs())
+            await check_all(client.environment)
         found.add("store", ok=True, detail=f"a Woodpecker store with {count} logs")
         await _examine_etcd(session, found)
     except NotFound:

@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TypeVar
 
+from woodpecker.codec.block import HEADER_BYTES, parse_header
 from woodpecker.core.ids import Kind
-from woodpecker.core.manifest import FilePlace, Segment
+from woodpecker.core.manifest import FilePlace, Segment, placed
 from woodpecker.core.spares import KEEP_MS
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, NotWritten, Unavailable
 from woodpecker.host.direct_file import NO_ROOM, DataFile
@@ -25,7 +27,7 @@ from woodpecker.host.permissions import fit_directory, fit_in
 from woodpecker.host.syncs import sync_file
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.threads import Lane, Threads
-from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef
+from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef, Survey, begun_by
 from woodpecker.segments.file.aligned import Buffers
 from woodpecker.segments.file.append import Appender
 from woodpecker.segments.file.index import Index, Indexes
@@ -73,6 +75,7 @@ class FileSegments:
             directory, runtime, read_only=read_only, has_metadata_beside=has_metadata_beside
         )
         self._read_only = read_only
+        self._is_private = has_metadata_beside
         self._writing = Threads("woodpecker-file-write", _WRITING_THREADS)
         self._others = Threads("woodpecker-file", _OTHER_THREADS)
         self._disk = Disk(runtime, open_writers=open_writers or open_writers_limit())
@@ -149,6 +152,20 @@ class FileSegments:
     async def logs(self) -> Sequence[str]:
         """Ids of the logs that have a directory here: for the orphan sweep."""
         return await self._run(self._log_ids)
+
+    async def survey(self, log_id: str, first: int, *, is_thorough: bool) -> Survey:
+        """Look for files with blocks. An empty one may have been prepared but never opened."""
+        return (await self.discover(log_id, first))[0]
+
+    async def discover(self, log_id: str, first: int) -> tuple[Survey, Sequence[Segment]]:
+        """Describe the segments from ``first`` on by the first blocks of their files."""
+        found = await self._run(lambda: self._discover(log_id, first))
+        where = str(self._directory.path / log_id)
+        return Survey(where=where, last=found[-1].id if found else None), found
+
+    async def log_names(self) -> dict[str, str]:
+        """Return the logs that have a directory here, unless other stores may share the buffer."""
+        return dict.fromkeys(await self.logs(), "") if self._is_private else {}
 
     async def close(self) -> None:
         if self._expiry is not None:
@@ -263,6 +280,20 @@ class FileSegments:
         found = (self._directory.path / log_id).glob("*-*.s*")
         return sorted({(int(number), token) for number, _, token in
                        (path.stem.partition("-") for path in found)})  # fmt: skip
+
+    def _discover(self, log_id: str, first: int) -> list[Segment]:
+        found = []
+        for path in sorted((self._directory.path / log_id).glob("*-*.seg")):
+            number, _, token = path.stem.partition("-")
+            if not number.isdecimal() or int(number) < first or len(token) != len(log_id):
+                continue
+            with suppress(FileNotFoundError, Corrupt), path.open("rb", buffering=0) as file:
+                header = parse_header(file.read(HEADER_BYTES), where=str(path))
+                # A reused file begins with a block of an earlier segment.
+                if (header.log_id, header.segment_id) == (log_id, int(number)):
+                    segment = begun_by(header, Kind.FILE, token)
+                    found.append(placed(segment, self._directory.place()))
+        return found
 
     def _log_ids(self) -> list[str]:
         return sorted(path.name for path in self._directory.path.glob("*/") if path.is_dir())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 from typing import Protocol
 
@@ -27,6 +28,9 @@ class Nodes(Protocol):
 
         Raises: Unavailable: it is unknown or down. ``retryable`` is False if its data is gone.
         """
+
+    async def members(self) -> Sequence[Member]:
+        """Return all nodes that may hold blocks, whether or not they are up. Raises: Unavailable."""
 
     def zone_of(self, node: str) -> str:
         """The zone of a node as last read; "" if unknown."""

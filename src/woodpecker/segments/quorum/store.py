@@ -17,12 +17,13 @@ from woodpecker.errors import Closed, InvalidRequest, Unavailable, WoodpeckerErr
 from woodpecker.rpc.base import Transport
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
-from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef
+from woodpecker.segments.base import ReadManifest, Recovered, SegmentRef, Survey
 from woodpecker.segments.quorum.base import Nodes
 from woodpecker.segments.quorum.copies import Copies
 from woodpecker.segments.quorum.links import CONNECT_MS, TELL_MS, Links, Peer
 from woodpecker.segments.quorum.reader import Confirmed, QuorumSource
 from woodpecker.segments.quorum.recovery import Recovery
+from woodpecker.segments.quorum.survey import Census
 from woodpecker.segments.quorum.watch import Watch
 from woodpecker.segments.quorum.writer import QuorumSegmentWriter
 from woodpecker.storage.base import ObjectStore
@@ -185,6 +186,21 @@ class QuorumSegments:
     async def held(self, log_id: str) -> Sequence[tuple[int, str]]:
         """Return nothing, because preparing leaves no files and nodes clean up their own data."""
         return ()
+
+    async def survey(self, log_id: str, first: int, *, is_thorough: bool) -> Survey:
+        """Ask all nodes for their floor and their segments from ``first`` on."""
+        return await Census(self._links, log_id, first).take(is_thorough=is_thorough)
+
+    async def discover(self, log_id: str, first: int) -> tuple[Survey, Sequence[Segment]]:
+        """Describe those segments, with the nodes that hold them as their ensembles."""
+        census = Census(self._links, log_id, first)
+        return await census.take(), await census.segments()
+
+    async def log_names(self) -> dict[str, str]:
+        """Return the logs that have blocks on the nodes that respond."""
+        census = Census(self._links)
+        await census.take()
+        return census.names()
 
     async def close(self) -> None:
         """Close the links. Writers and readers that are still open get Closed."""

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import woodpecker as wp
-from woodpecker.codec import keys
+from woodpecker.codec import keys, notes
 from woodpecker.codec.endmark import is_mark_size
 from woodpecker.core.ids import Kind
+from woodpecker.core.manifest import Manifest
 from woodpecker.errors import InvalidRequest
 
 
@@ -28,7 +29,7 @@ async def leftovers(client: wp.Client, name: str, fail: Callable[[str, str], Non
             if isinstance(found, keys.BlockKey):
                 if found.segment_id not in in_blocks and not is_mark_size(info.size):
                     fail("I9", f"block {info.key} of a segment that needs it no more")
-            else:
+            elif not _is_wanted_note(manifest, info.key):
                 stored.add(info.key)
     for key in sorted(stored - named):
         fail("I9", f"object {key} that nothing names")
@@ -42,3 +43,8 @@ async def leftovers(client: wp.Client, name: str, fail: Callable[[str, str], Non
         # of a segment that was never opened: it stays until its number has been used by another
         if segment_id not in in_blocks and segment_id < manifest.next_segment_id:
             fail("I9", f"file of segment {segment_id} ({token}) that nothing needs any more")
+
+
+def _is_wanted_note(manifest: Manifest, key: str) -> bool:
+    note = notes.parse(key)
+    return note is not None and (note.kind != notes.ANCHOR or key == notes.anchor(manifest))

@@ -28,12 +28,13 @@ from woodpecker.testing.internal.model.quorum.cases import QUORUM
 from woodpecker.testing.internal.model.segment_life.cases import SEGMENTS
 from woodpecker.testing.internal.model.snapshots import SNAPSHOTS
 from woodpecker.testing.internal.model.spares import SPARES
+from woodpecker.testing.internal.model.staleness import STALENESS
 from woodpecker.testing.internal.model.standby import STANDBY
 from woodpecker.testing.internal.stream_model.cases import PARTS as STREAM_PARTS
 
 WORLDS = "| world | states | moves | depth | s | result |\n|---|---|---|---|---|---|"
 MUTANTS = "| rule left out | depth | review | states | harm |\n|---|---|---|---|---|"
-OF_LOGS = (QUORUM, OBJECT, GAPS, FILE, SPARES, SEGMENTS, MANIFEST, STANDBY, SNAPSHOTS)
+OF_LOGS = (QUORUM, OBJECT, GAPS, STALENESS, FILE, SPARES, SEGMENTS, MANIFEST, STANDBY, SNAPSHOTS)
 OF_CLUSTERS = (JOINING, HEARING, ASSIGNMENT, BROADCAST, BACKUP, PLACE, VERDICTS, ADOPTION)
 PARTS = {part.name: part for part in (*OF_LOGS, *OF_CLUSTERS, *STREAM_PARTS)}
 

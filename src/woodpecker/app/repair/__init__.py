@@ -1,0 +1,1 @@
+"""Rebuilds old or lost metadata from the data, for ``woodpecker repair``."""

@@ -1,0 +1,126 @@
+"""Finds the logs whose manifests are stale, and those that the metadata does not know at all."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from woodpecker.app.repair.report import Findings
+from woodpecker.client.environment import Environment
+from woodpecker.client.evidence import keeper_of
+from woodpecker.client.notes import name_notes, read_note
+from woodpecker.codec import keys, notes, records
+from woodpecker.codec.endmark import is_mark_size
+from woodpecker.core.ids import Kind
+from woodpecker.core.manifest import Manifest, Options
+from woodpecker.core.staleness import StaleMetadata, is_reservation, known_ids
+from woodpecker.errors import WoodpeckerError
+from woodpecker.runtime.waves import in_pool
+
+LOGS_AT_ONCE = 8
+
+
+class OldLog(NamedTuple):
+    """A log to repair. If it ``is_new`` to the metadata, its manifest is a note or a guess."""
+
+    manifest: Manifest
+    is_new: bool
+
+
+def generated_name(log_id: str) -> str:
+    """Return the name for a log whose own is lost or taken."""
+    return f"recovered-{log_id}"
+
+
+async def check_all(env: Environment) -> None:
+    """Check every log and every noted name, without listing the bucket. Raises: StaleMetadata."""
+    named = await name_notes(env, notes.NAMES)
+    manifests = await all_manifests(env)
+    await in_pool(env.staleness.check_log, [m for m in manifests if not m.deleting], LOGS_AT_ONCE)
+    for log_id in sorted(set(named).difference(*map(known_ids, manifests))):
+        await env.staleness.check_noted(named[log_id])
+
+
+async def all_manifests(env: Environment) -> list[Manifest]:
+    """Return the manifests and tombstones without checking them. Raises: Corrupt, Unavailable."""
+    found: list[Manifest] = []
+    start_after = ""
+    while page := await env.catalog.store.list(keys.LOGS, start_after=start_after):
+        found += [records.decode_manifest(one.value, where=one.key) for one in page]
+        start_after = page[-1].key
+    return found
+
+
+async def find_old_logs(env: Environment, findings: Findings, *, accept_loss: bool) -> list[OldLog]:
+    """Return the logs to repair. Known ones come first, because a deleted one frees its name."""
+    # The data is listed first, so that a log that is being created does not look unknown [L37].
+    with_data, is_shared = await _logs_with_data(env)
+    named = await name_notes(env, notes.NAMES)
+    manifests = await all_manifests(env)
+    known = {log_id for manifest in manifests for log_id in known_ids(manifest)}
+
+    async def is_stale(manifest: Manifest) -> bool:
+        try:
+            search = await env.staleness.check_log(manifest, is_thorough=True)
+            if manifest.log_id not in known:
+                await env.staleness.check_noted(named[manifest.log_id])
+        except StaleMetadata:
+            return True
+        except WoodpeckerError as error:
+            findings.problems.append(f"log {manifest.name!r} cannot be checked: {error}")
+            return False
+        if not search.is_conclusive:
+            (findings.unknown if accept_loss else findings.problems).append(
+                f"log {manifest.name!r} cannot be checked without its LogStore nodes or its --buffer"
+            )
+        return False
+
+    living = [one for one in manifests if not one.is_tombstone]
+    verdicts = await in_pool(is_stale, living, LOGS_AT_ONCE)
+    old = [OldLog(one, is_new=False) for one, bad in zip(living, verdicts, strict=True) if bad]
+    for log_id in sorted({*with_data, *named} - known):
+        noted = await read_note(env, named[log_id]) if log_id in named else None
+        if noted is not None and await is_stale(noted):
+            old.append(OldLog(noted, is_new=True))
+        elif log_id in with_data and noted is None and is_shared:
+            findings.unknown.append(
+                f"whether the data under {log_id}/ is another store's. It stays"
+            )
+        elif log_id in with_data:
+            old.append(OldLog(_guess(env, log_id, noted, with_data[log_id]), is_new=True))
+    return old
+
+
+def _guess(env: Environment, log_id: str, noted: Manifest | None, name_on_nodes: str) -> Manifest:
+    if noted is not None:
+        # An import that may be incomplete must not pass for the whole log.
+        return replace(noted, name=generated_name(log_id)) if is_reservation(noted) else noted
+    mode = Kind.QUORUM if name_on_nodes else env.places.default_kind
+    return Manifest(
+        name=name_on_nodes or generated_name(log_id),
+        log_id=log_id,
+        created_at_ms=env.runtime.now_us() // 1000,
+        options=Options(mode=mode, sealing=env.default_sealing),
+    )
+
+
+async def _logs_with_data(env: Environment) -> tuple[dict[str, str], bool]:
+    """Return the ids, with the names that nodes know, and whether other stores use this bucket."""
+    found: dict[str, str] = {}
+    deleted, is_shared = set(), False
+    async for page in env.places.objects("").list(""):
+        for info in page:
+            top, key, note = (
+                info.key.split("/")[0],
+                keys.parse_object(info.key),
+                notes.parse(info.key),
+            )
+            is_shared |= info.key.startswith(keys.PLACE_MARKERS)
+            if note is not None and note.kind == notes.DELETED:
+                deleted.add(top)
+            elif note or (key and not (isinstance(key, keys.BlockKey) and is_mark_size(info.size))):
+                found[top] = ""
+    for kind in (Kind.FILE, Kind.QUORUM):
+        if (keeper := keeper_of(env, kind, "")) is not None:
+            found |= await keeper.log_names()
+    return {log_id: name for log_id, name in found.items() if log_id not in deleted}, is_shared

@@ -1,0 +1,22 @@
+"""What a repair tells the operator."""
+
+from __future__ import annotations
+
+from dataclasses import field
+
+from woodpecker.lazy_dataclasses import dataclass
+
+
+@dataclass(slots=True, kw_only=True)
+class Findings:
+    """Sentences about what a repair changes, what it cannot know, and what it cannot repair."""
+
+    changes: list[str] = field(default_factory=list)
+    unknown: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)
+
+    def add(self, other: Findings) -> None:
+        """Append the findings of another step."""
+        self.changes += other.changes
+        self.unknown += other.unknown
+        self.problems += other.problems

@@ -1,0 +1,141 @@
+"""Repairs a whole store: first its logs, then the streaming service, and last a lost marker."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+
+from woodpecker.app.repair.finding import OldLog, all_manifests, find_old_logs, generated_name
+from woodpecker.app.repair.log_plan import LogPlan, plan_log
+from woodpecker.app.repair.rebuilding import Rebuilding
+from woodpecker.app.repair.replicas import relist_snapshots
+from woodpecker.app.repair.report import Findings
+from woodpecker.app.store.marker import restore_marker, store_id_in
+from woodpecker.client.environment import Environment
+from woodpecker.client.retention import drop_trimmed
+from woodpecker.client.sealing import seal_log
+from woodpecker.core.commands import BuryLog, OpenWriter, Ownership, RepairLog
+from woodpecker.core.manifest import Manifest
+from woodpecker.errors import Conflict, InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.metadata.catalog import Catalog
+from woodpecker.runtime.retry import with_retries
+
+TRIES = 4
+UNKNOWN = (
+    (
+        "later changes of users, rights and quotas. Removed users, keys and rights may be back, and new "
+        "ones are gone, so check them before clients connect"
+    ),
+    "later changes of a log's options. An old, shorter retention would delete entries",
+    "later positions of cursors. Readers may repeat entries, and new cursors are gone",
+    "unsealed entries in another machine's buffer, or on a LogStore node that has not registered again",
+    "logs that never had an entry, and trims that had not yet removed a segment",
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepairPlan:
+    """The logs that a repair would change, and what it would report."""
+
+    logs: list[OldLog]
+    findings: Findings
+    accept_loss: bool
+
+
+async def plan_repair(env: Environment, *, accept_loss: bool = False) -> RepairPlan:
+    """Compare the metadata with the data, without writing anything."""
+    if not env.has_rights:
+        raise InvalidRequest(f"a repair needs credentials for {env.url}")
+    await env.require_whole()
+    findings = Findings()
+    logs = await find_old_logs(env, findings, accept_loss=accept_loss)
+    for log in logs:
+        try:
+            plan = await plan_log(env, log.manifest, accept_loss=accept_loss)
+        except WoodpeckerError as error:
+            findings.problems.append(str(error))
+        else:
+            findings.add(Findings(changes=[_describe(log, plan)], unknown=plan.given_up))
+    names = {log.manifest.name for log in logs}
+    for manifest in await all_manifests(env):
+        if manifest.name not in names:
+            findings.add(await relist_snapshots(env, manifest, dry_run=True))
+    if not await store_id_in(env.catalog.store):
+        findings.changes.append(f"{env.catalog.store.url} becomes the store's metadata")
+    return RepairPlan(logs=logs, findings=_with_unknown(findings), accept_loss=accept_loss)
+
+
+async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
+    """Repair the store, and report what was done. It can be cancelled and repeated [L42]."""
+    if env.read_only:
+        raise InvalidRequest("this client was opened read_only=True: nothing can be repaired")
+    findings = Findings()
+    # The store may have changed while the operator was reading the plan.
+    logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss)
+    for log in logs:
+        attempt = partial(_repair_log, env, log, accept_loss=plan.accept_loss)
+        try:
+            # Nodes and background workers go on sealing the segments that they know.
+            findings.add(await with_retries(env.runtime, attempt, Conflict, NotFound, tries=TRIES))
+        except WoodpeckerError as error:
+            findings.problems.append(str(error))
+    if not findings.problems:
+        for manifest in await all_manifests(env):
+            findings.add(await relist_snapshots(env, manifest, dry_run=False))
+    # LogStore nodes need the marker to start, so it is also written if something is left to do.
+    if await restore_marker(env.places.objects(""), env.catalog.store):
+        findings.changes.append(f"{env.catalog.store.url} is now the store's metadata")
+    return _with_unknown(findings)
+
+
+def _with_unknown(findings: Findings) -> Findings:
+    if findings.changes:
+        findings.unknown[:0] = UNKNOWN
+    return findings
+
+
+def _describe(log: OldLog, plan: LogPlan) -> str:
+    what = f"log {plan.base.name!r}"
+    if plan.is_deleted:
+        return f"{what} is deleted again"
+    verb = "returns" if log.is_new else "is rolled forward"
+    count = len(plan.links)
+    return f"{what} {verb} with {count} segment{'s' * (count != 1)} from seq {plan.start[0]} on"
+
+
+async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Findings:
+    # The client's own catalog would refuse the stale manifest.
+    catalog, old = Catalog(env.catalog.store, env.runtime), log.manifest
+    stored = (await catalog.load(old.name)).manifest
+    if stored and stored.deleting and not stored.is_tombstone and stored.log_id != old.log_id:
+        # This deletion must have finished, because the name was used again.
+        stored = await _bury(env, catalog, stored)
+    if stored is not None and not stored.is_tombstone and stored.log_id != old.log_id:
+        old = replace(old, name=generated_name(old.log_id))
+        stored = (await catalog.load(old.name)).manifest
+    if stored is not None and stored.log_id == old.log_id:
+        old = stored
+    plan = await plan_log(env, old, accept_loss=accept_loss)
+    if plan.is_deleted or old.is_tombstone:
+        if old is stored and not old.is_tombstone:
+            await _bury(env, catalog, old)
+        return Findings(changes=[f"log {old.name!r} is deleted again"])
+    new = await Rebuilding(env, plan, accept_loss=accept_loss).run()
+    await catalog.change(new.name, RepairLog(stale=stored, manifest=new))
+    env.hub.moved(new.log_id)
+    # The end of a recovered quorum segment may be on one node only.
+    await drop_trimmed(env, new.name, log_id=new.log_id)
+    await seal_log(env, new.name, log_id=new.log_id)
+    text = f"log {new.name!r} begins at seq {new.trim_point}, and its next seq is {new.next_seq}"
+    return Findings(changes=[text], unknown=plan.given_up)
+
+
+async def _bury(env: Environment, catalog: Catalog, old: Manifest) -> Manifest:
+    """Write the tombstone again. The first deletion has fenced the writer."""
+    token = env.runtime.token()
+    command = OpenWriter(log_id=old.log_id, seen_epoch=old.epoch, token=token, to_delete=True)
+    taken = await catalog.change(old.name, command)
+    owner = Ownership(log_id=old.log_id, epoch=taken.epoch, token=token)
+    now_ms = env.runtime.now_us() // 1000
+    return await catalog.change(old.name, BuryLog(owner=owner, now_ms=now_ms, forced=True))

@@ -1,0 +1,83 @@
+"""``woodpecker repair``, which rebuilds old or lost metadata from the data."""
+
+from __future__ import annotations
+
+import sys
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from woodpecker.cli.common.output import print_json
+from woodpecker.cli.common.session import Session
+from woodpecker.errors import Corrupt
+
+if TYPE_CHECKING:
+    from woodpecker.app.repair.report import Findings
+
+
+def add_to(app: typer.Typer) -> None:
+    """Register the command."""
+    app.command("repair")(repair)
+
+
+def repair(
+    ctx: typer.Context,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Repair without asking.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show the plan, and change nothing.")
+    ] = False,
+    accept_loss: Annotated[
+        bool,
+        typer.Option("--accept-loss", help="Go on without the data that cannot be found."),
+    ] = False,
+) -> None:
+    """Rebuild old or lost metadata from the data.
+
+    Stop the programs that write logs first, and leave the LogStore nodes running. The command shows
+    its plan before it changes anything, and can be interrupted and repeated.
+    """
+    from woodpecker.app.client import allowing_lost_metadata
+    from woodpecker.app.repair.store import apply_repair, plan_repair
+
+    session: Session = ctx.obj
+    if not dry_run:
+        session.writable()
+
+    with allowing_lost_metadata():
+        # A read-only client could not open a store whose SQLite file is missing.
+        plan = session.with_client(
+            lambda client: plan_repair(client.environment, accept_loss=accept_loss),
+            reads=bool(session.config["read_only"]),
+        )
+    findings, is_applied = plan.findings, False
+    _show(session, "Plan", findings, known=[])
+    if findings.changes and not dry_run and (yes or _is_confirmed(session)):
+        with allowing_lost_metadata():
+            findings = session.with_client(lambda client: apply_repair(client.environment, plan))
+        is_applied = True
+        _show(session, "Done", findings, known=plan.findings.unknown)
+    if session.is_json:
+        print_json({"applied": is_applied, **asdict(findings)})
+    if findings.problems:
+        raise Corrupt(f"the store is not fully repaired: {findings.problems[0]}")
+    if findings.changes and not is_applied:
+        raise Corrupt("nothing was changed; `woodpecker repair --yes` carries out this plan")
+
+
+def _is_confirmed(session: Session) -> bool:
+    return sys.stdin.isatty() and not session.is_json and typer.confirm("Carry out this plan?")
+
+
+def _show(session: Session, title: str, findings: Findings, *, known: list[str]) -> None:
+    if session.is_json:
+        return
+    if not (findings.changes or findings.problems):
+        print("The metadata matches the data, so there is nothing to repair.")
+    for heading, lines in (
+        (title, findings.changes),
+        ("The repair cannot know", [line for line in findings.unknown if line not in known]),
+        ("Problems", findings.problems),
+    ):
+        if lines:
+            print(f"{heading}:", *lines, sep="\n  - ", flush=True)

@@ -1,0 +1,119 @@
+"""Writes and reads a log's notes (``codec/notes.py``), which lie in the store's own bucket.
+
+[L39] A log's name is noted before the log is created, a new mode or storage before it is used, and a
+trim or a deletion before it removes data. Otherwise nothing would contradict an old manifest once the
+data is gone, or lies where that manifest does not lead. If a trim cannot be noted, the last
+closed segment stays.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from woodpecker.codec import notes, records
+from woodpecker.core.manifest import Manifest
+from woodpecker.errors import (
+    InvalidRequest,
+    NotFound,
+    NotWritten,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
+from woodpecker.storage.creating import ensure_object
+
+if TYPE_CHECKING:
+    from woodpecker.client.environment import Environment
+
+PATIENCE_S = 30.0
+
+_log = logging.getLogger("woodpecker.background")
+
+
+async def write_note(env: Environment, key: str, manifest: Manifest | None) -> None:
+    """Write a note unless it exists. Raises: Unavailable, NotWritten, InvalidRequest."""
+    if not env.has_rights:
+        return
+    data = b"" if manifest is None else records.encode_manifest(at_anchor(manifest))
+    try:
+        await ensure_object(env.places.objects(""), env.runtime, key, data)
+    except OutcomeUnknown as error:
+        # A note alone changes nothing that a caller can see.
+        raise Unavailable(str(error)) from error
+
+
+async def try_note(env: Environment, key: str, manifest: Manifest | None) -> bool:
+    """Write a note before a deletion. Return False if that fails, as it does in a full bucket."""
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            await write_note(env, key, manifest)
+    except (TimeoutError, NotWritten, InvalidRequest, Unavailable):
+        return False
+    return env.has_rights
+
+
+async def note_import(env: Environment, manifest: Manifest) -> None:
+    """Note that an import has succeeded, which a failure here cannot undo."""
+    try:
+        await write_note(env, notes.plain(manifest.log_id, notes.IMPORTED), manifest)
+    except WoodpeckerError as error:
+        _log.warning("log %s exists, but that could not be noted: %s", manifest.name, error)
+
+
+def at_anchor(manifest: Manifest) -> Manifest:
+    """Return the manifest as if the log ended where its first retained segment begins."""
+    anchor = manifest.anchor
+    return replace(
+        manifest,
+        pages=(),
+        segments=(),
+        graves=(),
+        next_segment_id=anchor.first_segment,
+        next_seq=anchor.seq,
+        digest=anchor.digest,
+        register=anchor.register,
+        register_key=anchor.register_key,
+    )
+
+
+async def read_note(env: Environment, key: str) -> Manifest | None:
+    """Return the manifest in a note, or None if it was deleted. Raises: Corrupt, Unavailable."""
+    objects = env.places.objects("")
+    with suppress(NotFound):
+        data, _ = await objects.get(key)
+        return records.decode_manifest(data, where=f"{objects.url}/{key}")
+    return None
+
+
+async def name_notes(env: Environment, prefix: str) -> dict[str, str]:
+    """Return the keys of the notes of names under a prefix, by log id."""
+    if not env.has_rights:
+        return {}
+    return {
+        log_id: info.key
+        async for page in env.places.objects("").list(prefix)
+        for info in page
+        if (log_id := notes.named_log(info.key)) is not None
+    }
+
+
+async def complete_notes(
+    env: Environment, manifest: Manifest, listed: Sequence[notes.NoteKey]
+) -> None:
+    """Add the notes that older versions and clients without access leave out, and delete outdated ones."""
+    objects = env.places.objects("")
+    key = notes.name_prefix(manifest.name) + manifest.log_id
+    if await objects.head(key) is None:
+        await try_note(env, key, manifest)
+    anchors = sorted(one.key for one in listed if one.kind == notes.ANCHOR)
+    key = notes.anchor(manifest)
+    is_missing = manifest.anchor.first_segment > 0 and key > max(anchors, default="")
+    if is_missing and await try_note(env, key, manifest):
+        anchors.append(key)
+    if anchors[:-1]:
+        await objects.delete(anchors[:-1])

@@ -1,0 +1,69 @@
+"""The keys of notes, the small objects that keep in the bucket what a log's data does not show.
+
+A note holds a manifest without segments. Only the note of a deletion is empty. The notes of one log
+sort after its sealed objects, so that one listing finds both. Older versions ignore them.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+from woodpecker.codec import keys
+from woodpecker.codec.records import digest_of
+from woodpecker.core.manifest import Manifest
+
+NAMES = "names/"
+ANCHOR, MOVED, IMPORTED, DELETED = "anchor", "moved", "imported", "deleted"
+
+_NAME = re.compile(r"names/[0-9a-f]{2}/[0-9a-f]{32}-([0-9a-f]{32})\Z")
+_NOTE = re.compile(
+    r"[0-9a-f]{32}/sealed/note-"
+    r"(anchor-([0-9]{12})-([0-9]{20})|moved-[a-z]+-[0-9a-f]{32}|imported|deleted)\Z"
+)
+
+
+class NoteKey(NamedTuple):
+    """A note under a log's id. Only that of an anchor has the two numbers."""
+
+    key: str
+    kind: str
+    first_segment: int
+    seq: int
+
+
+def name_prefix(name: str) -> str:
+    """Return the key of a name's note, without the log's id that follows."""
+    digest = digest_of(name.encode())
+    return f"{NAMES}{digest[:2]}/{digest}-"
+
+
+def named_log(key: str) -> str | None:
+    """Return the log id in the key of a name's note, or None for any other key."""
+    found = _NAME.match(key)
+    return None if found is None else found[1]
+
+
+def plain(log_id: str, kind: str) -> str:
+    """Return the key of the note of an import or a deletion."""
+    return f"{keys.sealed_prefix(log_id)}note-{kind}"
+
+
+def anchor(manifest: Manifest) -> str:
+    """Return the key of the note of this manifest's anchor."""
+    at = manifest.anchor
+    return f"{plain(manifest.log_id, ANCHOR)}-{at.first_segment:012}-{at.seq:020}"
+
+
+def moved(manifest: Manifest) -> str:
+    """Return the key of the note of this manifest's mode and storage."""
+    storage = digest_of(manifest.storages[manifest.storage].encode())
+    return f"{plain(manifest.log_id, MOVED)}-{manifest.options.mode}-{storage}"
+
+
+def parse(key: str) -> NoteKey | None:
+    """Parse the key of a note under a log's id, or return None for any other key."""
+    found = _NOTE.match(key)
+    if found is None:
+        return None
+    return NoteKey(key, found[1].partition("-")[0], int(found[2] or 0), int(found[3] or 0))
