@@ -8,7 +8,6 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
-from msgspec import structs
 from tests.unit.kafka.service_kit import a_service, batch, produce_request
 from tests.unit.kafka.txn_kit import txn_batch
 
@@ -142,7 +141,7 @@ async def test_an_open_transaction_slows_nobody(monkeypatch):
         for index in range(2):
             data = txn_batch(who.producer_id, who.producer_epoch, 0, b"open")
             request = produce_request("busy", data, index=index)
-            await wire.ask(structs.replace(request, transactional_id="t"))
+            await wire.ask(replace(request, transactional_id="t"))
         await load.run(120, 10)
         assert load.figures.backlog_bytes > 9_000_000
         assert not load.throttled
