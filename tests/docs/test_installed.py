@@ -1,4 +1,4 @@
-"""pip replaces 0.2.0 with this commit, which then runs the README's examples outside the checkout."""
+"""pip replaces a release with this commit, which then runs the README's examples outside the checkout."""
 
 import subprocess
 import sys
@@ -11,6 +11,7 @@ from woodpecker import __version__
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 PACKAGE = "woodpecker-wal[grpc,kafka]"
+VERSIONS = {"e1653240": "0.2.0", "e1953cc0": "0.2.0", "06ecce13": "0.3.0"}
 
 
 def git_url(revision):
@@ -19,8 +20,9 @@ def git_url(revision):
     return f"git+file://localhost{ROOT}@{commit}"
 
 
-# Both of these releases call themselves 0.2.0.
-@pytest.mark.parametrize(("form", "release"), [("wheel", "e1653240"), ("git", "e1953cc0")])
+@pytest.mark.parametrize(
+    ("form", "release"), [("wheel", "e1653240"), ("git", "e1953cc0"), ("git", "06ecce13")]
+)
 def test_the_installed_package(form, release, seaweed, shell):
     venv = shell.directory / "venv"
     subprocess.run([sys.executable, "-m", "venv", venv], check=True)
@@ -31,7 +33,7 @@ def test_the_installed_package(form, release, seaweed, shell):
         subprocess.run([venv / "bin/python", "-I", "-m", "pip", "-q", *words], check=True)
 
     pip("install", "--no-compile", f"{PACKAGE} @ {git_url(release)}")
-    assert shell.run("woodpecker --version") == "woodpecker 0.2.0\n"
+    assert shell.run("woodpecker --version") == f"woodpecker {VERSIONS[release]}\n"
     assert shell.run(readme.PROGRAM, ("python",)).startswith("0 b'paid'\n")
 
     source = git_url("HEAD")

@@ -21,7 +21,7 @@ LONG_ENOUGH_S = 45
 # This outlasts the sessions of the consumers.
 OUTAGE_S = 60
 FLAP_S = 20
-LAST_RELEASE = "e1953cc0"
+LAST_RELEASE = "06ecce13"
 
 _refusal = partial(FaultRule, fault=Fault.REFUSE_503)
 WRITES, ACCESS_DENIED = ("PUT", "POST", "DELETE"), (403, "AccessDenied")
@@ -186,9 +186,9 @@ async def busy_machine(trial):
     trial.blames_nobody()
 
 
-async def rolling_upgrade(trial):
+async def rolling_upgrade(trial, release=LAST_RELEASE):
     """A new coordinator leads beside an old member, also while everybody's bucket is slow."""
-    new, trial.env = trial.env, released_env(LAST_RELEASE)
+    new, trial.env = trial.env, released_env(release)
     first, second, last = await trial.start()
 
     async def restart(member, env):
@@ -233,6 +233,7 @@ GROUPS = {
     },
     "harmless": {
         "rolling_upgrade": rolling_upgrade,
+        "upgrade_from_e1953cc0": partial(rolling_upgrade, release="e1953cc0"),
         "bad_disk": bad_disk,
         "clock_jump": clock_jump,
         "jitter": undisturbed,

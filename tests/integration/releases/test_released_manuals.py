@@ -26,7 +26,6 @@ EXAMPLES = [
     "docs/test_queues.py",
     "docs/test_readme.py",
     "docs/test_recovery.py",
-    "docs/test_security.py",
     "docs/test_tables.py",
     "docs/test_tutorial.py",
     "iceberg/test_sink_changes.py::test_the_python_block_of_the_manual",
@@ -35,12 +34,21 @@ EXAMPLES = [
     "unit/mirror/test_client_config.py::test_the_manuals_file_is_read_however_it_was_saved",
     "unit/mirror/test_token_logins.py::test_the_manuals_files_are_read",
 ]
+SINCE_E1953CC0 = [
+    "iceberg/test_sink_widening.py::test_prices_with_cents_after_a_whole_one_and_the_query_of_the_manual",
+    "kafka/test_fixture.py::test_the_manuals_configuration_and_markers",
+]
+# Since 0.3.0, docs/test_cluster.py also runs the guide to security.
+SECURITY = "docs/test_security.py"
 RELEASES = {
-    "e1653240": EXAMPLES,
-    "e1953cc0": [
+    "e1653240": [*EXAMPLES, SECURITY],
+    "e1953cc0": [*EXAMPLES, SECURITY, *SINCE_E1953CC0],
+    "06ecce13": [
         *EXAMPLES,
-        "iceberg/test_sink_widening.py::test_prices_with_cents_after_a_whole_one_and_the_query_of_the_manual",
-        "kafka/test_fixture.py::test_the_manuals_configuration_and_markers",
+        *SINCE_E1953CC0,
+        "docs/test_autoscaling.py::test_a_stopped_member_disappears_and_its_name_is_used_again",
+        "docs/test_mirror.py",
+        "docs/test_readme_on_a_bucket.py",
     ],
 }
 
