@@ -159,7 +159,7 @@ async def copied_at_last(member):
 @pytest.mark.parametrize(
     ("tail_bytes", "first_s", "is_read_again"),
     [
-        (400_000, range(15, 30), False),
+        (400_000, range(20, 40), False),
         (5_000_000, range(55, 70), False),
         (20_000, range(10), True),
     ],

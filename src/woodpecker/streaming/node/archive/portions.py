@@ -75,8 +75,11 @@ class Portions:
         tail = leader.tail.describe(leader.sequencer.acked)
         while self._young:
             one = self._young[0]
-            is_old = now_ms - one.goal.noted_ms >= leader.settings.archive_min_age_ms
-            is_early = one.goal.seq <= self._full_seq and timing.is_due_early(one.begin, tail)
+            age_ms = now_ms - one.goal.noted_ms
+            is_old = age_ms >= leader.settings.archive_min_age_ms
+            is_early = one.goal.seq <= self._full_seq and timing.is_due_early(
+                one.begin, age_ms, tail
+            )
             if not (is_old or is_early):
                 return
             self.goal = self._young.popleft().goal
