@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from woodpecker.client.notes import read_note
+from woodpecker.client.stores import Stores
 from woodpecker.codec import keys, notes
 from woodpecker.core.ids import Kind, State
 from woodpecker.core.keeping import FORGET_ALL, floor_of
@@ -16,14 +16,11 @@ from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.segments.base import KeepsSegments
 from woodpecker.segments.prefetch import closing
 
-if TYPE_CHECKING:
-    from woodpecker.client.environment import Environment
-
 Location = tuple[Kind, str]
 """A kind of segment, and the URL of a storage."""
 
 
-def keeper_of(env: Environment, kind: Kind, storage: str) -> KeepsSegments | None:
+def keeper_of(env: Stores, kind: Kind, storage: str) -> KeepsSegments | None:
     """Return the buffer directory or the nodes, if this client can use them."""
     with suppress(InvalidRequest):
         if isinstance(store := env.places.segments(kind, storage), KeepsSegments):
@@ -41,7 +38,7 @@ class Search:
         is_conclusive: False if silent nodes or a missing buffer may hide acknowledged entries.
     """
 
-    def __init__(self, env: Environment, manifest: Manifest) -> None:
+    def __init__(self, env: Stores, manifest: Manifest) -> None:
         self._env = env
         self._manifest = manifest
         self.found: list[Evidence] = []

@@ -13,8 +13,8 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from woodpecker.client.stores import Stores
 from woodpecker.codec import notes, records
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import (
@@ -27,15 +27,12 @@ from woodpecker.errors import (
 )
 from woodpecker.storage.creating import ensure_object
 
-if TYPE_CHECKING:
-    from woodpecker.client.environment import Environment
-
 PATIENCE_S = 30.0
 
 _log = logging.getLogger("woodpecker.background")
 
 
-async def write_note(env: Environment, key: str, manifest: Manifest | None) -> None:
+async def write_note(env: Stores, key: str, manifest: Manifest | None) -> None:
     """Write a note unless it exists. Raises: Unavailable, NotWritten, InvalidRequest."""
     if not env.has_rights:
         return
@@ -47,7 +44,7 @@ async def write_note(env: Environment, key: str, manifest: Manifest | None) -> N
         raise Unavailable(str(error)) from error
 
 
-async def try_note(env: Environment, key: str, manifest: Manifest | None) -> bool:
+async def try_note(env: Stores, key: str, manifest: Manifest | None) -> bool:
     """Write a note before a deletion. Return False if that fails, as it does in a full bucket."""
     try:
         async with asyncio.timeout(PATIENCE_S):
@@ -57,7 +54,7 @@ async def try_note(env: Environment, key: str, manifest: Manifest | None) -> boo
     return env.has_rights
 
 
-async def note_import(env: Environment, manifest: Manifest) -> None:
+async def note_import(env: Stores, manifest: Manifest) -> None:
     """Note that an import has succeeded, which a failure here cannot undo."""
     try:
         await write_note(env, notes.plain(manifest.log_id, notes.IMPORTED), manifest)
@@ -81,7 +78,7 @@ def at_anchor(manifest: Manifest) -> Manifest:
     )
 
 
-async def read_note(env: Environment, key: str) -> Manifest | None:
+async def read_note(env: Stores, key: str) -> Manifest | None:
     """Return the manifest in a note, or None if it was deleted. Raises: Corrupt, Unavailable."""
     objects = env.places.objects("")
     with suppress(NotFound):
@@ -90,7 +87,7 @@ async def read_note(env: Environment, key: str) -> Manifest | None:
     return None
 
 
-async def name_notes(env: Environment, prefix: str) -> dict[str, str]:
+async def name_notes(env: Stores, prefix: str) -> dict[str, str]:
     """Return the keys of the notes of names under a prefix, by log id."""
     if not env.has_rights:
         return {}
@@ -102,9 +99,7 @@ async def name_notes(env: Environment, prefix: str) -> dict[str, str]:
     }
 
 
-async def complete_notes(
-    env: Environment, manifest: Manifest, listed: Sequence[notes.NoteKey]
-) -> None:
+async def complete_notes(env: Stores, manifest: Manifest, listed: Sequence[notes.NoteKey]) -> None:
     """Add the notes that older versions and clients without access leave out, and delete outdated ones."""
     objects = env.places.objects("")
     key = notes.name_prefix(manifest.name) + manifest.log_id

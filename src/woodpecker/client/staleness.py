@@ -10,10 +10,10 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from woodpecker.client.evidence import Search
 from woodpecker.client.notes import name_notes, read_note, write_note
+from woodpecker.client.stores import Stores
 from woodpecker.codec import notes
 from woodpecker.core import commands, staleness
 from woodpecker.core.ids import Kind
@@ -21,9 +21,6 @@ from woodpecker.core.manifest import Manifest
 from woodpecker.core.staleness import Progress, Stage
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
-
-if TYPE_CHECKING:
-    from woodpecker.client.environment import Environment
 
 RECENT_MS = 30_000
 # A log that can be written without the bucket waits no longer than this for it.
@@ -46,7 +43,7 @@ class _Known:
 class StalenessGuard:
     """Checks the manifests of one client. Every check raises StaleMetadata or a store's error."""
 
-    def __init__(self, env: Environment) -> None:
+    def __init__(self, env: Stores) -> None:
         self._env = env
         self._known: OrderedDict[str, _Known] = OrderedDict()
 

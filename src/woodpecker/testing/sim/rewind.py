@@ -205,7 +205,7 @@ class _Story:
                 self.seen["a log is repaired"] += len(findings.changes)
             except TimeoutError:
                 self.seen["a repair is interrupted"] += 1
-        assert not (await plan_repair(env)).findings.changes
+        assert not (await plan_repair((await self._client()).environment)).findings.changes
 
     async def _judge(self, client: Client, name: str) -> None:
         if name not in self._truth:
