@@ -75,7 +75,9 @@ from woodpecker.streaming.codec.checkpoint import encode_checkpoint
 from woodpecker.streaming.codec.column import encode_column
 from woodpecker.streaming.codec.forks import encode_fork
 from woodpecker.streaming.codec.needs import encode_needs
+from woodpecker.streaming.codec.origins import encode_origin
 from woodpecker.streaming.core.backup.history import Fork
+from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.splits.needs import Needs
 
 LOG_ID = "0123456789abcdef" * 2
@@ -505,6 +507,8 @@ SNAPSHOTS = (
     Snapshot(seq=100, token=DIGEST, parts=1, digest=TOKEN),
 )
 
+STAMP = StampRecord(number=7, token="a" * 32, problem="a repair has not finished")
+
 JSON = [
     Golden(file="manifest.v1.json", make=lambda: records.encode_manifest(MANIFEST), value=MANIFEST),
     Golden(file="page.v1.json", make=lambda: records.encode_page(PAGE), value=PAGE),
@@ -541,6 +545,17 @@ JSON = [
     Golden(file="node.v1.json", make=lambda: records.encode_node(NODE), value=NODE),
     Golden(file="disk.v1.json", make=lambda: records.encode_disk(DISK), value=DISK),
     Golden(file="stream-needs.v1.json", make=lambda: encode_needs(NEEDS), value=NEEDS),
+    # These two formats are new in 0.4.0.
+    Golden(
+        file="stream-stamp.v1.json",
+        make=lambda: stream_records.encode(STAMP, nonce="5" * 32),
+        value=STAMP,
+    ),
+    Golden(
+        file="stream-origin.v1.json",
+        make=lambda: encode_origin(split_samples.LAYOUT.splits[0]),
+        value=split_samples.LAYOUT.splits[0],
+    ),
     Golden(file="stream-fork.v1.json", make=lambda: encode_fork(FORK), value=FORK),
     Golden(
         file="stream-access-groups.v4.json",

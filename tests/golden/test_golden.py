@@ -30,10 +30,12 @@ from woodpecker.streaming.codec.checkpoint import decode_checkpoint
 from woodpecker.streaming.codec.column import decode_column
 from woodpecker.streaming.codec.forks import decode_fork
 from woodpecker.streaming.codec.needs import decode_needs
+from woodpecker.streaming.codec.origins import decode_origin
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
+from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.mirror import health
 from woodpecker.streaming.core.records import (
     CatalogHead,
@@ -72,6 +74,8 @@ DECODERS: dict[str, Callable[[bytes], Any]] = {
     ),
     "stream-needs.v1.json": decode_needs,
     "stream-fork.v1.json": decode_fork,
+    "stream-origin.v1.json": decode_origin,
+    "stream-stamp.v1.json": partial(stream_records.decode, type_=StampRecord, where="golden"),
     "journal.v1": read_journal,
     "page.v1.json": records.decode_page,
     "upper-page.v1.json": records.decode_page,

@@ -73,6 +73,7 @@ class Cluster:
         self.town = Town(asyncio.get_running_loop(), f"{setup.seed} {name}", plan, None)
         self._numbers = itertools.count()
         self._members = {}
+        self.snapshot = None
         self._journals = Fleet(self.town, random.Random(0), lambda: (Weather(), Weather()))
         if setup.mode:
             self.town.kind = Kind.QUORUM if setup.mode == "object" else Kind.OBJECT
@@ -97,17 +98,23 @@ class Cluster:
     def _new_machine(self, name):
         return self.town.machine(f"{name}.{next(self._numbers)}", Weather(), Weather())
 
+    def store(self, *, background=False):
+        return self._new_machine("tool").client(background=background)
+
     async def connect(self):
         return self.town.client(self.application)
 
     async def start(self):
         """Start the members that do not run, and wait until every log has a leader."""
         await self._journals.wait_up()
+        self.launch()
+        await self._until_led()
+
+    def launch(self):
         for name in self.town.addresses:
             if name not in self._members or self._members[name].has_ended:
                 machine = self._members[name] = self._new_machine(name)
                 machine.task = machine.process.start(serve(self.town, machine, name), "main")
-        await self._until_led()
 
     async def _until_led(self):
         while True:

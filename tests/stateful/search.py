@@ -12,7 +12,7 @@ from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.stateful import membership  # noqa: F401  it registers its steps
+from tests.stateful import membership, old_metadata  # noqa: F401  they register their steps
 from tests.stateful.administration import Protect, Wait, with_single_restores
 from tests.stateful.backups import with_busy_backup
 from tests.stateful.chaining import with_chains

@@ -169,6 +169,30 @@ def test_a_coordinator_in_mode_quorum_has_no_spares():
     )
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    "steps",
+    [
+        (
+            "Setup(members=2, eager_archive=True); Send(count=6); SaveMetadata(); Take(); "
+            "Take(name='queue'); Poll(); AddPartition(); Split(); Send(partition=-1); Wait(); "
+            "DeleteRecords(); KafkaTransaction(then='stay open'); PutBackMetadata(starts=True); "
+            "KafkaTransaction(); Take(); Take(name='queue'); Poll(); Restore()"
+        ),
+        (
+            "Setup(mode='quorum'); SaveMetadata(); SetCompaction(); Send(count=6); BringBack(); "
+            "Send(); PutBackMetadata(); Send(); AddPartition(); Wait(seconds=30)"
+        ),
+        "Setup(); Mirror(); Copy(); SaveMetadata(); Copy(); Promote(); Send(); PutBackMetadata(); Send()",
+    ],
+    ids=["split", "restored alone", "mirror"],
+)
+def test_a_channel_keeps_its_state_through_old_metadata_and_a_repair(steps):
+    coverage = Counter()
+    assert run(parse(f"{steps}; Read()"), coverage) is None
+    assert coverage["repairs"] == 1
+
+
 def test_printed_steps_can_be_replayed():
     steps = draw(0)
     assert parse("; ".join(map(repr, steps))) == steps

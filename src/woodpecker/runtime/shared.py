@@ -52,10 +52,14 @@ class SharedCall:
 
     Callers that arrive during one run share the next. If a caller is cancelled while it does the
     work, another one starts it again.
+
+    Args:
+        gathers: a run first lets in the callers of the same iteration of the event loop.
     """
 
-    def __init__(self, work: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, work: Callable[[], Awaitable[None]], *, gathers: bool = False) -> None:
         self._work = work
+        self._gathers = gathers
         self._turn = asyncio.Lock()
         self._begun = self._ended = 0
         self._error: Exception | None = None
@@ -65,6 +69,8 @@ class SharedCall:
         earlier = self._begun
         async with self._turn:
             if self._ended <= earlier:
+                if self._gathers:
+                    await asyncio.sleep(0)
                 self._begun += 1
                 try:
                     await self._work()

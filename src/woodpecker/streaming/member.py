@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ from woodpecker.metadata.restores import refuse_unfinished_restore
 from woodpecker.observability.base import SILENT, Observer
 from woodpecker.rpc.keyring import Keyring
 from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.streaming.auth.audit import AuditLog
 from woodpecker.streaming.auth.authorizer import Authorizer
 from woodpecker.streaming.client.connection.routing import Routing
@@ -30,6 +32,7 @@ from woodpecker.streaming.core.splits.layout import log_of
 from woodpecker.streaming.metadata import sole_service
 from woodpecker.streaming.metadata.access import AccessRecords
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.billing import Spent
 from woodpecker.streaming.node.service import StreamingNode
@@ -89,6 +92,7 @@ class Member:
     Attributes:
         authorizer: checks permissions in this process. It has its rules once ``start`` returns.
         access: changes those rules.
+        stamps: knows whether the service has stopped because its metadata is old.
     """
 
     def __init__(
@@ -116,7 +120,9 @@ class Member:
         self.authorizer = Authorizer(keyring, env.runtime, verifier=verifier)
         self._audit_log = AuditLog(client, env.runtime, roles.node or f"coordinator@{address}")
         self.authorizer.on_event = self._audit_log.add
-        self.access = AccessRecords(StreamRecords(env.catalog.store, env.runtime), env.runtime)
+        self.stamps, self._runtime = stamps_of(env), env.runtime
+        self._following: asyncio.Task[None] | None = None
+        self.access = AccessRecords(records, env.runtime, self.stamps)
         self.coordinator: Coordinator | None = None
         self.node: StreamingNode | None = None
         if roles.coordinator:
@@ -136,6 +142,7 @@ class Member:
                 observer=observer,
                 authorizer=self.authorizer,
                 spent=spent,
+                stamps=self.stamps,
                 outlet=DeadLetterOutlet(dialer, address, env.runtime, settings),
                 routing=Routing(env.runtime, dialer, [address], _process_name(roles)),
                 links=None if roles.is_standalone else links,
@@ -157,6 +164,7 @@ class Member:
             env.runtime,
             self._dialer,
             logs.make,
+            stamps=self.stamps,
             address=address,
             settings=settings,
             observer=observer,
@@ -222,6 +230,7 @@ class Member:
             await self.node.register()
         if self.coordinator is not None:
             self.coordinator.start()
+        self._following = self._runtime.spawn(self.stamps.follow(), "follow the stamps")
 
     async def stop(self) -> None:
         """Shut down cleanly, so that nobody has to wait for this member to time out.
@@ -231,6 +240,7 @@ class Member:
         if self.node is not None:
             self.node.refuse_assignments()
         try:
+            await cancel_and_wait(self._following)
             if self.coordinator is not None:
                 await self.coordinator.stop()
             if self.node is not None:

@@ -10,6 +10,7 @@ from woodpecker.app.repair.log_plan import LogPlan, plan_log
 from woodpecker.app.repair.rebuilding import Rebuilding
 from woodpecker.app.repair.replicas import relist_snapshots
 from woodpecker.app.repair.report import Findings
+from woodpecker.app.repair.service import plan_service, repair_service, stop_service
 from woodpecker.app.store.marker import restore_marker, store_id_in
 from woodpecker.client.environment import Environment
 from woodpecker.client.retention import drop_trimmed
@@ -61,6 +62,7 @@ async def plan_repair(env: Environment, *, accept_loss: bool = False) -> RepairP
     for manifest in await all_manifests(env):
         if manifest.name not in names:
             findings.add(await relist_snapshots(env, manifest, dry_run=True))
+    findings.add(await plan_service(env, names))
     if not await store_id_in(env.catalog.store):
         findings.changes.append(f"{env.catalog.store.url} becomes the store's metadata")
     return RepairPlan(logs=logs, findings=_with_unknown(findings), accept_loss=accept_loss)
@@ -73,6 +75,7 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     findings = Findings()
     # The store may have changed while the operator was reading the plan.
     logs = await find_old_logs(env, findings, accept_loss=plan.accept_loss)
+    await stop_service(env, [log.manifest.name for log in logs])
     for log in logs:
         attempt = partial(_repair_log, env, log, accept_loss=plan.accept_loss)
         try:
@@ -83,6 +86,7 @@ async def apply_repair(env: Environment, plan: RepairPlan) -> Findings:
     if not findings.problems:
         for manifest in await all_manifests(env):
             findings.add(await relist_snapshots(env, manifest, dry_run=False))
+        findings.add(await repair_service(env, accept_loss=plan.accept_loss))
     # LogStore nodes need the marker to start, so it is also written if something is left to do.
     if await restore_marker(env.places.objects(""), env.catalog.store):
         findings.changes.append(f"{env.catalog.store.url} is now the store's metadata")

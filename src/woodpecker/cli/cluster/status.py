@@ -152,6 +152,7 @@ def status(ctx: typer.Context) -> None:
         manifests = await _manifests(client, [record.log for record in cluster.pchannels])
         state, of_mirrors = await _ask_leader(session, client, cluster)
         more = [
+            *await _old_metadata(client),
             *_refusing(cluster),
             *of_mirrors,
             *await open_ports(session, client, cluster.members),
@@ -241,6 +242,20 @@ def _shared_machine(cluster: Cluster, parts: Sequence[Part]) -> list[Need]:
     )
     need = Need(level=NOTICE, text=text, command="woodpecker docs modes")
     return [need] if is_used and _share_a_machine(cluster) else []
+
+
+async def _old_metadata(client: Client) -> list[Need]:
+    """Ask the store itself, because a service with old metadata has no coordinator [C452]."""
+    from woodpecker.server.console.answers import Need
+    from woodpecker.server.console.attention import PROBLEM
+    from woodpecker.streaming.metadata.stamps import stamps_of
+
+    with suppress(WoodpeckerError, TimeoutError):
+        async with asyncio.timeout(5):
+            if problem := await stamps_of(client.environment).find_problem():
+                text = f"The service has stopped: {problem}."
+                return [Need(level=PROBLEM, text=text, command="woodpecker repair")]
+    return []
 
 
 def _refusing(cluster: Cluster) -> list[Need]:
@@ -356,7 +371,11 @@ def _lines(found: dict[str, Any]) -> list[str]:
     if backup_ms == 0:
         backup = ["No good backup is left: run `woodpecker backup`."]
     if not members:
-        return ["No service runs on this store: start one with `woodpecker up`.", *backup]
+        old = [need["text"] for need in found["needs"] if need["command"] == "woodpecker repair"]
+        return [
+            *(old or ["No service runs on this store: start one with `woodpecker up`."]),
+            *backup,
+        ]
     names = {member_of(each["name"]) for each in members}
     count = f"{len(names)} member{'s' if len(names) > 1 else ''}"
     up = {member_of(each["name"]) for each in members if each["answers"] or each["refusal"]}

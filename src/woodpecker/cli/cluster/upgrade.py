@@ -59,6 +59,7 @@ async def _raise_level(client: Client, access: Access) -> tuple[int, Settings]:
     from woodpecker.metadata.node_records import NodeRecords
     from woodpecker.streaming.core.refusals import Refused
     from woodpecker.streaming.metadata.features import raise_level
+    from woodpecker.streaming.metadata.stamps import stamps_of
     from woodpecker.streaming.metadata.store import StreamRecords
 
     env = client.environment
@@ -74,6 +75,7 @@ async def _raise_level(client: Client, access: Access) -> tuple[int, Settings]:
         level = (await raise_level(records)).level
     except Refused as error:
         raise InvalidRequest(error.refusal.message) from None
+    await stamps_of(env).stamp_if_possible()
     await _allow_indexing(client, records)
     return level, await _inactive(records)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import Corrupt, InvalidRequest, Unavailable
 from woodpecker.server.process import Process
 from woodpecker.streaming.coordinator.assigning import Assigner
@@ -44,6 +45,9 @@ def _waits_for(coordinator: Coordinator, alone: StreamingNode | None) -> str:
     """Return why the process is not ready yet, or "". Raises: WoodpeckerError: it never will be."""
     term = coordinator.leadership
     fault = coordinator.fault if term is None else term.pchannels.fault
+    if isinstance(fault, StaleMetadata) and not alone:
+        # A member keeps running, because the repair needs its journal [C452].
+        return ""
     if isinstance(fault, InvalidRequest | Corrupt):
         raise fault
     if fault is not None:

@@ -327,6 +327,8 @@ class StreamingRole:
         A node is ready once a coordinator knows it, so that channels can move to it during a
         rolling restart. A single server must also be able to write, because no other takes over.
         """
+        if self.member is not None and self.member.stamps.problem:
+            return self.member.stamps.problem
         node = None if self.member is None else self.member.node
         if node is None:
             return ""

@@ -65,6 +65,8 @@ class Troubles(Collector):
         found = {}
         if fault := self._journal_fault():
             found[JOURNAL, self._name] = fault
+        if self._member.stamps.problem:
+            found[STORE, ""] = self._member.stamps.problem
         if term is not None:
             self._record_rebalance(term.rebalancer.last)
             found |= {(MEMBER, name): why for name, why in term.membership.fleet.sick.items()}

@@ -21,6 +21,7 @@ from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
+from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     BroadcastKey,
     BroadcastRecord,
@@ -69,6 +70,7 @@ _KINDS: dict[type[object], str] = {
     KeptKeys: "issuerkeys",
     LayoutRecord: "slayout",
     CutRecord: "scut",
+    StampRecord: "sstamp",
     RestoreRecord: "srestore",
     RestoredLog: "restoredlog",
 }
@@ -113,6 +115,7 @@ ACCESS = Key(path=f"{ROOT}access", type=Rules)
 LAYOUT = Key(path=f"{ROOT}layout", type=LayoutRecord)
 # These are outside ROOT too, because a backup must not copy them.
 CUT = Key(path="meta/cut", type=CutRecord)
+STAMP = Key(path="meta/stamp", type=StampRecord)
 RESTORE = Key(path=keys.RESTORE, type=RestoreRecord)
 
 NODES = Table(prefix=f"{ROOT}node/", type=NodeRecord, what="node")

@@ -79,6 +79,7 @@ class BroadcastManager:
     def __init__(self, context: CoordinatorContext, owners: Owners) -> None:
         self._records = context.records
         self._runtime = context.runtime
+        self._stamps = context.stamps
         self._owners = owners
         self._settings = context.settings
         self._rules = context.rules
@@ -278,6 +279,7 @@ class BroadcastManager:
             while not self._locks.may_go(task.ticket):
                 task.turn.clear()
                 await task.turn.wait()
+            await self._stamps.check()
             task.number = await self._take_id()
             record = replace(record, id=task.number)
             if await self._take_key(record):
@@ -343,6 +345,8 @@ class BroadcastManager:
         record, results, faults = task.record, [], {}
         is_whole = True
         if record.state is BroadcastState.PENDING:
+            # Logs ignore an id that they know, so it must never be given out again [C450].
+            await self._stamps.stamp()
             targets = broadcasts.missing(record)
             found = await asyncio.gather(*[self._append(record, *target) for target in targets])
             for (channel, _), outcome in zip(targets, found, strict=True):

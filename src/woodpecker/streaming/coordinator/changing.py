@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 from woodpecker.core.ids import check_name
 from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import OutcomeUnknown, Unavailable, WoodpeckerError
-from woodpecker.runtime.waves import in_waves
+from woodpecker.runtime.waves import in_waves, together
 from woodpecker.streaming.coordinator.catalog import ChannelCatalog
 from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.coordinator.defaults import Defaults
@@ -72,6 +72,7 @@ class Changes:
         self.to_repair: dict[str, None] = {}
         self._records = context.records
         self._runtime = context.runtime
+        self._stamps = context.stamps
         self._defaults = defaults
         self._owners = owners
         self._partitions = partitions
@@ -93,6 +94,7 @@ class Changes:
                 while self._defaults.is_outdated(record):
                     self._unsettled.add(request.name)
                     record = await self._apply(ChangeChannel(name=request.name))
+                await self._stamps.stamp()
                 return record
             except (Refused, WoodpeckerError, asyncio.CancelledError):
                 if request.name in self._unsettled or request.partitions is not None:
@@ -214,6 +216,8 @@ class Changes:
             raise no_channel(request.name)
         if record.topic:
             raise is_partition(record)
+        # An old record could bring back a shorter retention [C456].
+        await self._stamps.check()
         request = as_settings(request, record)
         default_ms = await self._defaults.load()
         attributes, age_s = _changed(record, request, default_ms)
@@ -332,7 +336,8 @@ class Changes:
             await self._partitions.check(record.name, count)
             made = await self._partitions.make(record, record.partitions, count)
             await align_added(self._owners, record, made)
-            await self._inheriting.prepare(record, count)
+            steps = (self._inheriting.prepare(record, count), self._stamps.stamp())
+            await together(lambda step: step, steps)
         return count
 
     async def _keep(self, record: VchannelRecord, retention: Retention) -> None:

@@ -110,6 +110,7 @@ class ChannelManager:
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
+        self._stamps = context.stamps
         self._owners = owners
         limit = context.settings.vchannels_per_pchannel
         self.modes = Modes(context)
@@ -260,6 +261,7 @@ class ChannelManager:
         mode = mode_of(request.attributes)
         if not topic:
             await self.modes.require(mode)
+            await self._stamps.check()
         vcid = await self._vcids.take()
         pchannel = await self._placing.take(request.pchannel, mode, is_own=request.own_log)
         new = VchannelRecord(
@@ -299,6 +301,7 @@ class ChannelManager:
         await self._partitions.check(request.name, request.partitions)
         await self._check_hides_nothing(request.name)
         await self.modes.require(request.mode)
+        await self._stamps.check()
         return RestoreBegun(vcid=await self._vcids.take(request.partitions))
 
     async def finish_restore(self, request: FinishRestore) -> Channel:
@@ -349,7 +352,9 @@ class ChannelManager:
             # This is a repeat, so it must not delete a newer channel of the same name.
             await self._finish(request.name, seen)
             return Done()
+        await self._stamps.check()
         await self._delete(seen.record, request.request, seen)
+        await self._stamps.stamp_if_possible()
         return Done()
 
     async def _delete(
@@ -454,7 +459,11 @@ class ChannelManager:
             elif seen.record.partitions > 1:
                 await self._partitions.make(seen.record, 1, seen.record.partitions)
             is_mirror = begins_mirrored(seen.record.attributes)
-            await self._append(seen.record, "vc-mirror" if is_mirror else "vc-create")
+            steps = [self._append(seen.record, "vc-mirror" if is_mirror else "vc-create")]
+            if not seen.record.topic:
+                # Any coordinator could finish the topic from the records that exist now [C450].
+                steps.append(self._stamps.stamp())
+            await together(lambda step: step, steps)
         except Refused as error:
             if error.refusal.kind in (ErrorCode.EXISTS, ErrorCode.GONE):
                 await self._finish_once(name, await self._advance(name, seen, Life.DELETING))

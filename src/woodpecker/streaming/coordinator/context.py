@@ -9,6 +9,7 @@ from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.base import Observer
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.streaming.core.access.grants import Rules
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.ports import Dialer
 from woodpecker.streaming.reachability import ReachabilityProbe
@@ -58,6 +59,7 @@ class CoordinatorContext:
     """
 
     records: StreamRecords
+    stamps: Stamps
     runtime: Runtime
     dialer: Dialer
     make_log: MakeLog

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from functools import partial
 
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import WoodpeckerError
 from woodpecker.runtime.retry import Backoff
 from woodpecker.runtime.waves import together
@@ -53,6 +54,7 @@ class Pchannels:
     ) -> None:
         self._records = context.records
         self._runtime = context.runtime
+        self._stamps = context.stamps
         self._make_log = context.make_log
         self._first_count = context.settings.new_pchannels
         self._is_fixed = context.settings.pchannels is not None
@@ -125,6 +127,10 @@ class Pchannels:
         holders = holders_of(layout)
         create = partial(self._create_child, holders)
         created = await together(create, [children[name] for name in missing])
+        # A child that has had no leader must not get one before its split is stamped [C450].
+        terms = {name: one.record.term for name, one in found.items()}
+        if created or any(terms.get(name) == split.term for name, split in children.items()):
+            await self._stamps.stamp()
         for stored in (*found.values(), *created):
             self._take(stored.record.name, stored)
         if len(children) > len(self._children):
@@ -252,7 +258,11 @@ class Pchannels:
 
     async def _make(self, name: str, *, is_own: bool) -> None:
         log = log_of(name)
-        log_id = await self._make_log(log)
+        try:
+            log_id = await self._make_log(log)
+        except StaleMetadata as error:
+            await self._stamps.report(str(error))
+            raise
         new = PchannelRecord(name=name, log=log, log_id=log_id, is_own=is_own, mode=pin_of(name))
         self._take(name, await self._records.change(PCHANNELS.key(name), partial(_made, new)))
 

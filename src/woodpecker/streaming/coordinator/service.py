@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import TypeVar, cast
 
 from woodpecker.core.membership import GAP_LIMIT_MS, Sighting, looked
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.core.store_errors import StoreRefused
 from woodpecker.errors import (
     Conflict,
@@ -48,6 +49,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.frames import DiscoverDown, DiscoverUp
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 from woodpecker.streaming.ports import Dialer, Stream
 from woodpecker.streaming.reachability import ReachabilityProbe
@@ -71,6 +73,7 @@ class Coordinator:
     Args:
         store: of the metadata. dialer: reaches the nodes.
         make_log: makes the log of that name for a pchannel, or finds it made; its id.
+        stamps: tells whether the metadata is old. Nobody leads while it is [C452].
         address: where this process serves, for others to be sent to.
         refuses: tells that a leader or node is surely gone.
         mode_problem: says why the store cannot serve a mode.
@@ -90,6 +93,7 @@ class Coordinator:
         dialer: Dialer,
         make_log: MakeLog,
         *,
+        stamps: Stamps,
         address: str,
         settings: StreamSettings,
         observer: Observer = SILENT,
@@ -103,6 +107,7 @@ class Coordinator:
         self._runtime = runtime
         self._dialer = dialer
         self._make_log = make_log
+        self._stamps = stamps
         self._address = address
         self._settings = settings
         self._observer = observer
@@ -139,11 +144,15 @@ class Coordinator:
 
     def start(self) -> None:
         """Stand, and lead when elected, until ``stop``."""
+        self._stamps.listeners.append(self._end_term)
         self._task = self._runtime.spawn(self._run(), f"coordinator at {self._address}")
 
     def resign(self) -> None:
         """Abdicate and never stand again, but keep telling clients who leads [C421]."""
         self._has_resigned = True
+        self._end_term()
+
+    def _end_term(self) -> None:
         self._term_ends.set()
 
     async def stop(self) -> None:
@@ -176,6 +185,8 @@ class Coordinator:
             raise _refused(_class_of(error), str(error)) from error
 
     def _leading(self) -> CoordinatorTerm:
+        if self._stamps.problem:
+            raise _refused(ErrorCode.CORRUPT, self._stamps.problem)
         if self._leadership is None:
             self._is_missed.set()
             record = self._seen.record
@@ -198,6 +209,8 @@ class Coordinator:
     async def _run(self) -> None:
         while True:
             try:
+                if self._stamps.problem:
+                    await self._stamps.check()
                 await self._look()
                 self.fault = None
                 is_free = await self._may_stand()
@@ -302,7 +315,7 @@ class Coordinator:
 
     async def _knows_features(self) -> bool:
         """Whether this version can lead a service at its level of features."""
-        level = await find_level(self._records)
+        level, _ = await asyncio.gather(find_level(self._records), self._check_stamps())
         if level > LEVEL:
             self.fault = InvalidRequest(
                 f"the service is at feature level {level}, the coordinator at {self._address} "
@@ -312,6 +325,17 @@ class Coordinator:
                 _log.error("%s", self.fault)
         self._is_too_old = level > LEVEL
         return not self._is_too_old
+
+    async def _check_stamps(self) -> None:
+        """Raise StaleMetadata if the metadata is known to be old.
+
+        An unreachable bucket must not prevent an election. Each change and each leader checks again.
+        """
+        with suppress(WoodpeckerError, TimeoutError):
+            async with asyncio.timeout(LOOK_MS / 1000):
+                await self._stamps.check()
+        if self._stamps.problem:
+            raise StaleMetadata(self._stamps.problem)
 
     async def _lead(self, *, beats_count: bool) -> None:
         """Take the record as it was seen, and lead until it is somebody else's. Raises: _Overtaken.
@@ -331,11 +355,12 @@ class Coordinator:
         hold = self._new_session(epoch, end)
         won = await hold.take(lambda before: self._elected(before, epoch, beats_count=beats_count))
         self._seen = Seen(record=won, version=None)
-        if self._has_resigned:
+        if self._has_resigned or self._stamps.problem:
             await hold.stop(election.abdicated)
             return
         context = CoordinatorContext(
             records=self._records,
+            stamps=self._stamps,
             runtime=self._runtime,
             dialer=self._dialer,
             make_log=self._make_log,

@@ -127,8 +127,8 @@ class CoordinatorTerm:
             CheckMode: self.channels.modes.check,
             BeginRestore: self.channels.begin_restore,
             FinishRestore: self.channels.finish_restore,
-            PromoteMirror: self.channels.promote,
-            RevertMirror: self.channels.revert,
+            PromoteMirror: self._stamped(self.channels.promote),
+            RevertMirror: self._stamped(self.channels.revert),
             requests.DescribeCluster: operations.describe,
             requests.Move: operations.move,
             requests.Freeze: operations.freeze,
@@ -137,12 +137,23 @@ class CoordinatorTerm:
             requests.AddPchannels: self._add_pchannels,
             Rebalance: self.rebalancer.rebalance,
             GetDefaultRetention: self.channels.defaults.get,
-            SetDefaultRetention: self.channels.defaults.set,
+            SetDefaultRetention: self._stamped(self.channels.defaults.set),
             requests.Broadcast: self.broadcasts.broadcast,
             requests.GetBroadcast: self.broadcasts.get,
             requests.ListBroadcasts: self.broadcasts.list,
             requests.ResumeBroadcast: self.broadcasts.resume,
         }
+
+    def _stamped(self, handler: Handler) -> Handler:
+        """Refuse a change of old metadata, and stamp any other before it is confirmed [C450]."""
+
+        async def handle(request: Request[Any]) -> object:
+            await self._context.stamps.check()
+            reply = await handler(request)
+            await self._context.stamps.stamp()
+            return reply
+
+        return handle
 
     def missing_nodes(self) -> int:
         """Return how many more nodes are expected than are alive."""

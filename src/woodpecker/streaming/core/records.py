@@ -17,6 +17,7 @@
 ``stream/restored/<p>``   backup.adoption.RestoredLog
 ``stream/alive/...``      process of a node or coordinator while it runs; etcd only, under a lease
 ``meta/cut``              backup.cut.CutRecord
+``meta/stamp``            backup.stamps.StampRecord
 ``meta/restore``          woodpecker.codec.records.RestoreRecord
 ``meta/issuers/<hash>``   access.tokens.KeptKeys
 ``meta/channels/head``    CatalogHead

@@ -23,6 +23,7 @@ from woodpecker.streaming.core.features import (
     needs_level,
 )
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
 FOLLOW_MS = 2_000.0  # a change counts everywhere within this, and the time of a read
@@ -39,7 +40,10 @@ class AccessRecords:
     Any number of tasks may use it at once.
     """
 
-    def __init__(self, records: StreamRecords, runtime: Runtime) -> None:
+    def __init__(
+        self, records: StreamRecords, runtime: Runtime, stamps: Stamps | None = None
+    ) -> None:
+        self._stamps = stamps
         self._records = records
         self._runtime = runtime
         self._following: asyncio.Task[None] | None = None
@@ -59,6 +63,12 @@ class AccessRecords:
         Raises: what ``decide`` or ``StreamRecords.change`` raises. InvalidRequest: the rules need a
             higher feature level [C187] [C314] [C333].
         """
+        rules = await self._store(decide)
+        if self._stamps is not None:
+            await self._stamps.stamp_if_possible()
+        return rules
+
+    async def _store(self, decide: Callable[[Rules], Rules]) -> Rules:
         after = Rules()
 
         def decided(before: Rules | None) -> Rules:
@@ -151,7 +161,7 @@ class AccessRecords:
         rules = self._seen.record or Rules()
         if not rules.secrets:
             secret = self._new_secret()
-            rules = await self.change(
+            rules = await self._store(
                 lambda before: before if before.secrets else users.with_secret(before, secret)
             )
         on_rules(rules)

@@ -52,6 +52,7 @@ from woodpecker.streaming.core.write.admission import Pressure
 from woodpecker.streaming.core.write.rates import Mode, RateState
 from woodpecker.streaming.core.write.ticks import IdleSteps, Ticks, start_of_term
 from woodpecker.streaming.metadata.features import find_level
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.archive.store import ArchiveStore
@@ -97,6 +98,7 @@ class NodeContext:
     runtime: Runtime
     client: Client
     records: StreamRecords
+    stamps: Stamps
     catalog: NodeCatalog
     observer: Observer
     settings: StreamSettings

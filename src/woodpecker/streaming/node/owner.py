@@ -12,6 +12,7 @@ from typing import Any
 
 from woodpecker import Log, LogWriter
 from woodpecker.client.space import LogSpace
+from woodpecker.core.staleness import StaleMetadata, stale_error
 from woodpecker.errors import (
     Conflict,
     Corrupt,
@@ -33,7 +34,7 @@ from woodpecker.streaming.core.cluster.traffic import LogTraffic
 from woodpecker.streaming.core.features import LEVEL
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.refusals import Refused
-from woodpecker.streaming.core.splits.layout import splits_of
+from woodpecker.streaming.core.splits.layout import LayoutRecord, splits_of
 from woodpecker.streaming.core.splits.slots import Cession
 from woodpecker.streaming.core.write.ticks import minutes_ahead
 from woodpecker.streaming.frames import PchannelStatus
@@ -75,6 +76,14 @@ _REASONS: dict[type[Event], str] = {
     machine.Broke: "failed",
 }
 _RESTING = (State.IDLE, State.CLOSED, State.FAILED)
+
+
+def _check_splits(pchannel: str, fold: Fold, layout: LayoutRecord) -> None:
+    """Raise StaleMetadata if a log has ceded partitions in a split that the layout lacks [C453]."""
+    for cession in fold.ceded[len(splits_of(layout, pchannel)) :]:
+        raise stale_error(
+            f"the split of {pchannel} into {cession.child} is unknown", where=pchannel
+        )
 
 
 class PchannelOwner:
@@ -136,6 +145,14 @@ class PchannelOwner:
     def release(self, term: int) -> None:
         """Ask to stop serving the pchannel in ``term`` or any earlier term."""
         self._tell(machine.ReleaseAsked(term=term))
+
+    def halt(self, reason: str) -> None:
+        """Stop opening or serving at once, without a last record or checkpoint [C452]."""
+        if self.machine.state is State.SERVING:
+            now_ms = int(self._context.runtime.monotonic_ms())
+            self._tell(machine.WriterEnded(is_mine=False, monotonic_ms=now_ms))
+        else:
+            self._tell(machine.Broke(reason=reason))
 
     async def split(self, portions: Sequence[Portion]) -> None:
         """Split the log of the serving leader, or wait for the split that it has begun.
@@ -304,7 +321,9 @@ class PchannelOwner:
                     return await self._check_ownership()
         except CannotOpen as error:
             _log.error("%s cannot be opened: %s", self.name, error)
-            if isinstance(cause := error.__cause__, Corrupt):
+            if isinstance(cause := error.__cause__, StaleMetadata):
+                await self._context.stamps.report(str(cause))
+            elif isinstance(cause, Corrupt):
                 self._context.observer.event(names.Event.CORRUPT, log=self.name, where=cause.where)
                 self.fault = ""
             elif cause is not None:
@@ -354,7 +373,9 @@ class PchannelOwner:
             raise CannotOpen(
                 f"the service is at feature level {self._level}, this node knows {LEVEL}"
             )
-        self._log = await context.client.open_log(self.log_name)
+        self._log, _ = await asyncio.gather(
+            context.client.open_log(self.log_name), context.stamps.check()
+        )
         self._checkpoint = await load_checkpoint(context.records, self._log, context.runtime)
         self._check_clock()
         return machine.RecordRead(is_mine=True, term=term)
@@ -404,6 +425,7 @@ class PchannelOwner:
                 earliest = await lineage.earliest()
             index = OffsetIndex(self._log, fold, lineage)
             await fold_rest(self._log, fold, self._writer.next_seq, self._progress, index)
+            _check_splits(self.name, fold, layout)
             if has_loss:
                 fork = await save_fork(self._log, fold, term, is_loss=True)
                 history = History((*history.forks, fork))

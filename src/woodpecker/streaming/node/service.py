@@ -25,6 +25,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.splits.slots import Holders
 from woodpecker.streaming.core.values import Start
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.archive.pace import ArchiveBudget
 from woodpecker.streaming.node.billing import Billing, Spent
@@ -118,6 +119,7 @@ class StreamingNode:
         outlet: writes dead letters to their channels. With None, they stay in their queues.
         routing: finds the leaders of logs that were split off. With None, nothing is forwarded.
         links: probes other members. With None, the node is alone and does not check its health.
+        stamps: those of the member. With None, the node checks its own only as it needs them.
     """
 
     def __init__(
@@ -139,6 +141,7 @@ class StreamingNode:
         outlet: Outlet | None = None,
         routing: MapFollower | None = None,
         links: LinkProbe | None = None,
+        stamps: Stamps | None = None,
     ) -> None:
         records = StreamRecords(store, runtime)
         self.node, self.address, self.zone = node, address, zone
@@ -164,6 +167,7 @@ class StreamingNode:
             runtime=runtime,
             client=client,
             records=records,
+            stamps=stamps or Stamps(records, client.environment.places.objects(""), runtime),
             catalog=self.catalog,
             observer=observer,
             settings=settings,
@@ -274,6 +278,7 @@ class StreamingNode:
     ) -> NodeRecord:
         """Announce this node to coordinators. Raises: the errors of ``StreamNodeSession.register``."""
         self._billing.start()
+        self._context.stamps.listeners.append(self._halt)
         record = await self._session.register(
             address=self.address,
             zone=self.zone,
@@ -325,6 +330,10 @@ class StreamingNode:
         self._owners.clear()
         await self.transactions.close()
         await self._children.close()
+
+    def _halt(self) -> None:
+        for owner in list(self._owners.values()):
+            owner.halt(self._context.stamps.problem)
 
     def _record_changed(self, record: NodeRecord) -> None:
         _log.info("node %s: draining=%s frozen=%s", self.node, record.draining, record.frozen)
@@ -531,6 +540,8 @@ class StreamingNode:
 
         Raises: Refused (MOVED).
         """
+        if self._context.stamps.problem:
+            raise Refused(moved(self._context.stamps.problem))
         owner = self._owners.get(pchannel)
         leader = None if owner is None else owner.serving
         if owner is None or leader is None or leader.refusal is not None:

@@ -16,6 +16,7 @@ from woodpecker.errors import Conflict, InvalidRequest, NotWritten, Unavailable,
 from woodpecker.runtime.shared import TaskStopped, result_of
 from woodpecker.runtime.tasks import cancel_and_wait
 from woodpecker.runtime.waves import together
+from woodpecker.streaming.codec.origins import ORIGIN, encode_origin
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.cluster.owner import SplitState
 from woodpecker.streaming.core.features import SPLITS
@@ -26,6 +27,7 @@ from woodpecker.streaming.core.splits.layout import LayoutRecord, Split
 from woodpecker.streaming.core.splits.needs import needs_of
 from woodpecker.streaming.core.splits.slots import SLOTS, Cession
 from woodpecker.streaming.metadata.layout import change_layout, load_layout
+from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.node.leader import NodeContext, PchannelLeader
 from woodpecker.streaming.node.refusals import refusal_from
@@ -134,6 +136,7 @@ class Splitting:
 
     async def _check(self) -> None:
         leader = self._leader
+        await leader.context.stamps.check()
         if await leader.has_level(SPLITS):
             await leader.subscriptions.finish_migration()
         if (refusal := split_refusal(leader.sequencer.fold)) is not None:
@@ -201,9 +204,6 @@ class Splitting:
         parent = await self._env.catalog.read(leader.log.name, log_id=leader.log.log_id)
         name = splits.log_of(cession.child)
         log = await create_continuation(self._env, name, parent, fold.next_seq)
-        forks = (put_fork(log, fork) for fork in leader.history.forks)
-        checkpoint = put_first_checkpoint(self._records, log, leader.runtime, fold, self._token)
-        await _finish_all(checkpoint, *forks)
         split = Split(
             cession=cession,
             seq=fold.next_seq,
@@ -213,6 +213,9 @@ class Splitting:
             log_id=log.log_id,
             node=portion.node,
         )
+        forks = (put_fork(log, fork) for fork in leader.history.forks)
+        checkpoint = put_first_checkpoint(self._records, log, leader.runtime, fold, self._token)
+        await _finish_all(checkpoint, log.objects.put(ORIGIN, encode_origin(split)), *forks)
         self._splits.append(split)
 
     async def _decide(self) -> None:
@@ -282,6 +285,8 @@ async def delete_unused_log(
     env: Environment, records: StreamRecords, name: str, log_id: str
 ) -> None:
     """Delete a log that was prepared for a pchannel, but never became one. Raises: as ``delete_log``."""
+    # Old metadata would show a log as unused that has since become a pchannel [C456].
+    await stamps_of(env).check()
     key = CHECKPOINTS.key(log_id)
     if (version := (await records.load(key)).version) is not None:
         await records.remove(key, expect=version)

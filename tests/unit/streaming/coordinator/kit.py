@@ -12,6 +12,7 @@ from woodpecker.metadata.memory import MemoryMetadata, MemoryRecords
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.observability.base import Silent
 from woodpecker.observability.names import Gauge
+from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.streaming.codec.records import PCHANNELS
 from woodpecker.streaming.coordinator.service import Coordinator
 from woodpecker.streaming.core.features import LEVEL
@@ -20,6 +21,7 @@ from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
 from woodpecker.streaming.core.values import Position
 from woodpecker.streaming.frames import NodeStatus, PchannelStatus
 from woodpecker.streaming.metadata.node_session import StreamNodeSession
+from woodpecker.streaming.metadata.stamps import Stamps
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.reachability import ReachabilityProbe
 from woodpecker.streaming.requests import (
@@ -277,6 +279,7 @@ class World:
         calm = MemoryMetadata(self.runtime, self.shared)
         calm._url = url
         self.calm = calm
+        self.objects = MemoryObjectStore()
         self.records = StreamRecords(calm, self.runtime)
         self.node_faults = Faults(self.runtime, seed + 1)
         self.node_records = StreamRecords(FaultyMetadata(calm, self.node_faults), self.runtime)
@@ -304,6 +307,11 @@ class World:
             self.runtime,
             self.network.dialer(name),
             self.make_log,
+            stamps=Stamps(
+                StreamRecords(FaultyMetadata(self.calm, self.faults), self.runtime),
+                self.objects,
+                self.runtime,
+            ),
             address=address,
             settings=self.settings,
             observer=self.gauges,

@@ -25,6 +25,7 @@ from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.codec.records import COUNTERS, NODES, PCHANNELS, POLICY
 from woodpecker.streaming.core.access import users
 from woodpecker.streaming.core.access.grants import Grant, Quota, Right, Rules
+from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     Assignment,
     BroadcastKey,
@@ -105,6 +106,7 @@ SAMPLES = [
     RESTORE,
     RESTORED_LOG,
     ISSUER_KEYS,
+    StampRecord(number=1, token="a"),
 ]
 
 

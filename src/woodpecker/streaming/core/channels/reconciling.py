@@ -63,13 +63,13 @@ def steps_of(
     shows it, and what deletes more reaches them afterwards.
     """
     old, new = retention_of(before), retention_of(after)
-    both = _keeping_both(old, new)
+    both = keeping_both(old, new)
     if both == old:
         return [(after, new)]
     return [(before, both)] if both == new else [(before, both), (after, new)]
 
 
-def _keeping_both(old: Retention, new: Retention) -> Retention:
+def keeping_both(old: Retention, new: Retention) -> Retention:
     """Return a retention that deletes only what both of these delete."""
     was, now = old.policy, new.policy
     size = _larger(was.retention_bytes, now.retention_bytes)
@@ -136,7 +136,7 @@ def _marked_topic(
 ) -> Iterator[VchannelRecord]:
     found = [held[one.vcid] for one in (topic, *parts.values()) if one.vcid in held]
     wanted = retention_of(topic)
-    if not all(_agrees(one, wanted) for one in found):
+    if not all(agrees(one, wanted) for one in found):
         topic = unsettled(topic, max(one.policy.version for one in found) + 1)
     names = (partition_name(topic.name, index) for index in range(1, topic.partitions))
     listed = set(takewhile(parts.__contains__, names))
@@ -152,7 +152,8 @@ def _deleting(record: VchannelRecord) -> VchannelRecord:
     return replace(record, state=Life.DELETING)
 
 
-def _agrees(found: Retention, wanted: Retention) -> bool:
+def agrees(found: Retention, wanted: Retention) -> bool:
+    """Return whether a log applies what a record asks for."""
     # A log gets no policy below feature level 3, so its version may be behind the record's.
     version = max(found.policy.version, wanted.policy.version)
     return found.with_version(version) == wanted

@@ -58,6 +58,28 @@ def policy_of(attributes: Attributes, version: int = 0) -> Policy:
     )
 
 
+def with_policy(attributes: Attributes, policy: Policy) -> Attributes:
+    """Return the attributes with the settings from which ``policy_of`` derives this policy."""
+    if policy_of(attributes, policy.version) == policy:
+        return attributes
+    wanted, usual = _settings_of(policy), _settings_of(DEFAULT_POLICY)
+    replaced = {PREFIX + name for name in POLICY_SETTINGS}
+    kept = (pair for pair in attributes if pair[0] not in replaced)
+    added = ((PREFIX + name, str(value)) for name, value in wanted.items() if value != usual[name])
+    return marked((), (*kept, *added), POLICY_SETTINGS)
+
+
+def _settings_of(policy: Policy) -> dict[str, object]:
+    return {
+        POLICY: ",".join(["compact"] * policy.compact + ["delete"] * policy.delete),
+        RETENTION_BYTES: policy.retention_bytes,
+        MIN_LAG: policy.min_compaction_lag_ms,
+        MAX_LAG: policy.max_compaction_lag_ms,
+        DIRTY_RATIO: policy.min_dirty_ratio,
+        DELETE_RETENTION: policy.delete_retention_ms,
+    }
+
+
 def lag_problem(before: Attributes, after: Attributes) -> str:
     """Say why a change makes the two compaction lags contradict each other, or return "".
 

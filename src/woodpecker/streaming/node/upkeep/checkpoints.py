@@ -17,6 +17,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from woodpecker import Log
+from woodpecker.core.staleness import StaleMetadata, stale_error
 from woodpecker.errors import Corrupt, NotFound, OutOfRange, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
@@ -62,6 +63,7 @@ async def load_checkpoint(records: StreamRecords, log: Log, runtime: Runtime) ->
 
     Raises:
         Corrupt: checkpoints exist, but none can be read.
+        StaleMetadata: later checkpoints have replaced all those in the record.
         InvalidRequest: a newer version wrote the checkpoint.
         Unavailable: the store is unreachable.
     """
@@ -73,9 +75,23 @@ async def load_checkpoint(records: StreamRecords, log: Log, runtime: Runtime) ->
         for ref in record.checkpoints:
             try:
                 return await read_checkpoint(log, ref, runtime)
+            except StaleMetadata:
+                raise
             except (Corrupt, NotFound) as error:
                 _log.error("log %s: a checkpoint cannot be used: %s", log.name, error)
+    await _check_record(records, log)
     raise Corrupt(f"log {log.name!r}: none of its checkpoints can be read", where=log.name)
+
+
+async def _check_record(records: StreamRecords, log: Log) -> None:
+    """Raise StaleMetadata if the record lists only checkpoints that were replaced [C453]."""
+    key = CHECKPOINTS.key(log.log_id)
+    seen = await records.load(key)
+    there = {one.name for one in await log.objects.list(PREFIX)}
+    named = {ref.object for ref in (seen.record or CheckpointsRecord()).checkpoints}
+    are_replaced = named and named.isdisjoint(there) and max(there, default="") > max(named)
+    if are_replaced and await records.load(key) == seen:
+        raise stale_error(f"log {log.name!r} has later checkpoints than its record", where=log.name)
 
 
 async def read_checkpoint(log: Log, ref: CheckpointRef, runtime: Runtime) -> Fold:
@@ -192,6 +208,16 @@ def ref_of(fold: Fold, name: str, data: bytes | memoryview) -> CheckpointRef:
         term=fold.term,
         copied=needed_from(fold) if is_archived(fold) else 0,
     )
+
+
+async def examine(log: Log, name: str, runtime: Runtime) -> CheckpointRef | None:
+    """Build the reference to a checkpoint that no record lists, or return None if it is damaged."""
+    data = memoryview(await log.objects.get(name))
+    try:
+        fold = await in_steps(runtime, decoding(data))
+    except Corrupt:
+        return None
+    return ref_of(fold, name, data)
 
 
 async def put_checkpoint(log: Log, runtime: Runtime, fold: Fold, name: str) -> CheckpointRef:

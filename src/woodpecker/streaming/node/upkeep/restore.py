@@ -16,7 +16,6 @@ from woodpecker import Log
 from woodpecker.errors import Corrupt
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.codec.checkpoint import decoding
 from woodpecker.streaming.codec.cursors import decode_cursor, encode_cursor
 from woodpecker.streaming.codec.records import CHECKPOINTS
 from woodpecker.streaming.core.archive import rules as archive
@@ -219,6 +218,13 @@ class Restoring:
         if self._renew_queues(fold) or rows:
             await self._save_as_only_checkpoint(log, fold, index)
 
+    async def rename_channels(self, log: Log, names: Mapping[int, str]) -> None:
+        """Give the channels of a log that nobody leads new names, which are listed by vcid."""
+        fold, index = await self._fold(log)
+        for vcid in names.keys() & fold.vchannels.keys():
+            fold.vchannels[vcid] = replace(fold.vchannels[vcid], name=names[vcid])
+        await self._save_as_only_checkpoint(log, fold, index)
+
     def _renew_queues(self, fold: Fold) -> bool:
         """Give each queue a new generation, and return whether there is any [C85]."""
         now_us = self._runtime.now_us()
@@ -236,17 +242,13 @@ class Restoring:
         usable = [ref for ref in found if is_within(ref.seq, earliest=earliest, tail=tail)]
         if not usable and earliest > 0:
             # Backups made by older versions may contain a checkpoint that their index omits.
-            found = [ref for name in reversed(there) if (ref := await self._examine(log, name))]
+            found = [
+                ref
+                for name in reversed(there)
+                if (ref := await checkpoints.examine(log, name, self._runtime))
+            ]
             usable = [ref for ref in found if is_within(ref.seq, earliest=earliest, tail=tail)]
         await self._keep_only(log, usable[: checkpoints.KEPT])
-
-    async def _examine(self, log: Log, name: str) -> CheckpointRef | None:
-        data = memoryview(await log.objects.get(name))
-        try:
-            fold = await checkpoints.in_steps(self._runtime, decoding(data))
-        except Corrupt:
-            return None
-        return checkpoints.ref_of(fold, name, data)
 
     async def _keep_only(self, log: Log, refs: Sequence[CheckpointRef]) -> None:
         def decide(found: CheckpointsRecord | None) -> CheckpointsRecord:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from woodpecker.client.writer import pacer_of
+from woodpecker.core.staleness import StaleMetadata
 from woodpecker.errors import OutcomeUnknown, WoodpeckerError
 from woodpecker.observability.names import Counter
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -246,6 +247,8 @@ class Upkeep:
             await leader.drop_trimmed()
             self._said = ""
         except (WoodpeckerError, Refused) as error:
+            if isinstance(error, StaleMetadata):
+                await leader.context.stamps.report(str(error))
             # Compare errors without their numbers, because the sizes in them differ each time.
             reason = re.sub(r"\d+", "", str(error))
             if reason != self._said:

@@ -72,6 +72,9 @@ class OwnNeeds:
         """Write the newest report that is safe, if any. Raises: Unavailable, OutcomeUnknown."""
         leader = self._leader
         if ready := [needs for needs in self._waiting if needs.seq <= safe]:
+            if self._published is None and leader.sequencer.fold.ceded:
+                # The report leaves out what a new child needs, so its split must not get lost [C450].
+                await leader.context.stamps.stamp()
             await self._stop_reading_below(ready[-1].low)
             await save_report(leader.log, ready[-1], leader.runtime.token())
             self._published, self._waiting = ready[-1], self._waiting[len(ready) :]
@@ -124,6 +127,9 @@ class FamilyNeeds:
                 reports[name] = report
         layout = await load_layout(records)
         has_changed = (layout, reports) != (self._layout, self._reports)
+        if has_changed:
+            # An old layout would lack descendants, and so their needs [C456].
+            await leader.context.stamps.check()
         self._layout, self._reports = layout, reports
         self.trim_limit = trim_limit(layout, leader.name, reports)
         self._read_ms = leader.runtime.monotonic_ms()

@@ -19,6 +19,7 @@ from woodpecker.testing.internal.stream_model.restores.cases import RESTORES
 from woodpecker.testing.internal.stream_model.sink_tombstones import SINK_TOMBSTONES
 from woodpecker.testing.internal.stream_model.sinks import SINKS
 from woodpecker.testing.internal.stream_model.splits.cases import SPLITS
+from woodpecker.testing.internal.stream_model.stamps import STAMPS
 from woodpecker.testing.internal.stream_model.starts import STARTS
 from woodpecker.testing.internal.stream_model.subscriptions import SUBSCRIPTIONS
 from woodpecker.testing.internal.stream_model.tail import TAIL
@@ -40,6 +41,7 @@ PARTS = (
     GROWTH,
     CATALOG,
     RESTORES,
+    STAMPS,
     TRANSACTIONS,
     ARCHIVE,
     STARTS,

@@ -1,0 +1,196 @@
+"""Brings the streaming service's records up to its logs, once those have been repaired.
+
+The service is stopped before the first change, and resumed after the last [C452]. Every record is
+derived from the logs, so an interrupted repair can simply be repeated. Offsets, subscriptions and
+transactions are stored in the logs, and need no repair.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from typing import TypeVar
+
+from woodpecker.app.repair.report import Findings
+from woodpecker.app.repair.service_survey import Survey, survey_service
+from woodpecker.client.environment import Environment
+from woodpecker.client.log import Log
+from woodpecker.core.service_logs import may_be_used
+from woodpecker.core.staleness import stale_error
+from woodpecker.errors import Conflict
+from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.coordinator.channels import VCID_BLOCK
+from woodpecker.streaming.core.backup.adoption import RestoredLog, Stage
+from woodpecker.streaming.core.backup.history import term_after_restore
+from woodpecker.streaming.core.backup.repairing import recovered_counters
+from woodpecker.streaming.core.channels.modes import is_restored
+from woodpecker.streaming.core.channels.recovering import UNKNOWN_SOURCE
+from woodpecker.streaming.core.cluster.election import NOBODY
+from woodpecker.streaming.core.features import CATALOG_SNAPSHOT
+from woodpecker.streaming.core.mirror.source import source_of
+from woodpecker.streaming.core.records import (
+    Assignment,
+    CatalogHead,
+    CoordinatorRecord,
+    Counters,
+    Features,
+    Life,
+)
+from woodpecker.streaming.core.splits.layout import LayoutRecord
+from woodpecker.streaming.metadata.layout import change_layout
+from woodpecker.streaming.metadata.stamps import stamps_of
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.upkeep.restore import Restoring
+
+RECORDS_AT_ONCE = 64
+RESUME = "the streaming service resumes, with a new leader for each log"
+REBUILD = "the service's topics, splits and checkpoints are recovered from the repaired logs"
+UNKNOWN = (
+    "later changes of the default retention, and which recovered logs were one channel's own",
+    "later settings of topics other than retention and compaction, such as their protection",
+    "whether a recovered channel with a name like orders:1 was a partition. It becomes one",
+    "whether a later subscription was for partition 0 alone. It is extended to all partitions",
+    "later broadcasts. Repeating one sends it again, and an unfinished one stays incomplete",
+)
+
+R = TypeVar("R")
+
+
+async def plan_service(env: Environment, repaired: Collection[str]) -> Findings:
+    """Describe the repair, and write nothing. The logs in ``repaired`` cannot be read yet."""
+    if any(map(may_be_used, repaired)):
+        return Findings(changes=[REBUILD, RESUME], unknown=list(UNKNOWN))
+    survey = await survey_service(env)
+    if any(_changes(survey)) or await stamps_of(env).find_problem():
+        return _findings(survey)
+    return Findings(problems=survey.problems)
+
+
+async def stop_service(env: Environment, repaired: Collection[str]) -> None:
+    """Stop the service if it uses any of these logs, whose repair would hide that it is old."""
+    if any(map(may_be_used, repaired)):
+        await _stop(env)
+
+
+async def repair_service(env: Environment, *, accept_loss: bool = False) -> Findings:
+    """Repair the service if it needs that. It stays stopped if problems remain.
+
+    Args:
+        accept_loss: resume it without the logs that cannot be read.
+    Raises: Unavailable, OutcomeUnknown, Conflict: repeat the repair.
+    """
+    stamps = stamps_of(env)
+    if not await stamps.find_problem() and not (plan := await plan_service(env, ())).changes:
+        return plan
+    await _stop(env)
+    survey = await survey_service(env)
+    if survey.problems and not accept_loss:
+        advice = "the service stays stopped. With --accept-loss, it resumes without those logs"
+        return Findings(problems=[*survey.problems, advice])
+    records = StreamRecords(env.catalog.store, env.runtime)
+    term = await _fence(env, records, survey)
+    await _store_logs(env, records, survey, term)
+
+    async def store_channel(name: str) -> None:
+        await _put(records, codec.VCHANNELS.key(name), survey.channels[name])
+
+    await in_pool(store_channel, list(survey.channels), RECORDS_AT_ONCE)
+    await stamps.resume_service()
+    return _findings(survey)
+
+
+async def _stop(env: Environment) -> None:
+    error = stale_error("a repair of the streaming service has not finished", where=env.url)
+    await stamps_of(env).stop_service(str(error))
+
+
+async def _put(records: StreamRecords, key: codec.Key[R], record: R) -> None:
+    await records.change(key, lambda _: record)
+
+
+async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> int:
+    """Skip all epochs, terms and ids that the lost metadata may have given out [C130]."""
+    terms = [one.term for one in survey.logs.values()]
+    terms += [one.term for one in survey.pchannels.values()]
+    if coordinator := (await records.load(codec.COORDINATOR)).record:
+        terms.append(coordinator.epoch)
+    epoch = max((one.epoch for one in survey.before.values()), default=0)
+    term = term_after_restore([one + epoch for one in terms], env.runtime.now_us())
+    await _put(records, codec.COORDINATOR, CoordinatorRecord(epoch=term, holder=NOBODY, address=""))
+
+    stored = ((await records.load(codec.FEATURES)).record or Features()).level
+    level = max([stored, *(one.level for one in survey.logs.values())])
+    if level > stored:
+        await _put(records, codec.FEATURES, Features(level=level))
+    if level >= CATALOG_SNAPSHOT:
+        # A head without pages makes the next coordinator list the records.
+        await _put(records, codec.CATALOG_HEAD, CatalogHead(epoch=term))
+
+    def skipped(found: Counters | None) -> Counters:
+        counters = recovered_counters(found or Counters(), survey.logs)
+        return replace(counters, next_vcid=max(counters.next_vcid, term * VCID_BLOCK))
+
+    await records.change(codec.COUNTERS, skipped)
+    return term
+
+
+async def _store_logs(env: Environment, records: StreamRecords, survey: Survey, term: int) -> None:
+    def with_splits(found: LayoutRecord) -> LayoutRecord:
+        if found not in (survey.old_layout, survey.layout):
+            raise Conflict("a member has split a log during the repair: run the repair again")
+        return survey.layout
+
+    async def store(name: str) -> None:
+        record = survey.pchannels[name]
+        if name in survey.checkpoints:
+            await _put(records, codec.CHECKPOINTS.key(record.log_id), survey.checkpoints[name])
+        if name in survey.logs and survey.generated.keys() & survey.logs[name].table.keys():
+            log = Log(env, record.log, record.log_id)
+            await Restoring(records, env.runtime).rename_channels(log, survey.generated)
+        if is_restored(name):
+            # Any other stage would let a later restore delete the log [C245].
+            new = RestoredLog(channel="", vcid=0, log_id=record.log_id, term=term, started_ms=0)
+            await records.change(
+                codec.RESTORED_LOGS.key(name),
+                lambda found: replace(found or new, log_id=record.log_id, stage=Stage.ADOPTED),
+            )
+        free = replace(record, state=Assignment.UNASSIGNED, owner=None, former=())
+        await _put(records, codec.PCHANNELS.key(name), replace(free, term=term, epoch=term))
+
+    if survey.layout != survey.old_layout:
+        await change_layout(records, with_splits)
+    await in_pool(store, list(survey.pchannels), RECORDS_AT_ONCE)
+
+
+def _findings(survey: Survey) -> Findings:
+    mirrors = [
+        f"the source of the mirrored topic {name!r}, which can therefore only be promoted or deleted"
+        for name, one in survey.channels.items()
+        if source_of(one.attributes) == UNKNOWN_SOURCE
+    ]
+    return Findings(
+        changes=[*_changes(survey), RESUME], unknown=[*UNKNOWN, *mirrors], problems=survey.problems
+    )
+
+
+def _changes(survey: Survey) -> Iterator[str]:
+    for name in survey.new_pchannels:
+        yield f"pchannel {name} is recovered"
+    for split in survey.layout.splits[len(survey.old_layout.splits) :]:
+        yield f"the split of {split.cession.parent} into {split.cession.child} is recovered"
+    for name in sorted(survey.checkpoints):
+        yield f"pchannel {name} continues from its newest checkpoint"
+    for name, one in survey.channels.items():
+        before = survey.before.get(name)
+        count = f"{one.partitions} partition{'s' * (one.partitions > 1)}"
+        if one.topic:
+            continue
+        if one.state is Life.DELETED:
+            yield f"topic {name!r} has been deleted, so its record is removed"
+        elif one.vcid in survey.generated:
+            yield f"a partition in {one.pchannel} whose name is taken becomes topic {name!r}"
+        elif before is None or (before.vcid, before.topic) != (one.vcid, ""):
+            yield f"topic {name!r} is recovered with {count}"
+        else:
+            yield f"topic {name!r} gets the settings that its logs apply, and has {count}"

@@ -1,0 +1,192 @@
+"""Reads the streaming service's logs, and works out the records that they require."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import field, replace
+
+from woodpecker.client.continuation import is_unused_continuation
+from woodpecker.client.environment import Environment
+from woodpecker.client.log import Log
+from woodpecker.client.reader_start import acknowledged_tail
+from woodpecker.codec import keys
+from woodpecker.core.manifest import Manifest
+from woodpecker.core.service_logs import may_be_used
+from woodpecker.errors import Corrupt, NotFound
+from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.runtime.waves import in_pool
+from woodpecker.streaming.codec import records as codec
+from woodpecker.streaming.codec.origins import ORIGIN, decode_origin
+from woodpecker.streaming.core.archive.rules import is_archived
+from woodpecker.streaming.core.backup import repairing
+from woodpecker.streaming.core.backup.repairing import LogSummary
+from woodpecker.streaming.core.backup.restoring import is_within
+from woodpecker.streaming.core.channels import recovering
+from woodpecker.streaming.core.fold import Fold
+from woodpecker.streaming.core.records import (
+    CheckpointRef,
+    CheckpointsRecord,
+    Life,
+    PchannelRecord,
+    VchannelRecord,
+)
+from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of, log_of
+from woodpecker.streaming.metadata.layout import load_layout
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.node.upkeep import checkpoints
+
+LOGS_AT_ONCE = 4
+
+
+@dataclass(slots=True, kw_only=True)
+class Survey:
+    """What the logs show, and which records differ from that. Logs go by their pchannels' names.
+
+    Attributes:
+        logs: those that are in use and could be read.
+        checkpoints: new records for the logs whose listed checkpoints are gone.
+        pchannels: the records of all logs, including ``new_pchannels``.
+        before, channels: the stored records of all channels, and the new ones where they differ.
+        generated: new names by vcid.
+        problems: what cannot be repaired.
+    """
+
+    manifests: dict[str, Manifest]
+    logs: dict[str, LogSummary] = field(default_factory=dict)
+    checkpoints: dict[str, CheckpointsRecord] = field(default_factory=dict)
+    old_layout: LayoutRecord = field(default_factory=LayoutRecord)
+    layout: LayoutRecord = field(default_factory=LayoutRecord)
+    pchannels: dict[str, PchannelRecord] = field(default_factory=dict)
+    new_pchannels: list[str] = field(default_factory=list)
+    before: dict[str, VchannelRecord] = field(default_factory=dict)
+    channels: dict[str, VchannelRecord] = field(default_factory=dict)
+    generated: dict[int, str] = field(default_factory=dict)
+    problems: list[str] = field(default_factory=list)
+
+
+async def survey_service(env: Environment) -> Survey:
+    """Fold every log of the service, and write nothing. Raises: Unavailable, InvalidRequest."""
+    records = StreamRecords(env.catalog.store, env.runtime)
+    survey = Survey(manifests=await _manifests(env))
+    survey.pchannels = {n: one.record for n, one in (await records.all(codec.PCHANNELS)).items()}
+
+    async def read(name: str) -> None:
+        manifest = survey.manifests[name]
+        try:
+            await _read_log(env, records, survey, name)
+        except Corrupt as error:
+            # An interrupted split or restore leaves a log without a checkpoint.
+            if name in survey.pchannels or not is_unused_continuation(manifest):
+                survey.problems.append(f"the channels of {name} cannot be recovered: {error}")
+
+    await in_pool(read, list(survey.manifests), LOGS_AT_ONCE)
+    survey.problems += await _nameless_logs(env)
+    survey.old_layout = await load_layout(records)
+    _add_logs(survey)
+    survey.before = {n: one.record for n, one in (await records.all(codec.VCHANNELS)).items()}
+    _add_channels(survey)
+    return survey
+
+
+async def _under(env: Environment, prefix: str) -> AsyncIterator[Manifest]:
+    start_after = ""
+    while page := await env.catalog.store.list(keys.LOGS + prefix, start_after=start_after):
+        for one in page:
+            with suppress(NotFound):
+                yield await env.catalog.read(keys.parse_manifest(one.key))
+        start_after = page[-1].key
+
+
+async def _manifests(env: Environment) -> dict[str, Manifest]:
+    # A user's log may have such a name too.
+    return {
+        one.name.removeprefix(log_of("")): one
+        async for one in _under(env, log_of("p"))
+        if may_be_used(one.name) and one.options.timestamps == "exact"
+    }
+
+
+async def _nameless_logs(env: Environment) -> list[str]:
+    """Describe the service's logs that came back under generated names."""
+    problems = []
+    async for one in _under(env, "recovered-"):
+        log = Log(env, one.name, one.log_id)
+        found = await log.objects.list(checkpoints.PREFIX)
+        if found and await checkpoints.examine(log, found[-1].name, env.runtime):
+            problems.append(
+                f"log {log.name!r} holds channels, but an earlier release created it, and only the "
+                "metadata had its name. Restore a later snapshot of the metadata, or a backup"
+            )
+    return problems
+
+
+async def _read_log(env: Environment, records: StreamRecords, survey: Survey, name: str) -> None:
+    manifest = survey.manifests[name]
+    log = Log(env, manifest.name, manifest.log_id)
+    record = (await records.load(codec.CHECKPOINTS.key(log.log_id))).record or CheckpointsRecord()
+    there = [one.name for one in await log.objects.list(checkpoints.PREFIX)]
+    earliest, tail = await log.earliest(), await acknowledged_tail(env, log.name, log.log_id)
+
+    def is_usable(object_name: str) -> bool:
+        seq = checkpoints.seq_of(object_name)
+        return object_name in there and is_within(seq, earliest=earliest, tail=tail)
+
+    listed = [ref.object for ref in record.checkpoints]
+    is_current = is_usable(listed[0]) if listed else earliest == 0
+    refs: list[CheckpointRef] = []
+    if is_current:
+        fold = await checkpoints.load_checkpoint(records, log, env.runtime)
+    else:
+        usable = filter(is_usable, reversed(there))
+        refs = [ref for one in usable if (ref := await checkpoints.examine(log, one, env.runtime))]
+        fold = await checkpoints.read_checkpoint(log, refs[0], env.runtime) if refs else Fold()
+    await checkpoints.fold_rest(log, fold, max(tail, fold.next_seq), checkpoints.Progress())
+    if not is_current:
+        survey.checkpoints[name] = CheckpointsRecord(
+            checkpoints=tuple(refs[: checkpoints.KEPT]),
+            reserve=tuple(refs[checkpoints.KEPT :]),
+            has_archive=record.has_archive or is_archived(fold),
+        )
+    origin = None
+    if fold.parent:
+        with suppress(NotFound):
+            origin = decode_origin(await log.objects.get(ORIGIN), where=f"{log.name} {ORIGIN}")
+    is_used = not is_unused_continuation(manifest)
+    survey.logs[name] = repairing.summary_of(name, fold, origin, is_used=is_used)
+
+
+def _add_logs(survey: Survey) -> None:
+    """Recover the splits, and leave out the logs that never became pchannels."""
+    layout = survey.layout = repairing.recovered_layout(survey.old_layout, survey.logs)
+    holders, lost = holders_of(layout), repairing.lost_children(layout, survey.logs)
+    survey.problems += [
+        f"an earlier release split {name} off another log, and only the metadata recorded how. "
+        "Restore a snapshot of the metadata from after that split, or a backup"
+        for name in lost
+    ]
+    for name in sorted(survey.logs.keys() - survey.pchannels.keys()):
+        if name in lost or not (survey.logs[name].is_used or holders.ancestors(name)):
+            del survey.logs[name]
+            survey.checkpoints.pop(name, None)
+            continue
+        log_id, mode = survey.manifests[name].log_id, repairing.pin_in(holders, name)
+        survey.pchannels[name] = PchannelRecord(
+            name=name, log=log_of(name), log_id=log_id, mode=mode
+        )
+        survey.new_pchannels.append(name)
+
+
+def _add_channels(survey: Survey) -> None:
+    holders = holders_of(survey.layout)
+    found = repairing.held_partitions(holders, survey.logs)
+    survey.generated = recovering.generated_names(survey.before, found)
+    found |= {vcid: replace(found[vcid], name=name) for vcid, name in survey.generated.items()}
+
+    def is_gone(record: VchannelRecord) -> bool:
+        log = survey.logs.get(holders.of(record.pchannel, record.vcid))
+        is_alive = record.state is not Life.DELETED
+        return is_alive and log is not None and log.table.is_retired(record.vcid)
+
+    after = recovering.recovered(survey.before, found, is_gone)
+    survey.channels = {n: one for n, one in sorted(after.items()) if one != survey.before.get(n)}

@@ -1,0 +1,51 @@
+"""How a service notices that its metadata was put back to an earlier state.
+
+- [C450] After a change of the service's records, and before anybody relies on it, the number in the
+  stamp record is raised, and then a *stamp* with that number is stored beside the data. Metadata
+  that lacks the change therefore has a lower number than that stamp.
+- [C451] The metadata is old if a record that was read after the listing does not cover each stamp.
+- [C452] Whoever finds old metadata stores the reason in the record. That stops the whole service,
+  and only a repair removes it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from woodpecker.lazy_dataclasses import dataclass
+
+PREFIX = "stamps/"
+_KEY = re.compile(rf"{PREFIX}([0-9]{{20}})-([0-9a-f]+)")
+
+
+class Stamp(NamedTuple):
+    """An empty object. Its random token tells it from one of equal number after a restore."""
+
+    number: int
+    token: str
+
+    @property
+    def key(self) -> str:
+        """The key of the object."""
+        return f"{PREFIX}{self.number:020d}-{self.token}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StampRecord:
+    """The newest stamp that may exist, and why the service has stopped, or ""."""
+
+    number: int = 0
+    token: str = ""
+    problem: str = ""
+
+
+def stamps_in(keys: Iterable[str]) -> list[Stamp]:
+    """Return the stamps among these keys."""
+    return [Stamp(int(found[1]), found[2]) for key in keys if (found := _KEY.fullmatch(key))]
+
+
+def covers(record: StampRecord, stamps: Iterable[Stamp]) -> bool:
+    """Return whether the metadata has all changes that these stamps stand for [C451]."""
+    return all(one.number < record.number or one == (record.number, record.token) for one in stamps)

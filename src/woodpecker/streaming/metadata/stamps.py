@@ -1,0 +1,197 @@
+"""Writes and checks the stamps that reveal old metadata. ``core/backup/stamps.py`` has the rules."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from woodpecker.client.environment import Environment
+from woodpecker.core.costs import is_billed
+from woodpecker.core.staleness import StaleMetadata, stale_error
+from woodpecker.errors import (
+    AlreadyExists,
+    Conflict,
+    OutcomeUnknown,
+    Unavailable,
+    WoodpeckerError,
+)
+from woodpecker.runtime.retry import with_retries
+from woodpecker.runtime.runtime import Runtime
+from woodpecker.runtime.shared import SharedCall
+from woodpecker.runtime.waves import together
+from woodpecker.storage.base import ObjectStore
+from woodpecker.streaming.codec.records import STAMP
+from woodpecker.streaming.core.backup.stamps import PREFIX, Stamp, StampRecord, covers, stamps_in
+from woodpecker.streaming.metadata.store import Seen, StreamRecords
+
+POLL_MS, BILLED_POLL_MS = 5_000.0, 60_000.0
+# A change and its loss may both fall between two polls, so the stamps are also listed this often.
+LIST_MS = 300_000.0
+# A stamp builds on a check of at most this age, instead of making its own.
+RECENT_MS = 2_000.0
+PATIENCE_S = 2.0
+TRIES = 8
+DELETED_TOGETHER = 16
+
+_log = logging.getLogger("woodpecker.streaming")
+
+
+class Stamps:
+    """One process's view of whether the service's metadata is current. Use it on one event loop.
+
+    Attributes:
+        problem: why the service must not run, as last found, or "".
+        listeners: are called when a problem appears.
+    """
+
+    def __init__(self, records: StreamRecords, objects: ObjectStore, runtime: Runtime) -> None:
+        self.problem = ""
+        self.listeners: list[Callable[[], None]] = []
+        self._records = records
+        self._objects = objects
+        self._runtime = runtime
+        self._seen: Seen[StampRecord] = Seen(record=None, version=None)
+        self._listed: list[Stamp] = []
+        self._checked_ms = -math.inf
+        self._shared_check = SharedCall(self._check, gathers=True)
+        self._shared_stamp = SharedCall(self._stamp, gathers=True)
+
+    @property
+    def _record(self) -> StampRecord:
+        return self._seen.record or StampRecord()
+
+    async def find_problem(self) -> str:
+        """Return why the service must not run, or "", and write nothing. Raises: Unavailable."""
+        record, listed = StampRecord(), list[Stamp]()
+
+        async def load() -> None:
+            nonlocal record
+            self._seen = await self._records.load(STAMP)
+            record = self._record
+
+        async def list_stamps() -> None:
+            async for page in self._objects.list(PREFIX):
+                listed.extend(stamps_in(one.key for one in page))
+
+        await together(lambda read: read(), (load, list_stamps))
+        if not covers(record, listed):
+            # Only a record that was read after the listing is evidence [C451].
+            await load()
+        self._listed = listed
+        if record.problem or covers(record, listed):
+            return record.problem
+        what = "the streaming service's records lack changes of topics, logs or users"
+        return str(stale_error(what, where=max(listed).key))
+
+    async def check(self) -> None:
+        """Prove that the records read so far were not old. Raises: StaleMetadata, Unavailable."""
+        await self._shared_check()
+
+    async def _check(self) -> None:
+        if problem := await self.find_problem():
+            await self.report(problem)
+            raise StaleMetadata(problem, where=STAMP.path)
+        self.problem, self._checked_ms = "", self._runtime.monotonic_ms()
+
+    async def stamp(self) -> None:
+        """Make sure that metadata without the changes so far would be noticed [C450].
+
+        Raises: StaleMetadata. OutcomeUnknown: the changes may not be relied on yet.
+        """
+        try:
+            await self._shared_stamp()
+        except StaleMetadata:
+            raise
+        except WoodpeckerError as error:
+            text = f"the change could not be confirmed in {self._objects.url}: {error}"
+            raise OutcomeUnknown(text) from error
+
+    async def stamp_if_possible(self) -> None:
+        """Stamp a change that must also work while the bucket is full or unreachable."""
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                await self.stamp()
+        except (WoodpeckerError, TimeoutError) as error:
+            _log.warning(
+                "the change is stored, but a restore of older metadata could undo it unnoticed: %s",
+                str(error) or "the store is slow",
+            )
+
+    async def _stamp(self) -> None:
+        async def attempt() -> None:
+            is_recent = self._runtime.monotonic_ms() - self._checked_ms <= RECENT_MS
+            # Another task's check may have read a record, and not have judged it yet.
+            is_sound = not self._record.problem and covers(self._record, self._listed)
+            if self.problem or not (is_recent and is_sound):
+                await self.check()
+            try:
+                await self._write(self._record.number + 1)
+            except (Conflict, OutcomeUnknown) as error:
+                self._checked_ms = -math.inf
+                raise Unavailable(str(error)) from error
+
+        await with_retries(self._runtime, attempt, Unavailable, tries=TRIES)
+
+    async def _write(self, number: int) -> None:
+        record = StampRecord(number=number, token=self._runtime.token())
+        version = await self._records.put(STAMP, record, expect=self._seen.version)
+        self._seen = Seen(record=record, version=version)
+        with suppress(AlreadyExists):
+            await self._objects.create(Stamp(number, record.token).key, b"")
+        older = [one.key for one in self._listed if one.number < number]
+        if len(older) >= DELETED_TOGETHER:
+            self._listed = []
+            with suppress(WoodpeckerError):
+                await self._objects.delete(older)
+
+    async def report(self, problem: str) -> None:
+        """Stop the service in this process, and tell the others if the store allows it [C452]."""
+        seen, record = self._seen, self._record
+        try:
+            # A single attempt cannot undo a repair that has ended since the last check.
+            with suppress(WoodpeckerError, TimeoutError):
+                async with asyncio.timeout(PATIENCE_S):
+                    if not record.problem:
+                        stopped = replace(record, problem=problem)
+                        await self._records.put(STAMP, stopped, expect=seen.version)
+        finally:
+            is_new, self.problem = not self.problem, problem
+            if is_new:
+                _log.error("the streaming service has stopped: %s", problem)
+                for listener in self.listeners:
+                    listener()
+
+    async def follow(self) -> None:
+        """Notice restores, the reports of other members, and repairs, until cancelled."""
+        usual_ms = BILLED_POLL_MS if is_billed(self._records.store.url) else POLL_MS
+        while True:
+            await self._runtime.sleep_ms(POLL_MS if self.problem else usual_ms)
+            with suppress(WoodpeckerError):
+                record = (await self._records.load(STAMP)).record or StampRecord()
+                is_due = self._runtime.monotonic_ms() - self._checked_ms >= LIST_MS
+                if is_due or self.problem or record.problem or record != self._record:
+                    await self.check()
+
+    # --- for a repair ---
+
+    async def stop_service(self, problem: str) -> None:
+        """Keep the service stopped until ``resume_service``. Raises: Unavailable, OutcomeUnknown."""
+        await self._records.change(
+            STAMP, lambda found: replace(found or StampRecord(), problem=problem)
+        )
+
+    async def resume_service(self) -> None:
+        """Declare the metadata current. Raises: Conflict, Unavailable, OutcomeUnknown."""
+        await self.find_problem()
+        await self._write(max([self._record.number, *(one.number for one in self._listed)]) + 1)
+
+
+def stamps_of(env: Environment) -> Stamps:
+    """Return a new view of the stamps of an open store."""
+    return Stamps(
+        StreamRecords(env.catalog.store, env.runtime), env.places.objects(""), env.runtime
+    )

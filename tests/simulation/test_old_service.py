@@ -1,0 +1,225 @@
+"""A service notices old metadata, and its repair brings back all that it had acknowledged."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+from tests.seeds import seeds
+from tests.simulation.old_service import LONG_S, run_seed, tell
+from tests.stateful.old_metadata import put_back, repair, snapshot_of
+from tests.unit.streaming.split_kit import run_cluster
+
+import woodpecker as wp
+from woodpecker.app.dialing import access_of
+from woodpecker.app.repair import service
+from woodpecker.codec import keys
+from woodpecker.streaming.codec.records import LAYOUT
+from woodpecker.streaming.core.backup import repairing
+from woodpecker.streaming.core.backup.stamps import PREFIX
+from woodpecker.streaming.core.channels import recovering
+from woodpecker.streaming.metadata import stamps
+from woodpecker.streaming.node import owner
+from woodpecker.streaming.node.splitting import delete_unused_log
+from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_the_metadata_of_a_random_moment_loses_nothing(seed):
+    run_seed(seed)
+
+
+async def before(story, change):
+    """Create topic a, and return the metadata from before a change."""
+    await story.create("a", retention_age_s=LONG_S)
+    snapshot = snapshot_of(story.town)
+    await change("a")
+    return snapshot
+
+
+async def stops_and_recovers(story, snapshot, *, kill=True):
+    assert await story.put_back(snapshot, kill=kill), "old metadata is not noticed"
+    await story.repair()
+    await story.check()
+
+
+async def a_later_topic(story):
+    await stops_and_recovers(story, await before(story, lambda _: story.create("b", own_log=True)))
+
+
+async def a_later_split(story):
+    await stops_and_recovers(story, await before(story, story.split))
+
+
+async def a_later_user(story):
+    async def add(name):
+        async with story.cluster.store() as store:
+            await access_of(store).set_password(name, "a long password")
+
+    # No member sees the stamp record change, so only the rare listing can tell.
+    snapshot = await before(story, add)
+    put_back(story.town, snapshot)
+    await asyncio.sleep(310)
+    assert not story.town.leaders()
+    await stops_and_recovers(story, snapshot, kill=False)
+
+
+async def a_later_broadcast(story):
+    channel = await story.client.create_channel("a")
+    snapshot = snapshot_of(story.town)
+    await story.client.broadcast(["a"], b"1", key="1")
+    assert await story.put_back(snapshot)
+    await story.repair()
+    await story.client.broadcast(["a"], b"2", key="2")
+    assert [one.payload async for one in channel.consume(end="tail")] == [b"1", b"2"]
+
+
+async def an_old_retention(story):
+    snapshot = await before(story, story.keep_longer)
+    put_back(story.town, snapshot)
+    with suppress(wp.Corrupt):
+        await story.client.alter_channel("a", retention_bytes=1 << 40)
+    await stops_and_recovers(story, snapshot)
+
+
+async def a_lost_protection(story):
+    snapshot = await before(story, lambda name: story.client.alter_channel(name, protected=True))
+    put_back(story.town, snapshot)
+    with suppress(wp.Corrupt):
+        await story.client.delete_channel("a")
+    await stops_and_recovers(story, snapshot)
+
+
+async def a_topic_created_again(story):
+    snapshot = await before(story, lambda _: story.create("b"))
+    put_back(story.town, snapshot)
+    with suppress(wp.Corrupt):
+        await story.client.create_channel("b")
+    await stops_and_recovers(story, snapshot)
+
+
+async def a_parent_that_frees_space(story):
+    snapshot = await before(story, story.split)
+    (parent,) = (leader for _, leader in story.town.leaders() if leader.name == "p0")
+    put_back(story.town, snapshot)
+    family = FamilyNeeds(parent)
+    with suppress(wp.Corrupt):
+        await family.read()
+    assert family.is_needed(token=1, leader_tick=0)
+
+
+async def a_child_that_looks_unused(story):
+    await before(story, story.split)
+    (child,) = (leader for _, leader in story.town.leaders() if leader.name == "p5000")
+    log, records = child.log, child.context.records
+    snapshot = next(one for one in story.moments if keys.manifest(log.name) in one)
+    put_back(story.town, snapshot)
+    async with story.cluster.store() as store:
+        with pytest.raises(wp.Corrupt):
+            await delete_unused_log(store.environment, records, log.name, log.log_id)
+    await stops_and_recovers(story, snapshot)
+
+
+async def only_an_old_layout(story):
+    await before(story, story.split)
+    await story.cluster.kill()
+    snapshot = snapshot_of(story.town)
+    del snapshot[LAYOUT.path]
+    await stops_and_recovers(story, snapshot)
+
+
+async def no_metadata_at_all(story):
+    for change in (story.create, story.split, story.commit, story.transact, story.wait):
+        await change("a")
+    await stops_and_recovers(story, {})
+
+
+def unchecked(function):
+    """Return the mutation by which one function skips its check of the stamps."""
+    real = stamps.Stamps.check
+
+    def check(self):
+        return asyncio.sleep(0) if sys._getframe(1).f_code.co_name == function else real(self)
+
+    return stamps.Stamps, "check", check
+
+
+def without_broadcasts(counters, logs):
+    return replace(repairing.recovered_counters(counters, logs), next_broadcast=1)
+
+
+MUTANTS = [
+    (a_later_topic, (stamps, "covers", lambda *_: True)),
+    (a_later_split, (repairing, "recovered_layout", lambda layout, _: layout)),
+    (a_later_user, (stamps, "LIST_MS", 1e9)),
+    (a_later_broadcast, (service, "recovered_counters", without_broadcasts)),
+    (an_old_retention, unchecked("_apply")),
+    (an_old_retention, (recovering, "_with_retention", lambda topic, _: topic)),
+    (a_lost_protection, unchecked("delete")),
+    (a_topic_created_again, unchecked("_begin")),
+    (a_parent_that_frees_space, unchecked("read")),
+    (only_an_old_layout, (owner, "_check_splits", lambda *_: None)),
+]
+
+
+@pytest.mark.parametrize(
+    "scenario", [*dict(MUTANTS), a_child_that_looks_unused, no_metadata_at_all]
+)
+def test_nothing_is_lost(scenario):
+    tell(scenario)
+
+
+@pytest.mark.parametrize(("scenario", "mutation"), MUTANTS)
+def test_a_mutant_is_caught(scenario, mutation, monkeypatch):
+    monkeypatch.setattr(*mutation)
+    with pytest.raises(AssertionError):
+        tell(scenario)
+
+
+def test_a_topic_that_an_earlier_release_has_replaced_gets_a_generated_name():
+    async def scenario(story):
+        snapshot = await before(story, lambda _: story.create("b", 1))
+        vcid, (values,) = (await story.client.open_channel("b")).vcid, story.topics["b"].partitions
+        put_back(story.town, snapshot)
+        await story.town.objects.delete([k for k in story.town.bucket.objects if PREFIX in k])
+        await story.restart()
+        await story.create("b", 1)
+        await story.cluster.kill()
+        await story.repair()
+        found = await story.client.open_channel(f"recovered-{vcid}")
+        assert [one.payload async for one in found.consume(end="tail")] == list(values.values())
+        await story.client.delete_channel(found.name)
+        await story.check()
+
+    tell(scenario)
+
+
+def test_replaced_checkpoints_alone_stop_the_service():
+    async def scenario(cluster):
+        channel, snapshots = await cluster.client.create_channel("a"), []
+        async with channel.producer() as producer:
+            for _ in range(6):
+                await producer.send(b"m")
+                await asyncio.sleep(5)
+                snapshots.append(snapshot_of(cluster.town))
+        cluster.kill("n0")
+        put_back(cluster.town, snapshots[1])
+        with pytest.raises(wp.Corrupt, match=r"later checkpoints.*woodpecker repair"):
+            await cluster.grow()
+        await repair(cluster)
+        await asyncio.sleep(6)
+        assert len([one async for one in channel.consume(end="tail")]) == 6
+
+    run_cluster(scenario, members=1, checkpoint_age_ms=2_000)
+
+
+def test_old_stamps_are_deleted():
+    async def scenario(cluster):
+        for number in range(2 * stamps.DELETED_TOGETHER + 2):
+            await cluster.client.create_channel(f"c{number}")
+        return sum(key.startswith(PREFIX) for key in cluster.town.bucket.objects)
+
+    assert 0 < run_cluster(scenario, members=1) <= stamps.DELETED_TOGETHER
