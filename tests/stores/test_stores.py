@@ -12,6 +12,8 @@ from tests.seeds import drawn
 from tests.stores.contents import contents_of
 
 import woodpecker as wp
+from woodpecker.app.repair.report import Findings
+from woodpecker.app.repair.store import plan_repair
 from woodpecker.host.ports import free_port
 from woodpecker.streaming import Standalone
 
@@ -38,6 +40,7 @@ async def test_a_directory_store_opens_whole_and_goes_on(written):
     channels = {name: facts for name, facts in before.items() if name.startswith("channel ")}
     async with wp.connect(url, read_only=True) as client:
         assert await contents_of(client) == logs
+        assert (await plan_repair(client.environment)).findings == Findings()
     async with wp.connect(url) as client:
         assert await contents_of(client, channels=True) == channels
         for name in logs.keys() - {"ended"}:

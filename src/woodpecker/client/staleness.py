@@ -140,8 +140,8 @@ class StalenessGuard:
             known.checked_ms = self._env.runtime.monotonic_ms()
             return
         match command:
-            case commands.OpenWriter(to_delete=False):
-                await self.check_in_use(found)
+            case commands.OpenWriter():
+                # A takeover checks first, so that it reports an unreachable bucket at once.
                 known.token = command.token
             case commands.OpenSegment() if not known.is_conclusive:
                 # The writer has now reached enough nodes.

@@ -11,9 +11,12 @@ from woodpecker.client.environment import Environment
 from woodpecker.core.commands import CloseSegment, Command, OpenWriter, Ownership
 from woodpecker.core.manifest import Claim, Loss, Manifest
 from woodpecker.core.register import Register, fold
-from woodpecker.errors import Corrupt, Fenced, LogEnded, NotFound
+from woodpecker.errors import Corrupt, Fenced, LogEnded, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.metadata.cas import CHANGE_TIMEOUT_MS
+from woodpecker.metadata.catalog import Versioned
 from woodpecker.observability.names import Counter, Event, Histogram, Span
+from woodpecker.runtime.retry import Backoff
 from woodpecker.segments.base import Recovered, SegmentRef
 
 
@@ -92,10 +95,26 @@ async def raise_epoch(
             to_delete=to_delete,
         )
 
-    manifest = await env.catalog.change(name, command)
+    seen = await _load_patiently(env, name)
+    # A deletion makes its own check, which can be forced.
+    if not to_delete and seen.manifest is not None and not seen.manifest.deleting:
+        await env.staleness.check_in_use(seen.manifest)
+    manifest = await env.catalog.change(name, command, seen=seen)
     owner = Ownership(log_id=manifest.log_id, epoch=manifest.epoch, token=token)
     env.hub.moved(manifest.log_id)
     return manifest, owner
+
+
+async def _load_patiently(env: Environment, name: str) -> Versioned:
+    """Read the manifest, and wait for the metadata store as long as a change would."""
+    backoff = Backoff(env.runtime, timeout_ms=CHANGE_TIMEOUT_MS)
+    while True:
+        try:
+            return await env.catalog.load(name)
+        except Unavailable:
+            if backoff.is_overdue():
+                raise
+        await backoff.pause()
 
 
 async def close_open_segment(

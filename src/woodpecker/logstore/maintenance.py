@@ -454,6 +454,7 @@ class NodeMaintenance:
         _log.warning(
             "log %s: the writer is gone; segment %d is closed so that it can move", name, segment.id
         )
+        await env.staleness.check_in_use(manifest)
         with contextlib.suppress(Fenced):
             taken = await env.catalog.change(name, command)
             owner = Ownership(log_id=taken.log_id, epoch=taken.epoch, token=token)

@@ -139,10 +139,12 @@ class Catalog:
         command: Command | MakeCommand,
         *,
         timeout_ms: int = CHANGE_TIMEOUT_MS,
+        seen: Versioned | None = None,
     ) -> Manifest:
         """Carry ``command`` out on the log's manifest; return the state that shows its effect.
 
         A callable makes the command from the state first read, once: it must not be made anew later.
+        ``seen`` replaces that first read.
         Raises:
             NotFound, AlreadyExists, Conflict, Fenced, LogEnded, Corrupt: the command was refused.
             Unavailable: not applied. OutcomeUnknown: sent, and no word about it in time.
@@ -154,8 +156,8 @@ class Catalog:
         planned: tuple[Manifest | None, Command, Manifest] | None = None
 
         async def read() -> tuple[Manifest | None, str | None]:
-            seen = await self.load(name)
-            return seen.manifest, seen.version
+            now = await self.load(name)
+            return now.manifest, now.version
 
         def decide(found: Manifest | None) -> Write[Manifest | None] | None:
             nonlocal command, is_sent, planned
@@ -187,6 +189,7 @@ class Catalog:
             decide=decide,
             what=f"log {name!r}",
             timeout_ms=timeout_ms,
+            seen=None if seen is None else (seen.manifest, seen.version),
             before_write=before_write,
         ).run()
         assert manifest is not None

@@ -214,7 +214,7 @@ async def test_a_log_of_files_moves_into_a_bucket_and_is_repaired_there(
         await log.verify()
         await client.delete_log("orders")
         left = [info.key async for page in objects.list(log.log_id) for info in page]
-        assert left == []
+        assert left == [f"{log.log_id}/sealed/note-deleted"]
 
 
 WORKER = """

@@ -1,4 +1,4 @@
-"""A deleted log leaves end marks and a tombstone, and thirty days later nothing, or a small record."""
+"""A deleted log leaves end marks, an empty note and a tombstone, and thirty days later nothing, or a small record."""
 
 from __future__ import annotations
 
@@ -54,12 +54,12 @@ async def test_what_is_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pla
         log_id = await one_life(client)
         objects = client.environment.places.objects("")
         assert set(await left(objects, log_id)) == (
-            set() if place == "local disk" else {MARK_BYTES}
+            {0} if place == "local disk" else {0, MARK_BYTES}
         )
         cursor = [f"meta/cursors/{log_id}/billing"] if place == "network file system" else []
         assert await records(client.environment.catalog.store) == [*cursor, "meta/logs/orders"]
         if place == "local disk":
-            assert not [path for path in tmp_path.rglob("*") if log_id in path.name]
+            assert list(tmp_path.rglob(f"*{log_id}*")) == [tmp_path / "store/objects" / log_id]
     late = LaterRuntime(MONTH_US + 60_000_000)
     monkeypatch.setattr(  # the clock of a directory is that of its files: it moves as well
         "woodpecker.storage.local.LocalObjectStore.clock_ms", _clock_of(late)

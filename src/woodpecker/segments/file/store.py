@@ -164,8 +164,9 @@ class FileSegments:
         return Survey(where=where, last=found[-1].id if found else None), found
 
     async def log_names(self) -> dict[str, str]:
-        """Return the logs that have a directory here, unless other stores may share the buffer."""
-        return dict.fromkeys(await self.logs(), "") if self._is_private else {}
+        """Return the logs that have blocks here, unless other stores may share the buffer."""
+        ids = await self.logs() if self._is_private else ()
+        return {log_id: "" for log_id in ids if (await self.discover(log_id, 0))[1]}
 
     async def close(self) -> None:
         if self._expiry is not None:
