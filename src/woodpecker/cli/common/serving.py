@@ -15,7 +15,9 @@ from typing import Any, Protocol, TypeVar
 from woodpecker.cli.common.exits import INTERNAL
 from woodpecker.cli.common.systemd import Supervisor
 from woodpecker.core.text import one_line, visible
+from woodpecker.host.allocator import keep_freed_memory
 from woodpecker.host.machine import raise_open_files_limit
+from woodpecker.host.memory import available_bytes
 from woodpecker.host.system import handling_stop_signals
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.runtime.tasks import cancel_and_wait
@@ -57,6 +59,7 @@ def run_server(
     """
     _log_to_stderr()
     raise_open_files_limit()
+    keep_freed_memory(available_bytes(), os.environ)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.run(_serve(make, say_ready, until or stop_signals))

@@ -1,0 +1,41 @@
+"""Lets a server reuse the memory of large buffers.
+
+By default, glibc gives such memory back to the kernel almost at once. The next buffer then takes a
+page fault for every 4 kB, which costs several times as much as filling it.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+
+M_TRIM_THRESHOLD, M_MMAP_THRESHOLD, M_ARENA_MAX = -1, -3, -8  # malloc.h
+LEAST_AVAILABLE_BYTES = 2 << 30
+KEPT_SHARE, KEPT_MOST_BYTES = 1 / 32, 256 << 20
+LARGEST_REUSED_BYTES = 32 << 20  # glibc accepts no more
+
+
+def malloc_options(available_bytes: int, env: Mapping[str, str]) -> dict[int, int]:
+    """Return the options to set. There are none if memory is scarce or the user has chosen some."""
+    is_chosen = "glibc.malloc." in env.get("GLIBC_TUNABLES", "") or any(
+        name.startswith("MALLOC_") for name in env
+    )
+    if is_chosen or available_bytes < LEAST_AVAILABLE_BYTES:
+        return {}
+    return {
+        M_MMAP_THRESHOLD: LARGEST_REUSED_BYTES,
+        M_TRIM_THRESHOLD: min(KEPT_MOST_BYTES, int(available_bytes * KEPT_SHARE)),
+        # Otherwise each thread would keep free memory of its own.
+        M_ARENA_MAX: 1,
+    }
+
+
+def keep_freed_memory(available_bytes: int, env: Mapping[str, str]) -> None:
+    """Set those options for the whole process, if it uses glibc. Call this before threads start."""
+    if sys.platform == "linux":
+        import ctypes  # noqa: PLC0415  other commands should not spend time on loading it
+
+        if (mallopt := getattr(ctypes.CDLL(None), "mallopt", None)) is not None:
+            for option, value in malloc_options(available_bytes, env).items():
+                if not mallopt(option, value):
+                    break
