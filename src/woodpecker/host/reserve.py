@@ -19,9 +19,14 @@ T = TypeVar("T")
 
 
 class DiskReserve:
-    """A file that holds the room. Any number of processes may keep and spend it."""
+    """A file that holds the room. Any number of processes may keep and spend it.
 
-    def __init__(self, path: Path) -> None:
+    Args:
+        other: another reserve on the same disk, which is borrowed if this one was never made.
+    """
+
+    def __init__(self, path: Path, other: Path | None = None) -> None:
+        self._other = None if other is None else DiskReserve(other)
         self._path = path
         self.is_kept = False  # all of it, as far as this process knows
         self._lock = threading.Lock()
@@ -37,11 +42,13 @@ class DiskReserve:
             if error.errno not in NO_ROOM:
                 raise
             with self._lock:
-                self.spend()
+                lender = self
+                if not self.spend() and self._other is not None and self._other.spend():
+                    lender = self._other
                 try:
                     return write()
                 finally:
-                    self.keep()
+                    lender.keep()
         if not self.is_kept:
             with self._lock:
                 self.keep()

@@ -69,9 +69,9 @@ class LocalObjectStore:
         runtime: Runtime,
         *,
         read_only: bool = False,
-        reserve: Path | None = None,
+        reserve: DiskReserve | None = None,
     ) -> None:
-        self._reserve = None if reserve is None else DiskReserve(reserve)
+        self._reserve = reserve
         self._root = os.path.abspath(os.fspath(root))
         self._runtime = runtime
         self._read_only = read_only

@@ -6,8 +6,14 @@ import os
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from woodpecker.app.store.directory import OBJECTS_DIR, RESERVE_FILE, refuse_directory_on_windows
+from woodpecker.app.store.directory import (
+    OBJECTS_DIR,
+    RESERVE_FILE,
+    SQLITE_FILE,
+    refuse_directory_on_windows,
+)
 from woodpecker.errors import InvalidRequest
+from woodpecker.host.reserve import DiskReserve
 from woodpecker.metadata.base import MetadataStore
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import ObjectStore
@@ -21,9 +27,8 @@ def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bo
     if settings.scheme == "file":
         refuse_directory_on_windows()
         path = Path(settings.path)
-        return LocalObjectStore(
-            path / OBJECTS_DIR, runtime, read_only=read_only, reserve=path / RESERVE_FILE
-        )
+        reserve = DiskReserve(path / RESERVE_FILE, path / f"{SQLITE_FILE}-reserve")
+        return LocalObjectStore(path / OBJECTS_DIR, runtime, read_only=read_only, reserve=reserve)
     if settings.scheme == "memory":
         return MemoryObjectStore()
     from woodpecker.storage.cloud import CloudObjectStore
