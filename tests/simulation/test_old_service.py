@@ -131,10 +131,11 @@ async def only_an_old_layout(story):
     await stops_and_recovers(story, snapshot)
 
 
-async def no_metadata_at_all(story):
+async def a_snapshot_of_the_empty_store(story):
     for change in (story.create, story.split, story.commit, story.transact, story.wait):
         await change("a")
-    await stops_and_recovers(story, {})
+    marker = snapshot_of(story.town)[keys.METADATA_MARKER]
+    await stops_and_recovers(story, {marker.key: marker})
 
 
 def unchecked(function):
@@ -166,7 +167,7 @@ MUTANTS = [
 
 
 @pytest.mark.parametrize(
-    "scenario", [*dict(MUTANTS), a_child_that_looks_unused, no_metadata_at_all]
+    "scenario", [*dict(MUTANTS), a_child_that_looks_unused, a_snapshot_of_the_empty_store]
 )
 def test_nothing_is_lost(scenario):
     tell(scenario)

@@ -154,14 +154,7 @@ class StreamingNode:
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
         self._mirrored_groups = GroupRequests()
         self._children = Children(dialer, routing)
-        self._session = StreamNodeSession(
-            records,
-            runtime,
-            node,
-            settings=settings,
-            on_change=self._record_changed,
-            on_lost=self._session_lost,
-        )
+        self._session = self._new_session(records, runtime, settings)
         authorizer = authorizer or Authorizer(Keyring(runtime=runtime), runtime)
         self._context = NodeContext(
             runtime=runtime,
@@ -184,6 +177,18 @@ class StreamingNode:
         self._billing = Billing(runtime, settings, self._owners, spent)
         self.checkups = self._new_checkups(links)
         self._statuses = Statuses(self._context, self._owners, self._billing, self.checkups)
+
+    def _new_session(
+        self, records: StreamRecords, runtime: Runtime, settings: StreamSettings
+    ) -> StreamNodeSession:
+        return StreamNodeSession(
+            records,
+            runtime,
+            self.node,
+            settings=settings,
+            on_change=self._record_changed,
+            on_lost=self._session_lost,
+        )
 
     def _new_checkups(self, links: LinkProbe | None) -> Checkups | None:
         return Checkups(self._context, self._owners, links, self._has_fault) if links else None

@@ -215,7 +215,7 @@ def test_what_an_earlier_version_wrote_is_read_and_written_alike() -> None:
     """Written by this: ``b"".join(codec.encode(one, nonce=NONCE) for one in SAMPLES)``; a new field with a default may be added."""
     lines = (Path(__file__).parent / "records.v1.jsonl").read_bytes().splitlines(keepends=True)
     # The samples of later records are in tests/golden.
-    for line, record in zip(lines, SAMPLES[:-8], strict=True):
+    for line, record in zip(lines, SAMPLES[:-9], strict=True):
         assert codec.decode(line, type(record), where="golden") == record
 
 
