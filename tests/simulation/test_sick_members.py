@@ -50,7 +50,7 @@ def run(ailment, victim, prepare=lambda _: None, **changes):
 
 
 def probes(town):
-    return town.to_objects.seen["create other"]
+    return town.to_objects.seen["create probe"]
 
 
 @pytest.mark.parametrize(("ailment", "victim"), ONE_VICTIM)

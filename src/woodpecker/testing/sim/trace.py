@@ -28,8 +28,8 @@ def kind_of(key: str, size: int = -1) -> str:
     """What lies at ``key``: "manifest", "block", "mark" (by its size), "sealed" and so on."""
     if key.startswith(keys.LOGS):
         return "manifest"
-    if key.startswith("meta/"):
-        return key.split("/")[1].removesuffix("s")
+    if key.startswith(("meta/", "probe/")):
+        return key.removeprefix("meta/").partition("/")[0].removesuffix("s")
     match keys.parse_object(key):
         case keys.BlockKey():
             return "mark" if endmark.is_mark_size(size) else "block"
