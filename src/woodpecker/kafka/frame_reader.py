@@ -16,8 +16,11 @@ from woodpecker.kafka.wire.tables import Malformed, Part
 
 FRAME_MIN_BYTES, FRAME_MAX_BYTES = 8, 32 << 20
 BUFFER_BYTES = 256 << 10  # shared by all connections
-KEPT_BYTES = 64 << 10  # the smallest buffer for an incomplete frame
+KEPT_BYTES = 64 << 10  # the first buffer for an incomplete frame
 GROWTH = 4
+# From this size on, a frame's buffer ends with it. The frames after it then arrive in the shared
+# buffer again, instead of each being copied into a new one.
+LARGE_FRAME_BYTES = 8 << 10
 
 
 class Call(Struct, eq=False):
@@ -121,5 +124,7 @@ class FrameReader:
         if self._buffer is self._shared or begin or rest == len(self._buffer):
             kept = self._buffer[begin:filled]
             whole = SIZE.size + SIZE.unpack_from(kept)[0] if rest >= SIZE.size else 0
-            self._buffer = memoryview(bytearray(max(KEPT_BYTES, min(whole, GROWTH * rest))))
+            is_large = whole >= LARGE_FRAME_BYTES
+            size = min(whole, max(KEPT_BYTES, GROWTH * rest)) if is_large else KEPT_BYTES
+            self._buffer = memoryview(bytearray(size))
             self._buffer[:rest] = kept
