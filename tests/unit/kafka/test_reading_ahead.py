@@ -27,9 +27,13 @@ class Reads:
 
     def __init__(self, monkeypatch, service):
         self.size_bytes = self.running = self.most_running = self.most_memory = self.failures = 0
+        self.count = self.running_bytes = self.most_running_bytes = 0
         read, budget = ArchiveStore.read, service.node._context.budget
 
         async def counted(store, *wanted):
+            self.count += 1
+            self.running_bytes += wanted[2]
+            self.most_running_bytes = max(self.most_running_bytes, self.running_bytes)
             self.running += 1
             self.most_running = max(self.most_running, self.running)
             self.most_memory = max(self.most_memory, budget.size_bytes)
@@ -37,6 +41,7 @@ class Reads:
                 data = await read(store, *wanted)
             finally:
                 self.running -= 1
+                self.running_bytes -= wanted[2]
             if self.failures:
                 self.failures -= 1
                 raise Unavailable("the bucket is away")
@@ -51,12 +56,12 @@ def archived(monkeypatch):
     """Runs ``work(service, reads, ends)`` on an archived topic, with the proportions of a large one."""
     monkeypatch.setattr(slices, "CHUNK_BYTES", CHUNK_BYTES)
 
-    def run(work, partitions, tail_bytes=32 << 20):
+    def run(work, partitions, tail_bytes=32 << 20, slice_chunks=3):
         settings = replace(
             standalone.BUCKET_SETTINGS,
             tail_bytes=tail_bytes,
             archive_block_bytes=CHUNK_BYTES // 2,
-            archive_slice_bytes=3 * CHUNK_BYTES,
+            archive_slice_bytes=slice_chunks * CHUNK_BYTES,
         )
         monkeypatch.setattr(standalone, "settings_for", lambda _: settings)
 
@@ -94,7 +99,19 @@ def test_one_partition_is_read_once_and_across_the_borders_of_slices(archived, i
 
     reads = archived(work, 8)
     assert 1 <= reads.size_bytes / (BATCHES // 8 * len(DATA)) < 1.05
-    assert 12 < reads.most_running <= slices.AHEAD_CHUNKS + 2
+    assert reads.most_running_bytes > 12 * CHUNK_BYTES
+    assert reads.most_running <= slices.WIDEST_WINDOW + 2
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize(("count", "most"), [(1, 1.05), (2, 1.5)])
+def test_consumers_that_keep_going_share_requests_of_several_chunks(archived, count, most):
+    async def work(service, _, ends):
+        await asyncio.gather(*(catch_up(service.connect(), {0: 0}, ends) for _ in range(count)))
+
+    reads = archived(work, 2, slice_chunks=13)
+    assert 1 <= reads.size_bytes / (BATCHES // 2 * len(DATA)) < most
+    assert reads.size_bytes / reads.count > 2 * CHUNK_BYTES
 
 
 @pytest.mark.deep

@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import field
-from itertools import islice
 
 from msgspec import Struct, structs
 
@@ -33,8 +32,12 @@ from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.node.archive.store import ArchiveStore
 from woodpecker.streaming.node.read.tail import TailBudget
 
-CHUNK_BYTES = 512 << 10  # of one request
-FIRST_CHUNKS, AHEAD_CHUNKS = 2, 32  # the first and the widest window of a stream
+CHUNK_BYTES = 512 << 10
+# A request costs as much CPU time as moving a megabyte. So a stream that keeps going asks for several
+# chunks at once, if its share of the memory holds a few such requests.
+WIDTHS, REQUESTS_IN_A_SHARE = (4, 2, 1), 4
+FIRST_WINDOW, WIDEST_WINDOW = 2, 32  # in requests
+AHEAD_CHUNKS = 64  # the most that a stream reads ahead
 REQUESTS = 96  # the most requests that one leader's readers have in flight
 BUDGET_SHARE = 4  # one leader's streams may use a quarter of the node's budget
 IDLE_MS = 5_000.0  # a stream that was not used for this long makes room for a new one
@@ -81,7 +84,9 @@ class _Stream:
     wanted: Wanted
     used_ms: float = 0.0
     is_busy: bool = False
-    window: int = 0  # the number of chunks to read ahead
+    window: int = 0  # the number of requests to read ahead
+    planned_window: int = 0  # what it was when ``ranges`` were chosen
+    read_bytes: int = 0
     ranges: list[_Range] = field(default_factory=list)
     of: Slice | None = None  # the slice that ``index`` belongs to
     index: Sequence[BlockInfo] = ()
@@ -98,6 +103,13 @@ class _Stream:
             first.offset <= wanted.offset <= self.block.end_offset
             or first.seq <= wanted.seq <= self.block.end_seq
         )
+
+    def stays_in_range(self, of: Slice, start: int, end: int) -> bool:
+        """Return whether these bytes of a slice need no change to its ranges."""
+        if not self.ranges or self.window != self.planned_window:
+            return False
+        held, begin, length = self.ranges[0]
+        return held is of and begin <= start and end <= begin + length
 
 
 class _NotYet(Exception):
@@ -249,11 +261,12 @@ class Slices:
                 self._reading_ahead.discard(stream)
             elif stream.block is not None:
                 self._reading_ahead.add(stream)
-                stream.window = max(stream.window, FIRST_CHUNKS)
+                stream.window = max(stream.window, FIRST_WINDOW)
             start = of.index_bytes + info.at
             data = await self._bytes(stream, slices, number, start, info.size_bytes, waits=waits)
             entries = decode_block(data, info, where=self._store.where(of))
             self.read_bytes[stream.vcid] += info.raw_bytes
+            stream.read_bytes += info.size_bytes
             size_bytes = info.raw_bytes
             size_bytes += MESSAGE_OVERHEAD_BYTES * sum(2 + len(one.payloads) for one in entries)
             stream.block, stream.entries = info, entries
@@ -279,19 +292,58 @@ class Slices:
         waits: bool,
     ) -> Buffer:
         """Return bytes of a slice, and request the chunks that follow them."""
-        skipped = start % CHUNK_BYTES
-        count = -(-(skipped + length) // CHUNK_BYTES)
-        parts, ranges = [], list[_Range]()
-        for at in range(count):
-            ahead = min(stream.window, self._share_chunks())
-            chunks = islice(_chunks(slices, number, start - skipped), count + ahead)
-            ranges = [self._page_or_chunk(chunk) for chunk in chunks]
-            self._hold(stream, ranges, needed=count)
-            parts.append(await self._arrived(stream, ranges[at], waits=waits))
-        # A page may begin before the slice.
-        skipped += slices[number].at - ranges[0][0].at
-        data = parts[0] if count == 1 else b"".join(parts)
-        return memoryview(data)[skipped : skipped + length]
+        of, end, needed, parts = slices[number], start + length, 1, []
+        if not stream.stays_in_range(of, start, end):
+            needed = self._plan(stream, slices, number, start, end)
+        for one in stream.ranges[:needed]:
+            data = memoryview(await self._arrived(stream, one, waits=waits))
+            # A page may begin before the slice.
+            begin = one[0].at + one[1] - of.at
+            parts.append(data[start - begin : end - begin])
+            start = begin + len(data)
+        return parts[0] if needed == 1 else b"".join(parts)
+
+    def _plan(
+        self, stream: _Stream, slices: Sequence[Slice], number: int, start: int, end: int
+    ) -> int:
+        """Hold the ranges with these bytes of a slice, and return how many. Also hold the window."""
+        share = self._limit_bytes // CHUNK_BYTES // max(1, len(self._reading_ahead))
+        widest = max(1, min(WIDTHS[0], share // REQUESTS_IN_A_SHARE))
+        # The block that is being read may lie in two ranges.
+        spare_chunks = min(AHEAD_CHUNKS, share - 2 * widest)
+        width = max(1, min(widest, stream.read_bytes // CHUNK_BYTES))
+        ranges, needed = list[_Range](), 0
+        for one in self._ranges_from(slices, number, start, width):
+            if start < end:
+                needed, start = needed + 1, one[1] + one[2]
+            else:
+                spare_chunks -= max(1, one[2] // CHUNK_BYTES)
+                if spare_chunks < 0 or len(ranges) - needed == stream.window:
+                    break
+            ranges.append(self._page_or_chunk(one))
+        self._hold(stream, ranges, needed)
+        stream.planned_window = stream.window
+        return needed
+
+    def _ranges_from(
+        self, slices: Sequence[Slice], number: int, start: int, width: int
+    ) -> Iterator[_Range]:
+        """Yield ranges from this byte of a slice to the end of the archive. They may overlap."""
+        for at in range(number, len(slices)):
+            while start < slices[at].size_bytes:
+                yield (one := self._range_with(slices[at], start, width))
+                start = one[1] + one[2]
+            start = 0
+
+    def _range_with(self, of: Slice, at: int, width: int) -> _Range:
+        """Return a requested range with this byte, or else a new one of up to ``width`` chunks."""
+        new = []
+        for chunks in WIDTHS:
+            if (one := _aligned_range(of, at, chunks)) in self._loads:
+                return one
+            if chunks <= width and at - one[1] < CHUNK_BYTES:
+                new.append(one)
+        return new[0]
 
     def _page_or_chunk(self, chunk: _Range) -> _Range:
         """Return the page that holds a tiny slice if that is likely to save requests."""
@@ -316,7 +368,7 @@ class Slices:
         if not task.done():
             if not load.is_missed:
                 load.is_missed = True
-                stream.window = min(2 * stream.window, AHEAD_CHUNKS)
+                stream.window = min(2 * stream.window, WIDEST_WINDOW)
             if not waits:
                 raise _NotYet
             with suppress(TaskStopped, WoodpeckerError):
@@ -411,10 +463,6 @@ class Slices:
     def _limit_bytes(self) -> int:
         return self._budget.limit_bytes // BUDGET_SHARE
 
-    def _share_chunks(self) -> int:
-        """Return how far each stream may read ahead, beyond the two chunks that it is using."""
-        return max(0, self._limit_bytes // CHUNK_BYTES // max(1, len(self._reading_ahead)) - 2)
-
     def _has_room(self, more_bytes: int) -> bool:
         return self.size_bytes + more_bytes < self._limit_bytes and len(self._running) < REQUESTS
 
@@ -430,10 +478,9 @@ class Slices:
             raise Unavailable("this leader has stopped reading its archive")
 
 
-def _chunks(slices: Sequence[Slice], number: int, start: int) -> Iterator[_Range]:
-    """Yield the chunks from this byte of a slice to the end of the archive."""
-    for at in range(number, len(slices)):
-        of = slices[at]
-        for begin in range(start, of.size_bytes, CHUNK_BYTES):
-            yield of, begin, min(CHUNK_BYTES, of.size_bytes - begin)
-        start = 0
+def _aligned_range(of: Slice, at: int, chunks: int) -> _Range:
+    """Return the range with this byte, if the slice is cut into ranges of so many chunks."""
+    length = chunks * CHUNK_BYTES
+    # A rest of less than a chunk is not worth a request of its own after a wide one.
+    last = max(0, of.size_bytes - (CHUNK_BYTES if chunks > 1 else 1)) // length * length
+    return (of, last, of.size_bytes - last) if at >= last else (of, at - at % length, length)
