@@ -25,14 +25,15 @@ MUTANTS = {
     "an unknown name is free": (StalenessGuard, "check_name", skipped),
     "nodes are not asked": (Search, "in_buffers", skipped),
     "sealed objects are not listed": (Search, "_list_sealed", skipped),
-    "a change of mode is not followed": (Search, "_follow_moves", skipped),
     "a trim is not noted": (retention, "try_note", skipped),
     "a deletion is not noted": (deletion, "try_note", skipped),
     "the open segment is left out": (rebuilding.Rebuilding, "_fence", nothing),
 }
 
 
-@pytest.mark.parametrize("seed", seeds(12))
+@pytest.mark.parametrize(
+    "seed", [pytest.param(132, id="a lost drop of unsealed segments"), *seeds(12)]
+)
 def test_old_metadata_is_refused_and_repaired(seed):
     run_rewind(seed)
 

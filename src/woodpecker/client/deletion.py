@@ -128,6 +128,9 @@ async def _bury(env: Environment, manifest: Manifest, *, force: bool) -> None:
     This also succeeds if a concurrent deletion writes the tombstone first.
     """
     name, log_id = manifest.name, manifest.log_id
+    if manifest.deleting and env.has_rights and not force:
+        # Old metadata may show a deletion that has since fenced the writer and removed the data.
+        force = await env.places.objects("").head(notes.plain(log_id, notes.DELETED)) is not None
     for attempt in range(1, TAKE_OVER_TRIES + 1):
         try:
             taken, owner = await raise_epoch(env, name, log_id=log_id, to_delete=True)

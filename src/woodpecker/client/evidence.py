@@ -135,16 +135,20 @@ class Search:
             if is_due and segment.id in uploaded and await self._is_gone(segment):
                 self.found.append(Evidence(Stage.SEALED, segment.id, uploaded[segment.id]))
         for note in self.notes:
-            if note.first_segment > manifest.anchor.first_segment and await self._lacks_start():
-                self.found.append(Evidence(Stage.DROPPED, manifest.anchor.first_segment, note.key))
+            if note.first_segment > manifest.anchor.first_segment:
+                await self._for_dropped_start(note.key)
 
-    async def _lacks_start(self) -> bool:
+    async def _for_dropped_start(self, where: str) -> None:
         try:
             async with closing(self._env.segments(self._manifest)) as segments:
                 first = await anext(segments, None)
         except NotFound:
-            return True
-        return first is not None and first.sealed is not None and await self._is_gone(first)
+            self.found.append(Evidence(Stage.DROPPED, self._manifest.anchor.first_segment, where))
+            return
+        if first is not None and first.end is not None and await self._is_gone(first):
+            # Blocks also go when their segment is sealed.
+            stage = Stage.SEALED if first.sealed is None else Stage.DROPPED
+            self.found.append(Evidence(stage, first.id, where))
 
     async def _is_gone(self, segment: Segment) -> bool:
         try:

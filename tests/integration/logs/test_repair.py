@@ -8,6 +8,7 @@ import pytest
 from tests.unit.cli.kit import Cli
 
 import woodpecker as wp
+from woodpecker.client.evidence import Search
 
 CORRUPT = 14
 
@@ -138,3 +139,17 @@ def test_a_log_is_followed_to_a_storage_that_the_metadata_does_not_know(store, t
     store.fails(CORRUPT, "read", "orders")
     store.repaired()
     assert store.ok("read", "orders") == b"a\nb\n"
+
+
+def test_a_change_of_mode_is_followed(tmp_path, monkeypatch):
+    store = Store(tmp_path, "object")
+    store.save()
+    store.ok("log", "alter", "orders", "--mode", "file")
+    store.write(b"a")
+    store.put_back()
+    with monkeypatch.context() as mutant:
+        mutant.setattr(Search, "_follow_moves", lambda _: asyncio.sleep(0))
+        assert store.ok("read", "orders") == b""
+    store.fails(CORRUPT, "read", "orders")
+    store.repaired()
+    assert store.ok("read", "orders") == b"a\n"
