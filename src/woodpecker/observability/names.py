@@ -264,6 +264,12 @@ class Gauge(Name):
         ("pchannel",),
         "channels whose producers are slowed because archiving cannot keep up",
     )
+    STREAM_ARCHIVE_ROUNDS = (
+        "stream_archive_rounds",
+        "rounds",
+        ("pchannel",),
+        "rounds of copying that are being uploaded or wait to be recorded",
+    )
     STREAM_ARCHIVE_LAG = (
         "stream_archive_lag_ms",
         "ms",

@@ -11,12 +11,15 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from woodpecker.streaming.core.archive.expiry import cut_after, removed_end_of
+from woodpecker.streaming.core.archive.expiry import cut_after, limits_of, removed_end_of
 from woodpecker.streaming.core.archive.records import Extension, Slice
 from woodpecker.streaming.core.archive.rules import may_extend
 from woodpecker.streaming.core.batch_meta import Cut
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.read.start import moves_start
+
+# Uploaded rounds hold no messages, but about 1 kB for each part, and they queue behind one that hangs.
+MOST_ROUNDS, MOST_PARTS = 64, 32_000
 
 
 class Part(Struct, eq=False):
@@ -24,11 +27,13 @@ class Part(Struct, eq=False):
 
     Attributes:
         cut: where the channel's start must be raised to before the extension is recorded [C53].
+        limits: the retention under which the round may have skipped messages, if there is one.
         is_abandoned: whether it will never be recorded.
     """
 
     extension: Extension
     cut: Cut | None = None
+    limits: tuple[int | None, int | None] | None = None
     is_abandoned: bool = False
 
 
@@ -38,6 +43,10 @@ class Unrecorded:
     def __init__(self, fold: Fold) -> None:
         self._fold = fold
         self._parts: dict[int, list[Part]] = {}  # by vcid, oldest first
+
+    def has_room(self, rounds: int) -> bool:
+        """Return whether another round may begin while so many are in flight."""
+        return rounds < MOST_ROUNDS and sum(map(len, self._parts.values())) < MOST_PARTS
 
     def newest(self, vcid: int) -> Part | None:
         """Return the part that the next round continues, or None if that begins at the fold."""
@@ -54,6 +63,9 @@ class Unrecorded:
     def may_record(self, part: Part) -> bool:
         """Return whether a part's cut and extension may be written now [C430]."""
         fold, vcid = self._fold, part.extension.vcid
+        # Another retention may want the messages that were skipped.
+        if part.limits not in (None, limits_of(fold, vcid)):
+            return False
         # A channel that was emptied before its first round no longer holds the log back [C57].
         is_wanted = vcid in fold.uncopied or vcid in fold.archives
         return is_wanted and not part.is_abandoned and may_extend(fold, part.extension)
@@ -72,11 +84,13 @@ class Unrecorded:
                 one.is_abandoned = True
 
     def last_slice(self, vcid: int) -> Slice | None:
-        """Return a channel's newest slice, whether it is recorded or not."""
+        """Return a channel's newest slice, recorded or not, unless it lies below the start."""
+        fold = self._fold
         for part in reversed(self._parts.get(vcid, ())):
             if part.extension.slices:
-                return part.extension.slices[-1]
-        slices = self._fold.archives.of(vcid).slices
+                last = part.extension.slices[-1]
+                return last if moves_start(fold, vcid, cut_after(last)) else None
+        slices = fold.archives.of(vcid).slices
         return slices[-1] if slices else None
 
     def removed_end(self, vcid: int) -> tuple[int, int]:

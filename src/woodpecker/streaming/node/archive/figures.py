@@ -35,6 +35,7 @@ class ArchiveFigures:
         damaged_slices: the number of slices that merging or compaction could not read.
         copying: what is due, and has not been gathered by a round.
         merging, compacting: what their last passes have found to do, and have not done.
+        rounds: the number of rounds that have gathered their messages and are not recorded yet.
         copied_bytes: the messages that this leader's recorded rounds have read.
         slowed_topics, slowed_bytes_s: the topics that wait for copying, and the rate of each.
     """
@@ -44,7 +45,7 @@ class ArchiveFigures:
     ) -> None:
         self.copying = Debt(budget, Work.COPYING)
         self.merging, self.compacting = Debt(budget, Work.TIDYING), Debt(budget, Work.TIDYING)
-        self.copied_bytes = self.slowed_bytes_s = 0
+        self.rounds = self.copied_bytes = self.slowed_bytes_s = 0
         self.slowed_topics: Sequence[str] = ()
         self.stored_bytes = self.dead_bytes = self.backlog_bytes = self.damaged_slices = 0
         self._damaged = damaged

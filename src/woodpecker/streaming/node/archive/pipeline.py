@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, aclosing
 
 from woodpecker.client.space import LogSpace
 from woodpecker.codec.compression import code_of
@@ -19,9 +19,6 @@ from woodpecker.streaming.node.archive.rounds import Goal, Round
 from woodpecker.streaming.node.archive.scan import LogScan
 from woodpecker.streaming.node.archive.starts import Starts
 from woodpecker.streaming.node.leader import PchannelLeader
-
-# Rounds that are uploaded hold no messages, but one that hangs must not collect any number of them.
-MOST_UNRECORDED = 64
 
 
 class Pipeline:
@@ -69,14 +66,17 @@ class Pipeline:
 
         Raises: Refused, WoodpeckerError: a round failed, and the later ones were given up.
         """
-        in_flight, scan = self._in_flight, LogScan(self._leader)
-        unrecorded = Unrecorded(self._leader.sequencer.fold)
+        async with aclosing(LogScan(self._leader)) as scan:
+            await self._run(scan)
+
+    async def _run(self, scan: LogScan) -> None:
+        in_flight, unrecorded = self._in_flight, Unrecorded(self._leader.sequencer.fold)
         try:
             while (goal := self._next_goal()) is not None or in_flight:
-                has_room = self._uploads < self._most_uploads and len(in_flight) < MOST_UNRECORDED
+                may_upload = self._uploads < self._most_uploads and not self._has_failed
                 if in_flight and in_flight[0].done():
                     in_flight.popleft().result()
-                elif goal is not None and has_room and not self._has_failed:
+                elif goal is not None and may_upload and unrecorded.has_room(len(in_flight)):
                     await self._begin_round(goal, scan, unrecorded)
                 else:
                     await self._wait()
@@ -88,7 +88,6 @@ class Pipeline:
             in_flight.clear()
             self._has_failed = False
             self._figures.gathered(self.recorded_seq)
-            await scan.aclose()
 
     def _next_goal(self) -> Goal | None:
         goal = self._portions.goal
@@ -116,8 +115,10 @@ class Pipeline:
 
         def on_done(_: object) -> None:
             held.close()
+            self._figures.rounds -= 1
             self._changed.set()
 
+        self._figures.rounds += 1
         previous = self._in_flight[-1] if self._in_flight else None
         work = self._finish(one, upload, previous)
         self._in_flight.append(leader.runtime.spawn(work, f"a round of {leader.name}"))

@@ -195,6 +195,7 @@ class Counts:
             (Gauge.STREAM_ARCHIVE_DEAD, figures and figures.dead_bytes),
             (Gauge.STREAM_ARCHIVE_BACKLOG, figures and figures.backlog_bytes),
             (Gauge.STREAM_ARCHIVE_LAG, figures and figures.lag_ms),
+            (Gauge.STREAM_ARCHIVE_ROUNDS, figures and figures.rounds),
             (Gauge.STREAM_ARCHIVE_DAMAGED, figures and figures.damaged_slices),
             (Gauge.STREAM_ARCHIVE_MERGE_BACKLOG, figures and figures.merging.size_bytes),
             (Gauge.STREAM_ARCHIVE_COMPACTION_BACKLOG, figures and figures.compacting.size_bytes),
