@@ -2,8 +2,8 @@
 
 ``python -m woodpecker.testing.model stream-produce`` (stream-ticks, stream-read, stream-tail,
 stream-cursors, stream-groups, stream-consumers, stream-records, stream-compact, stream-archive,
-stream-starts, stream-growth, stream-catalog, stream-defaults, stream-mirrors,
-stream-subscriptions, stream-queues, stream-restores, stream-splits, stream-sinks,
+stream-archive-overlap, stream-starts, stream-growth, stream-catalog, stream-defaults,
+stream-mirrors, stream-subscriptions, stream-queues, stream-restores, stream-splits, stream-sinks,
 stream-sink-tombstones) shows the numbers, with ``--stories`` the counter-examples.
 """
 

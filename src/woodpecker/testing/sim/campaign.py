@@ -70,6 +70,7 @@ STREAM_ACTIONS = (  # the same, of a streaming service
     "channel deleted",
     "ephemeral shown",
     "log trimmed",
+    "archive rounds overlap",
     "subscriber ended: fenced",
 )
 
@@ -83,6 +84,7 @@ KAFKA_ACTIONS = (  # the same, of Kafka applications and the archive
     "request given up and delayed",
     "gap passed by a marker",
     "compacted batch read",
+    "archive rounds overlap",
     "start raised by size",
     "native reader out of range",
     "FetchRequest: OFFSET_OUT_OF_RANGE",

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec import structs
+
 from woodpecker.kafka import connection_order
+from woodpecker.streaming.core.archive.overlap import Unrecorded
 from woodpecker.streaming.core.cluster import sickness
 from woodpecker.streaming.core.cluster.fleet import Fleet
 from woodpecker.streaming.core.txn import coordinator as txn_coordinator
@@ -43,6 +46,19 @@ def kafka_shows_aborted_batches() -> Patches:
 @mutant("the archive ends before the oldest open transaction", KAFKA)
 def kafka_archive_passes_open_transactions() -> Patches:
     return [(copying, "copy_limit", lambda leader, _: leader.sequencer.acked)]
+
+
+@mutant("a round continues each channel where the previous round left it", KAFKA)
+def kafka_rounds_forget_unrecorded_offsets() -> Patches:
+    newest = Unrecorded.newest
+
+    def without_offset(self: Unrecorded, vcid: int) -> Any:
+        part = newest(self, vcid)
+        return part and structs.replace(
+            part, extension=structs.replace(part.extension, end_offset=0)
+        )
+
+    return [(Unrecorded, "newest", without_offset)]
 
 
 @mutant("only a later compaction removes a tombstone", KAFKA)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from woodpecker.testing.internal.stream_model.archive.cases import ARCHIVE
+from woodpecker.testing.internal.stream_model.archive.overlap_cases import OVERLAP
 from woodpecker.testing.internal.stream_model.catalog.cases import CATALOG
 from woodpecker.testing.internal.stream_model.compact import COMPACTED
 from woodpecker.testing.internal.stream_model.consumers import CONSUMERS
@@ -44,6 +45,7 @@ PARTS = (
     STAMPS,
     TRANSACTIONS,
     ARCHIVE,
+    OVERLAP,
     STARTS,
     QUEUES,
     MIRRORS,

@@ -185,10 +185,10 @@ class Course(ABC):
             tasks.append(asyncio.ensure_future(ask_the_deposed(town)))
             tasks.append(asyncio.ensure_future(watch_subscriptions(town)))
         until_s = town.loop.time() + self._plan.active_s
-        while (  # noqa: ASYNC110  several things end it; virtual time is free
-            town.loop.time() < until_s and town.requests < MAX_REQUESTS
-        ):
+        while town.loop.time() < until_s and town.requests < MAX_REQUESTS:
             await asyncio.sleep(0.2)
+            for _, leader in town.leaders():
+                town.coverage["archive rounds overlap"] += leader.archive.figures.rounds > 1
         for task in tasks:
             task.cancel()
         for outcome in await asyncio.gather(*tasks, return_exceptions=True):

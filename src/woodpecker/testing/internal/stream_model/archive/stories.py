@@ -24,12 +24,16 @@ _COMMIT = structs.replace(_BEGIN, sequence=1, begin=False, commit=True, hollow=T
 _IN_TXN = TxnRecords(
     count=1, size_bytes=1, newest_ms=0, producer=1, epoch=0, sequence=0, number=1, transactional_id="t"
 )  # fmt: skip
+_ABORT = Marker(producer=1, number=1, is_commit=False)
 
 STORIES: dict[str, Sequence[Body]] = {
     "one message": (_VALUE,),
     "two messages": (_VALUE, _VALUE),
+    "three messages": (_VALUE, _VALUE, _VALUE),
+    "a native transaction around two messages": (_BEGIN, _VALUE, _VALUE, _COMMIT),
     "a native transaction around a message": (_BEGIN, _VALUE, _COMMIT),
-    "an aborted transaction": (_IN_TXN, _VALUE, Marker(producer=1, number=1, is_commit=False)),
+    "an aborted transaction": (_IN_TXN, _VALUE, _ABORT),
+    "a message before an aborted transaction": (_VALUE, _IN_TXN, _ABORT),
     "a value and its tombstone": (_VALUE, structs.replace(_VALUE, newest_ms=TOMBSTONE_MS)),
 }
 
@@ -74,7 +78,7 @@ def slice_of(token: int, messages: Sequence[Message], tombstones_us: int = 0) ->
     first, last = messages[0], messages[-1]
     return Slice(
         token, 0, 1, 0, sum(1 << one.seq for one in messages), first.offset, last.offset + 1,
-        first.seq, last.seq + 1, 0, 0, 0, len(messages), 1, tombstones_us,
+        first.seq, last.seq + 1, 0, 0, 0, len(messages), 1, tombstones_us, end_index=1,
     )  # fmt: skip
 
 
