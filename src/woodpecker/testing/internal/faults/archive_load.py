@@ -10,22 +10,26 @@ from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from typing import Any
 
+from woodpecker.streaming.client.channel import Channel
 from woodpecker.streaming.client.client import StreamingClient
 from woodpecker.streaming.client.policy import Compaction
 from woodpecker.testing.internal.faults.arena import Report
 
-KEPT, STATE, EXPIRING = "kept", "state", "expiring"
+KEPT, STATE, EXPIRING, TRIMMED = "kept", "state", "expiring", "trimmed"
+NAMES = KEPT, STATE, EXPIRING, TRIMMED
 PARTITIONS, KEYS, VALUE_BYTES = 3, 100, 500
-BURST, PACE_S, PATIENCE_S = 20, 0.1, 120.0
+BURST, PACE_S, PATIENCE_S = 20, 0.3, 120.0
+NEWEST = 100  # about as many of a partition's messages are not recorded in the archive yet
 
 Record = tuple[int, int, bytes, bytes | None]  # partition, offset, key, and value or None
 
 
 class ArchiveLoad:
-    """Writes to three channels with a native and a Kafka producer, each with keys of its own.
+    """Writes to four channels with a native and a Kafka producer, each with keys of its own.
 
     Attributes:
-        sent: by channel and key, all values in the order of sending. None is a tombstone.
+        sent: by channel and key, all values in the order of sending, except for those that were
+            trimmed. None is a tombstone.
     """
 
     def __init__(self, client: StreamingClient, brokers: Sequence[str], rng: random.Random) -> None:
@@ -42,6 +46,7 @@ class ArchiveLoad:
         create = self._client.create_channel
         compaction = Compaction(max_lag_ms=500, delete_retention_ms=1000)
         await create(KEPT, partitions=PARTITIONS)
+        await create(TRIMMED, partitions=PARTITIONS)
         await create(STATE, partitions=PARTITIONS, compact=compaction)
         await create(EXPIRING, partitions=PARTITIONS, retention_age_s=3)
 
@@ -52,7 +57,7 @@ class ArchiveLoad:
                 name: await stack.enter_async_context(
                     (await self._client.open_channel(name)).producer()
                 )
-                for name in (KEPT, STATE, EXPIRING)
+                for name in NAMES
             }
             while not self.is_ending:
                 for name, producer in producers.items():
@@ -78,7 +83,7 @@ class ArchiveLoad:
         options = {"enable.idempotence": True, "compression.type": "lz4"}
         producer = Producer(self._options | options | {"reconnect.backoff.max.ms": 1000})
         while not self.is_ending:
-            for name in (KEPT, STATE, EXPIRING) * BURST:
+            for name in NAMES * BURST:
                 key, value = self._next(name, b"kafka")
                 producer.produce(name, value, key, on_delivery=delivered)
             producer.poll(0)
@@ -93,11 +98,21 @@ class ArchiveLoad:
         self.sent[name].setdefault(key, []).append(value)
         return key, value
 
+    async def trim(self, partition: Channel, report: Report) -> None:
+        """Trim a partition of ``TRIMMED`` among its newest messages, and compare what that removes."""
+        messages = [one async for one in partition.consume(end="tail")]
+        trimmed = await partition.trim(self._rng.choice(messages[-NEWEST:]).position)
+        for one in messages:
+            if one.position < trimmed.position:
+                report.counts[f"messages sent to {TRIMMED}"] += 1
+                if self.sent[TRIMMED][one.key or b""].pop(0) != one.payload:
+                    report.fail("loss", f"{partition.name} had a wrong value at {one.position}")
+
     def expected(self, name: str) -> dict[bytes, list[bytes | None]]:
         """Return what a channel holds by key, once everything has been compacted or has expired."""
         if name == STATE:
             return {key: all_[-1:] for key, all_ in self.sent[name].items() if all_[-1] is not None}
-        return self.sent[name] if name == KEPT else {}
+        return {key: all_ for key, all_ in self.sent[name].items() if all_ and name != EXPIRING}
 
     async def read(self, name: str) -> list[Record]:
         """Read a whole channel natively."""
@@ -111,14 +126,14 @@ class ArchiveLoad:
         """Check that both kinds of readers get exactly what is expected, at the same offsets."""
         if self._errors:
             report.fail("errors", f"the Kafka producer failed: {self._errors[:3]}")
-        for name in (KEPT, STATE, EXPIRING):
+        for name in NAMES:
             records, expected = await self.read(name), self.expected(name)
             found = by_key(records)
             if wrong := [key for key in {*found, *expected} if found.get(key) != expected.get(key)]:
                 report.fail("loss", f"{name}: {len(wrong)} keys have wrong values: {wrong[:3]}")
             if await asyncio.to_thread(self._fetch, name) != records:
                 report.fail("offsets", f"{name}: Kafka and native readers disagree")
-            report.counts[f"messages sent to {name}"] = sum(map(len, self.sent[name].values()))
+            report.counts[f"messages sent to {name}"] += sum(map(len, self.sent[name].values()))
             report.counts[f"messages left in {name}"] = len(records)
 
     def _fetch(self, name: str) -> list[Record] | None:
