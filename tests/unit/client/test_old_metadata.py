@@ -11,9 +11,9 @@ from woodpecker.app.repair.store import apply_repair, plan_repair
 from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import finish_deletions
 from woodpecker.client.retention import drop_trimmed
-from woodpecker.codec import keys
+from woodpecker.codec import keys, notes
 from woodpecker.codec.records import encode_manifest
-from woodpecker.core.manifest import Manifest
+from woodpecker.core.manifest import Anchor, Manifest
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.metadata.catalog import Catalog
 
@@ -128,3 +128,23 @@ async def test_a_store_that_takes_no_note_is_freed_up_to_the_last_segment(client
     assert await drop_trimmed(env, "a") == 2
     monkeypatch.undo()
     assert await drop_trimmed(env, "a") == 1
+
+
+async def test_a_deletion_ends_although_it_has_already_removed_the_register(client):
+    log, env = await client.create_log("a"), client.environment
+    gone = keys.register(log.log_id, 0, log.log_id)
+    begun = replace(await env.catalog.read("a"), epoch=1, deleting=True, register_key=gone)
+    await client.delete_log("a")
+    version = (await env.catalog.load("a")).version
+    await env.catalog.store.put(keys.manifest("a"), encode_manifest(begun), expect=version)
+    await finish_deletions(env, "a")
+    assert (await env.catalog.load("a")).manifest.is_tombstone
+
+
+def test_the_keys_of_notes_stay_as_commit_d63d61fd_wrote_them():
+    anchor = Anchor(first_segment=3, seq=12)
+    log = Manifest(name="orders", log_id="ab" * 16, created_at_ms=0, anchor=anchor)
+    under = "ab" * 16 + "/sealed/note-"
+    assert notes.anchor(log) == under + "anchor-000000000003-00000000000000000012"
+    assert notes.moved(log) == under + "moved-object-99aa06d3014798d86001c324468d497f"
+    assert notes.name_prefix("orders") == "names/b4/b47e5f278b024151d3047ab9cc789b9d-"
