@@ -52,6 +52,7 @@ from woodpecker.storage.instrumented import InstrumentedStore
 from woodpecker.storage.local_files import translate
 from woodpecker.storage.local_mount import exists
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
+from woodpecker.storage.racing import race_writes
 from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url, without_secrets
 
 # How long to try a bucket that the nodes named before reading through the nodes instead.
@@ -285,7 +286,13 @@ class _Parts:
         if _allows_lost_metadata.get() and (lost := await lost_marker(objects, metadata)):
             return metadata, lost
         marker = await check_store(
-            objects, metadata, new_id=self._runtime.token(), may_create=self._may_create
+            objects,
+            metadata,
+            new_id=self._runtime.token(),
+            may_create=self._may_create,
+            before_creating=lambda: self._race(
+                self._settings, swaps=isinstance(self._metadata, ObjectMetadata)
+            ),
         )
         return metadata, marker
 
@@ -367,6 +374,18 @@ class _Parts:
             if fault is not None:
                 raise InvalidRequest(f"metadata cannot be kept in the bucket itself: {fault}")
 
+    async def _race(self, settings: StoreSettings, *, swaps: bool) -> None:
+        """Refuse a bucket that is about to get its first data if it lets two writers win [C470]."""
+        if settings.scheme in {"file", "memory"} or self._given_adapter is not None:
+            return
+        # Some buckets throttle a race, which must not slow down the adapter that writes the logs.
+        objects = self._adapter(settings)
+        try:
+            if fault := await race_writes(objects, self._runtime, swaps=swaps):
+                raise InvalidRequest(fault)
+        finally:
+            await objects.close()
+
     async def close(self) -> None:
         for segments in self._segments.values():
             await segments.close()
@@ -428,6 +447,8 @@ class _Parts:
             fault = await objects.probe("create_if_absent")
             if fault is not None:
                 raise InvalidRequest(f"{objects.url} cannot hold a log: {fault}")
+            if not await self._claims.is_marked(objects):
+                await self._race(settings, swaps=False)
             await self._claims.mark(objects)
         except BaseException:
             await objects.close()

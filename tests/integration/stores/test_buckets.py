@@ -13,6 +13,7 @@ from woodpecker.testing.servers.rclone import RcloneServer
 from woodpecker.testing.servers.seaweed import SeaweedServer
 
 PROBES = 5  # PUTs of both probes together: two creates, a create and two replaces
+CREATE_RACES, SWAP_RACES = 16, 24  # PUTs that only a new store or storage makes
 
 
 @pytest.fixture
@@ -56,7 +57,8 @@ async def test_a_server_that_ignores_conditions_is_refused_at_once(tmp_path):
 async def test_the_probe_runs_once_per_connection_not_per_log(proxy):
     async with wp.connect(bucket(proxy.endpoint, "once"), background=False) as client:
         connected = proxy.methods["PUT"]
-        assert connected == PROBES + 2  # and the store's marker, here and in the metadata
+        # The last two are the store's marker, here and in the metadata.
+        assert connected == PROBES + CREATE_RACES + SWAP_RACES + 2
         for number in range(5):
             await client.create_log(f"log-{number}")
         assert proxy.methods["PUT"] == connected + 5
@@ -70,7 +72,7 @@ async def test_the_probe_runs_once_per_connection_not_per_log(proxy):
         for number in range(4):
             log = await client.create_log(f"log-{number}")
             await log.alter(storage=bucket(proxy.endpoint, "history"))
-        assert proxy.methods["PUT"] == before + 3  # two to try it, and the marker
+        assert proxy.methods["PUT"] == before + CREATE_RACES + 3  # two to try it, and the marker
 
 
 async def test_read_only_sends_nothing_but_reads(proxy):

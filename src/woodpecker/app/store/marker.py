@@ -6,6 +6,7 @@ when a bucket is paired with the wrong metadata, or when two stores share one ro
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
@@ -27,9 +28,17 @@ TRIES = 5
 
 
 async def check_store(
-    objects: ObjectStore, metadata: MetadataStore, *, new_id: str, may_create: bool
+    objects: ObjectStore,
+    metadata: MetadataStore,
+    *,
+    new_id: str,
+    may_create: bool,
+    before_creating: Callable[[], Awaitable[None]] | None = None,
 ) -> StoreMarker:
     """Check that objects and metadata belong to one store, and create it if both are empty.
+
+    Args:
+        before_creating: is awaited before a new store is begun, and raises to prevent that.
 
     Returns: the marker in the metadata.
 
@@ -53,6 +62,8 @@ async def check_store(
             )
         await _refuse_occupied(objects)
         if in_metadata is None:
+            if before_creating is not None:
+                await before_creating()
             await _put_metadata(metadata, new_id)
         else:
             await _refuse_other_root(objects, metadata)

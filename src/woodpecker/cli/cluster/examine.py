@@ -16,6 +16,7 @@ from woodpecker.cli.cluster.probes import (
     probe_clock,
     probe_conditions,
     probe_directory,
+    probe_races,
     probe_speed,
     probe_syncs,
 )
@@ -108,6 +109,9 @@ async def _examine_objects(
         if found.is_usable:
             await probe_speed(objects, found)
             await probe_clock(objects, found)
+        # This comes last, because a bucket that throttles the race would then seem slow.
+        if found.is_usable and parse_store_url(url).scheme not in {"file", "memory"}:
+            await probe_races(objects, found, holds_metadata=holds_metadata)
     finally:
         await objects.close()
 

@@ -20,6 +20,7 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.base import Feature, ObjectStore
 from woodpecker.storage.creating import ensure_object
 from woodpecker.storage.probing import DeleteRefused
+from woodpecker.storage.racing import race_writes
 
 SMALL_BYTES, BIG_BYTES, BIG_COUNT = 4 << 10, 8 << 20, 4
 SYNCS, REQUESTS = 200, 30
@@ -132,6 +133,15 @@ async def probe_conditions(objects: ObjectStore, found: Findings, *, holds_metad
         found.add(feature.replace("_", " "), ok=fault is None, detail=fault or "works")
     if undeleted is not None:
         found.add("delete", ok=False, detail=f"{undeleted.code}: {undeleted}")
+
+
+async def probe_races(objects: ObjectStore, found: Findings, *, holds_metadata: bool) -> None:
+    """Check that a bucket also honours the conditions of writes that arrive together."""
+    try:
+        fault = await race_writes(objects, SystemRuntime(), swaps=holds_metadata)
+    except WoodpeckerError as error:
+        fault = f"{error.code}: {error}"
+    found.add("racing writes", ok=fault is None, detail=fault or "no race had two winners")
 
 
 async def probe_speed(objects: ObjectStore, found: Findings) -> None:
