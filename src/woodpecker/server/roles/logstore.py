@@ -41,6 +41,7 @@ from woodpecker.rpc.tcp_server import TcpServer
 from woodpecker.rpc.tls import warn_if_unlisted
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.server.process import Process, ProcessBase, has_http_tls
+from woodpecker.server.roles.journal_owner import check_owner, record_owner
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.features import ANNOUNCED
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -188,6 +189,7 @@ class LogStoreRole:
         settings, parts = self._settings, process.parts
         disk = DirectoryDisk(settings.directory)
         parts.push_async_callback(disk.close)
+        await process.patiently(lambda: check_owner(settings.directory, settings.store))
         env = (await process.store()).environment
         session = self._new_session(env, process)
         boot = await disk_boot(disk)
@@ -293,6 +295,8 @@ class LogStoreRole:
                 process.fail(node.failure)
 
         process.parts.push_async_callback(close)
+        if store_id:
+            await record_owner(disk, store_id)
         watching = process.runtime.spawn(watch(), "watch the node")
         process.parts.callback(watching.cancel)
         sampling = process.runtime.spawn(self._watch_disk(node, process.runtime), "watch the disk")

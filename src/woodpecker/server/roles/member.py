@@ -35,6 +35,7 @@ from woodpecker.server.memory import journal_within
 from woodpecker.server.process import ProcessBase, Role
 from woodpecker.server.roles.joining import Joining, host_id
 from woodpecker.server.roles.journal_child import JournalChild
+from woodpecker.server.roles.journal_owner import check_owner, read_if_present
 from woodpecker.server.roles.kafka import KafkaRole
 from woodpecker.server.roles.readiness import until_serving
 from woodpecker.server.roles.streaming import (
@@ -119,14 +120,8 @@ def remembered_name(directory: Path) -> str:
 
     Raises: InvalidRequest, Corrupt.
     """
-    path = directory / IDENTITY
-    try:
-        data = path.read_bytes()
-    except FileNotFoundError:
-        return ""
-    except OSError as error:
-        raise InvalidRequest(f"--dir {directory} cannot be read: {error}") from error
-    return records.decode_disk(data, where=str(path)).node
+    data = read_if_present(directory, IDENTITY)
+    return "" if data is None else records.decode_disk(data, where=str(directory / IDENTITY)).node
 
 
 class JoiningRole:
@@ -142,7 +137,7 @@ class JoiningRole:
 
         Raises:
             Conflict: a running process prevents it.
-            InvalidRequest: the directory belongs to another member.
+            InvalidRequest: the directory belongs to another member or store.
         """
         settings, serving = self._settings, self._settings.serving
         remembered = "" if settings.directory is None else remembered_name(settings.directory)
@@ -150,6 +145,8 @@ class JoiningRole:
             raise InvalidRequest(
                 f"--dir {settings.directory} belongs to {remembered}, not to {settings.name}: leave --name out"
             )
+        if (directory := settings.directory) is not None:
+            await process.patiently(lambda: check_owner(directory, serving.store))
         store = await process.store()
         keyring = await keyring_of(process, serving.access)
         dialer = make_dialer(process.runtime, serving.access, keyring)

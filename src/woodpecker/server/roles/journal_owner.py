@@ -1,0 +1,68 @@
+"""Records which store a journal's directory belongs to, and refuses it for any other [C471]."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from woodpecker.app.client import open_objects
+from woodpecker.app.store.marker import store_at
+from woodpecker.app.store.urls import as_url
+from woodpecker.codec.records import StoreMarker, decode_store_marker, encode_store_marker
+from woodpecker.errors import InvalidRequest, Unavailable
+from woodpecker.logstore.disk import Disk
+from woodpecker.logstore.replay import IDENTITY
+from woodpecker.storage.url import parse_store_url
+
+OWNER = "store-id"
+ADVICE = "correct --store, or give an empty --dir if the store is new or restored from a backup"
+
+
+async def check_owner(directory: Path, store: str) -> None:
+    """Check, without writing anything, that a directory may serve the store at this URL.
+
+    A directory of an earlier version does not name its store, so any store that exists will do.
+
+    Raises: InvalidRequest. Unavailable: the store is unreachable. Corrupt.
+    """
+    if read_if_present(directory, IDENTITY) is None:
+        return
+    objects = open_objects(store)
+    try:
+        found = await store_at(objects)
+    finally:
+        await objects.close()
+    url = parse_store_url(as_url(store)).url
+    if found is None:
+        raise InvalidRequest(
+            f"--dir {directory} holds a store's journal, but there is no store at {url}: {ADVICE}"
+        )
+    if (data := read_if_present(directory, OWNER)) is None:
+        return
+    owner = decode_store_marker(data, where=str(directory / OWNER)).store_id
+    if owner != found:
+        raise InvalidRequest(
+            f"--dir {directory} belongs to store {owner}, according to its file {OWNER!r}, but "
+            f"{url} is store {found}: {ADVICE}"
+        )
+
+
+async def record_owner(disk: Disk, store_id: str) -> None:
+    """Name the store in a directory that has passed ``check_owner``. Raises: Unavailable."""
+    data = encode_store_marker(StoreMarker(store_id=store_id))
+    try:
+        if await disk.load(OWNER) != data:
+            await disk.store(OWNER, data)
+    except OSError as error:
+        raise Unavailable(
+            f"--dir cannot be written: {error}; repair or replace its disk"
+        ) from error
+
+
+def read_if_present(directory: Path, name: str) -> bytes | None:
+    """Return a small file of a journal's directory, or None. Raises: InvalidRequest."""
+    try:
+        return (directory / name).read_bytes()
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise InvalidRequest(f"--dir {directory} cannot be read: {error}") from error
