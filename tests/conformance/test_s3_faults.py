@@ -170,6 +170,15 @@ async def test_a_part_that_times_out_is_sent_again(make, proxy):
     assert await read(make(), "s") == b"x" * 9 * MIB
 
 
+async def test_a_deletion_that_lands_late_is_not_reported_as_undone(make, proxy):
+    await make().create(KEY, b"one")
+    proxy.add(FaultRule(fault=Fault.CUT_COMMIT))
+    with pytest.raises(OutcomeUnknown):
+        await make(proxy.endpoint).delete([KEY])
+    await proxy.settle()
+    assert await make().head(KEY) is None
+
+
 async def test_wrong_credentials_say_what_to_set(make):
     store = make(secret_access_key="wrong")
     for call in (

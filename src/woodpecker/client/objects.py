@@ -15,7 +15,14 @@ from functools import partial
 from woodpecker.client.environment import Environment
 from woodpecker.codec import keys
 from woodpecker.core.manifest import Manifest
-from woodpecker.errors import AlreadyExists, InvalidRequest, NotFound, NotWritten, OutcomeUnknown
+from woodpecker.errors import (
+    AlreadyExists,
+    InvalidRequest,
+    NotFound,
+    NotWritten,
+    OutcomeUnknown,
+    Unavailable,
+)
 from woodpecker.host.headroom import free_and_headroom
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.runtime.file_pool import run_limited
@@ -93,6 +100,10 @@ class LogObjects:
             # The log was deleted meanwhile, and its cleanup may have missed this object.
             await stores[storage].delete([key])
             raise
+        except Unavailable as error:
+            raise OutcomeUnknown(
+                f"object {name!r} was written, unless log {self._log!r} has been deleted: {error}"
+            ) from error
 
     async def get(self, name: str) -> Buffer:
         """Return the bytes of an object, or raise ``NotFound`` if it does not exist."""
@@ -132,7 +143,13 @@ class LogObjects:
         return sorted(found, key=lambda one: one.name)
 
     async def delete(self, *names: str) -> None:
-        """Delete objects. Names that do not exist are ignored."""
+        """Delete objects. Names that do not exist are ignored.
+
+        Avoid reusing a deleted name, because a request that timed out can still reach the store.
+
+        Raises:
+            OutcomeUnknown: The objects may be deleted, now or later.
+        """
         self._check_writable()
         doomed = [keys.caller_object(self._log_id, name) for name in names]
         manifest = await self._manifest()
@@ -152,16 +169,18 @@ class LogObjects:
     async def _create(
         self, objects: ObjectStore, key: str, name: str, data: Buffer, *, long_lived: bool
     ) -> None:
-        create = partial(objects.create, key, data, long_lived=long_lived)
-        try:
-            await with_retries(self._env.runtime, create, OutcomeUnknown, tries=TRIES)
-        except AlreadyExists:
-            there, _ = await objects.get(key)
-            if memoryview(there) != memoryview(data):
-                raise AlreadyExists(
-                    f"log {self._log!r}: object {name!r} already exists with different contents; objects are "
-                    "immutable, so use another name"
-                ) from None
+        async def create() -> None:
+            try:
+                await objects.create(key, data, long_lived=long_lived)
+            except AlreadyExists:
+                there, _ = await objects.get(key)
+                if memoryview(there) != memoryview(data):
+                    raise AlreadyExists(
+                        f"log {self._log!r}: object {name!r} already exists with different contents; objects are "
+                        "immutable, so use another name"
+                    ) from None
+
+        await with_retries(self._env.runtime, create, OutcomeUnknown, tries=TRIES)
 
     async def _manifest(self) -> Manifest:
         manifest = await self._env.catalog.read(self._log, log_id=self._log_id)

@@ -21,7 +21,7 @@ from woodpecker.core import holds
 from woodpecker.core.commands import DropSegments, SetTrimPending, TrimLog
 from woodpecker.core.manifest import Anchor, Manifest, Segment
 from woodpecker.core.retention import clocks_agree, is_expired, span_of
-from woodpecker.errors import Conflict, InvalidRequest, OutOfRange, Unavailable
+from woodpecker.errors import Conflict, InvalidRequest, OutcomeUnknown, OutOfRange, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Event
 from woodpecker.observability.names import Span as Operation
@@ -194,7 +194,7 @@ async def _drop_blocks(env: Environment, manifest: Manifest, segment: Segment) -
     store = env.store_of(manifest, segment)
     try:
         await store.drop(ref, keep_fence=True)
-    except Unavailable:
+    except (Unavailable, OutcomeUnknown):
         if not store.finds_leftovers:
             raise
         # The file is on another host, or the nodes are unreachable.

@@ -6,6 +6,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
+from woodpecker.errors import OutcomeUnknown, Unavailable
 from woodpecker.runtime.runtime import Runtime
 
 FIRST_MS = 20.0
@@ -74,11 +75,18 @@ async def with_retries(
     """Call ``attempt`` until it raises none of ``errors``, at most ``tries`` times.
 
     Raises: the error of the last try, and any error that is not among ``errors`` at once.
+        Unavailable becomes OutcomeUnknown if an earlier try may have taken effect.
     """
-    backoff = Backoff(runtime)
-    for _ in range(tries - 1):
-        try:
-            return await attempt()
-        except errors:
-            await backoff.pause()
-    return await attempt()
+    backoff, is_in_doubt = Backoff(runtime), False
+    try:
+        for _ in range(tries - 1):
+            try:
+                return await attempt()
+            except errors as error:
+                is_in_doubt |= isinstance(error, OutcomeUnknown)
+                await backoff.pause()
+        return await attempt()
+    except Unavailable as error:
+        if is_in_doubt:
+            raise OutcomeUnknown(f"an earlier try may have taken effect: {error}") from error
+        raise

@@ -102,7 +102,12 @@ class ObjectStore(Protocol):
         """
 
     async def delete(self, keys: Sequence[str]) -> None:
-        """Delete objects; absent ones are no error. Retried inside, bounded. Raises: Unavailable."""
+        """Delete objects; absent ones are no error. Retried inside, bounded.
+
+        Raises:
+            OutcomeUnknown: any of the objects may be gone, or may still go, even if written again.
+            Unavailable: the deletion has ended early, and will have no later effect.
+        """
 
     async def probe(self, feature: Feature) -> str | None:
         """Try ``feature`` on the real store with a key of its own; None if it works, else what is wrong."""

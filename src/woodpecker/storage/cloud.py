@@ -202,6 +202,8 @@ class CloudObjectStore:
             if cloud_errors.lacks_bulk_delete(error, self._settings):
                 raise StoreRefused(f"{error}; {cloud_errors.NO_BULK_DELETE}") from error
             raise
+        except Unavailable as error:
+            raise OutcomeUnknown(f"a deletion may or may not take effect: {error}") from error
 
     async def probe(self, feature: Feature) -> str | None:
         """See the port; what has been proven once is not asked again by this object."""
@@ -227,6 +229,8 @@ class CloudObjectStore:
             await self.delete([key])
         except InvalidRequest:  # no right to write: no way to ask
             return None
+        except OutcomeUnknown as error:  # Nobody else uses the key, so a late effect is harmless.
+            raise Unavailable(str(error)) from error
         return info.modified_ms if info else None
 
     async def close(self) -> None:

@@ -163,13 +163,11 @@ class LocalObjectStore:
         paths = await self._read("delete", lambda: self._paths_of(keys))
         plain = [path for key, path in paths.items() if not is_record(key)]
         if plain:
-            await self._write_repeatable(
-                plain[0], lambda: _delete_plain(self._mount, self._root, plain)
-            )
+            await self._write(plain[0], lambda: _delete_plain(self._mount, self._root, plain))
         for key, path in paths.items():
             if is_record(key):
                 token, now_ms = self._stamp()
-                await self._write_repeatable(
+                await self._write(
                     key, self._with_reserve(partial(self._records.delete, path, token, now_ms))
                 )
 
@@ -178,7 +176,7 @@ class LocalObjectStore:
         if self._read_only:
             return f"{self.url} is opened read-only"
         first, second = self._runtime.token(), self._runtime.token()
-        return await self._write_repeatable("probe", lambda: self._probe_links(first, second))
+        return await self._write_scratch("probe", lambda: self._probe_links(first, second))
 
     def local_path(self, key: str) -> Path | None:
         self._paths.check(key)
@@ -189,7 +187,7 @@ class LocalObjectStore:
         if self._read_only:
             return None
         token, _ = self._stamp()  # a network file system's server stamps its files by its own clock
-        return await self._write_repeatable("clock", lambda: self._file_time_ms(token))
+        return await self._write_scratch("clock", lambda: self._file_time_ms(token))
 
     async def close(self) -> None:
         await self._pool.close()
@@ -341,8 +339,8 @@ class LocalObjectStore:
         except OSError as error:
             raise files.translate(error, f"{self.url}: {key}") from error
 
-    async def _write_repeatable(self, key: str, work: Callable[[], T]) -> T:
-        """Make a change that the caller can simply repeat, whatever became of it."""
+    async def _write_scratch(self, key: str, work: Callable[[], T]) -> T:
+        """Run work that touches only temporary files, so that it is harmless if it ends late."""
         try:
             return await self._write(key, work)
         except OutcomeUnknown as error:

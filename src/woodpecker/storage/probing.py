@@ -47,6 +47,8 @@ async def probe_feature(store: ObjectStore, feature: Feature, runtime: Runtime) 
             await store.delete([key])
         except InvalidRequest as error:
             raise DeleteRefused(str(error)) from error
+        except OutcomeUnknown as error:  # Nobody else uses the key, so a late effect is harmless.
+            raise Unavailable(str(error)) from error
     return fault
 
 

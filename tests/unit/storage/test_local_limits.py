@@ -103,7 +103,7 @@ async def test_a_late_deletion_spares_what_was_written_since(stores, hang, call,
     store, other = stores
     await store.create("a/0", b"old")
     hang.hold(call)
-    with pytest.raises(Unavailable):
+    with pytest.raises(OutcomeUnknown):
         await (await hang.outcome(store, store.delete(keys)))
     await other.create(keys[-1], b"new")
     await hang.finish(store)

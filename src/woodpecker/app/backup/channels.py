@@ -379,7 +379,9 @@ class ChannelRestore:
         async def send(request: RestoreGroup | RestoreShareGroup) -> None:
             home, what = f"p{home_of(request.group, count)}", f"restore group {request.group!r}"
             try:
-                await ask_owner(self._service, home, replace(request, pchannel=home), what)
+                await ask_owner(
+                    self._service, home, replace(request, pchannel=home), what, changes=True
+                )
             except InvalidRequest as error:
                 self._losses.note("a group cannot continue where it was", [error])
 

@@ -212,11 +212,15 @@ class BackupRepository:
     async def change(self, step: Callable[[Catalog], Catalog]) -> Catalog:
         """Apply a step that can be repeated, and return a catalog that includes it [C240].
 
-        Raises: Unavailable: the step may or may not take effect. Corrupt.
+        Raises: Unavailable, OutcomeUnknown, Corrupt.
         """
         backoff, reason = Backoff(self.runtime), "other processes keep changing it"
+        failure: type[WoodpeckerError] = Unavailable
         for _ in range(CHANGE_TRIES):
-            newest = await self.newest()
+            try:
+                newest = await self.newest()
+            except Unavailable as error:
+                raise failure(str(error)) from error
             wanted = step(newest.catalog)
             if wanted == newest.catalog and newest.is_copy:
                 return wanted
@@ -225,14 +229,17 @@ class BackupRepository:
             try:
                 with suppress(AlreadyExists):
                     await self.objects.create(form.version_key(newest.number + 1), data)
+                    failure = OutcomeUnknown
             except (OutcomeUnknown, Unavailable) as error:
                 reason = str(error)
+                if isinstance(error, OutcomeUnknown):
+                    failure = OutcomeUnknown
                 if is_disk_full(error):
                     # The old versions are the reserve with which a pruning can free a full disk.
                     spare = (await self.versions())[:-2]
                     await self.objects.delete([form.version_key(number) for number in spare])
                 await backoff.pause()
-        raise Unavailable(f"the catalog of {self.url} cannot be written ({reason}): try again")
+        raise failure(f"the catalog of {self.url} cannot be written ({reason}): try again")
 
     async def find(self, name: str | None) -> Finished:
         """Return the backup of this name, or else the newest that is not known to lack anything.

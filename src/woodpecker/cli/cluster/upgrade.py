@@ -117,7 +117,7 @@ async def _activate(admin: AdminClient, inactive: Settings) -> Settings:
             name=name, attributes=attributes_of(settings), activate=tuple(settings)
         )
         try:
-            await admin.ask(request, f"apply the settings of topic {name!r}")
+            await admin.ask(request, f"apply the settings of topic {name!r}", changes=True)
         except NotFound:
             continue
         applied[name] = settings

@@ -54,7 +54,7 @@ class ClusterAdministration:
     async def set_replication_factor(self, topic: str, factor: int) -> None:
         """Change the replication factor that a topic reports."""
         request = ChangeChannel(name=topic, attributes=((FACTOR, str(factor)),))
-        await self._ask(request, f"change topic {topic!r}")
+        await self._ask(request, f"change topic {topic!r}", changes=True)
 
     async def stored_bytes(self) -> Mapping[int, int]:
         """Return by vcid the size of each partition that this member leads."""

@@ -137,17 +137,19 @@ class ChannelTopics:
     async def grow(self, name: str, partitions: int) -> Topic:
         """Raise the number of a topic's partitions to ``partitions``. Raises: KafkaRefusal."""
         request = ChangeChannel(name=name, partitions=partitions)
-        return await self._served(await self.ask(request, f"add partitions to {name!r}"))
+        return await self._served(
+            await self.ask(request, f"add partitions to {name!r}", changes=True)
+        )
 
     async def configure(self, name: str, settings: Mapping[str, str | None]) -> Topic:
         """Change settings of a topic. None restores the default. Raises: KafkaRefusal."""
         request = change_request(name, settings)
-        head = await self.ask(request, f"change topic {name!r}")
+        head = await self.ask(request, f"change topic {name!r}", changes=True)
         if needs_repair(head.attributes, head.retention_age_s):
             # During an upgrade the coordinator may be too old to know the rule [C37].
             attributes, _ = repaired(head.attributes, head.retention_age_s)
             request = ChangeChannel(name=name, retention_age_s=0, attributes=attributes)
-            head = await self.ask(request, f"change topic {name!r}")
+            head = await self.ask(request, f"change topic {name!r}", changes=True)
         return await self._served(head)
 
     async def ask(self, request: Request[Reply], what: str, *, changes: bool = False) -> Reply:

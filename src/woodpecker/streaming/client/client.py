@@ -325,7 +325,7 @@ class StreamingClient:
             activate=tuple(settings),
         )
         announcements = self._layouts.announcements
-        info = await ask_coordinator(self._env, request, f"alter channel {name!r}")
+        info = await ask_coordinator(self._env, request, f"alter channel {name!r}", changes=True)
         check_applied(info, compact, retention_bytes, protected=protected)
         found = await partitions_of(self._env, info)
         if partitions is not None:

@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
-from woodpecker.errors import Closed, Unavailable
+from woodpecker.errors import Closed, OutcomeUnknown, Unavailable
 from woodpecker.storage.base import Buffer, Feature, ObjectInfo
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 from woodpecker.testing.sim.line import Line, now
@@ -134,11 +134,14 @@ class SimObjectStore:
         half = weather.draw(rng, (Fault.PARTIAL,)) if len(doomed) > 1 else None
         if half is not None:
             self._line.server.injected[half] += 1
-        await self._read(
-            f"delete {kind_of(doomed[0])}",
-            f"delete {len(doomed)}: {name_of(doomed[0])}...",
-            lambda: self._delete(doomed, is_half=half is not None),
-        )
+        try:
+            await self._read(
+                f"delete {kind_of(doomed[0])}",
+                f"delete {len(doomed)}: {name_of(doomed[0])}...",
+                lambda: self._delete(doomed, is_half=half is not None),
+            )
+        except Unavailable as error:
+            raise OutcomeUnknown(str(error)) from error
 
     def _delete(self, doomed: Sequence[str], *, is_half: bool) -> None:
         for key in doomed[: len(doomed) // 2] if is_half else doomed:
