@@ -20,6 +20,7 @@ from woodpecker.errors import NotFound
 MADE = Path(__file__).resolve().parents[3] / ".cache" / "servers" / "bin"  # Only in a clone.
 _SOURCES = {
     "etcd": "apt install etcd-server",
+    "etcdctl": "apt install etcd-client",
     "weed": "SeaweedFS, from conda-forge or github.com/seaweedfs/seaweedfs/releases",
     "minio": "minio-server, from conda-forge",
     "rclone": "1.65 or newer, from conda-forge or rclone.org/downloads",

@@ -87,12 +87,23 @@ class LedGroupLog:
     async def commit(self, group: str, offsets: Mapping[int, Committed]) -> None:
         """Commit offsets by vcid, writing only those that need it. Raises: KafkaRefusal."""
         if changed := self.leader.sequenced.offsets_to_write(group, offsets):
-            parts = in_parts(changed, size_of_offset)
-            await self._write([Commit(group=group, offsets=part) for part in parts])
+            await self._write_offsets(group, changed)
         elif self.leader.proof_age_ms < LOOK_AT_OWNER_MS:
             await self._settled()
         else:
-            await self.prove()
+            try:
+                await self.prove()
+            except KafkaRefusal:
+                # A write proves ownership too, and succeeds while etcd is down [C473]. It must
+                # still change nothing, or it would overtake a later commit [C350].
+                has_etcd = self.leader.context.records.store.can_announce
+                if not has_etcd or self.leader.sequenced.offsets_to_write(group, offsets):
+                    raise
+                await self._write_offsets(group, sorted(offsets.items()))
+
+    async def _write_offsets(self, group: str, offsets: Sequence[tuple[int, Committed]]) -> None:
+        parts = in_parts(offsets, size_of_offset)
+        await self._write([Commit(group=group, offsets=part) for part in parts])
 
     async def record(self, group: str, generation: Generation) -> None:
         """Store a generation of the group. Raises: KafkaRefusal."""

@@ -166,9 +166,15 @@ class ChannelCatalog:
                 return
             yield self._channels[names[at]]
 
-    async def sync(self, request: SyncCatalog) -> CatalogChanges:
-        """Return the changes that a member's copy lacks. Raises: Unavailable."""
-        if not await self._is_ready():
+    async def sync(self, request: SyncCatalog, *, may_describe: bool = False) -> CatalogChanges:
+        """Return the changes that a member's copy lacks.
+
+        Args:
+            may_describe: the coordinator may answer from memory without a fresh heartbeat [C473].
+
+        Raises: Unavailable.
+        """
+        if not await self._is_ready(may_describe=may_describe):
             return CatalogChanges(is_loading=True)
         if request.confirm or request.epoch > self._context.epoch:
             await self._prove()
@@ -204,9 +210,9 @@ class ChannelCatalog:
         self._used_ms = self._runtime.monotonic_ms()
         return self._loaded.is_set()
 
-    async def _is_ready(self) -> bool:
+    async def _is_ready(self, *, may_describe: bool = False) -> bool:
         """Return whether to answer from memory. Only the first callers of a term wait for that."""
-        if not self._context.may_decide():
+        if not (may_describe or self._context.may_decide()):
             await self._prove()
         age_ms = self._runtime.monotonic_ms() - self._begun_ms
         return await self._is_loaded_within(LOAD_WAIT_MS - age_ms)

@@ -171,7 +171,10 @@ class Coordinator:
     async def assign(self, request: Request[Reply]) -> Reply:
         """Answer a unary request. Raises: Refused."""
         leadership = self._leading()
-        if not leadership.may_decide() and not isinstance(request, READS):
+        is_read = isinstance(request, READS) or (
+            isinstance(request, requests.SyncCatalog) and leadership.may_describe()
+        )
+        if not leadership.may_decide() and not is_read:
             raise _refused(
                 ErrorCode.UNAVAILABLE,
                 "the metadata store does not answer the coordinator: nothing was changed, try again",

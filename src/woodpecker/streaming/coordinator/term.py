@@ -29,6 +29,7 @@ from woodpecker.streaming.coordinator.operating import Operations
 from woodpecker.streaming.coordinator.owners import Owners
 from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.coordinator.rebalancing import Rebalancer
+from woodpecker.streaming.core.cluster.election import is_uncontested
 from woodpecker.streaming.core.cluster.fleet import NodeHealth
 from woodpecker.streaming.core.cluster.health import HealthReport
 from woodpecker.streaming.core.features import LEVEL
@@ -119,7 +120,7 @@ class CoordinatorTerm:
         return {
             requests.Locate: self.channels.locate,
             requests.ListChannels: self.channels.list,
-            requests.SyncCatalog: self.channels.catalog.sync,
+            requests.SyncCatalog: self._sync_catalog,
             requests.CreateChannel: self.channels.create,
             requests.ChangeChannel: self.channels.change,
             requests.DeleteChannel: self.channels.delete,
@@ -159,6 +160,18 @@ class CoordinatorTerm:
         """Return how many more nodes are expected than are alive."""
         expected = self.balancer.policy.expected_nodes or self._context.settings.expected_nodes
         return max(0, expected - self.membership.standings()[NodeHealth.LIVE])
+
+    def may_describe(self) -> bool:
+        """Return whether members may get the catalog from memory, even while etcd is down [C473]."""
+        if self.may_decide():
+            return True
+        now_ms = self._context.runtime.monotonic_ms()
+        nodes = [one for one in self.membership.fleet.nodes.values() if one.record.is_up]
+        heard = sum(one.is_heard(now_ms) for one in nodes)
+        return self._context.records.store.can_announce and is_uncontested(heard, len(nodes))
+
+    async def _sync_catalog(self, request: requests.SyncCatalog) -> requests.CatalogChanges:
+        return await self.channels.catalog.sync(request, may_describe=self.may_describe())
 
     def start(self) -> None:
         """Start all background tasks."""

@@ -29,6 +29,7 @@ CHECK_MS = 1_000.0
 STALLED_MS = 3_000
 # The pause between probes while they pass, although the node's work is stalled.
 RECHECK_MS = 5_000.0
+ETCD_CHECK_MS = 10_000.0
 FLOOD_BYTES_S, FLOOD_LAG_MS, FLOOD_MEMORY_MS = 2 << 20, 1_000, 10_000.0
 # A node is short of CPU time if most of its recent checks began this late.
 LATE_MS, RECENT_CHECKS = 100.0, 7
@@ -64,6 +65,7 @@ class Checkups:
         self._orders, self._epoch = HealthOrders(), 0
         self._ordered_ms = math.inf  # infinite while no orders are expected
         self._probed_ms = self._flooded_ms = -math.inf
+        self._is_etcd_failing = False
         # These are known only while the node has lost contact with somebody.
         self._seen: Seen[CoordinatorRecord] | None = None
         self._coordinator = ""  # the address of a coordinator whose record is fresh
@@ -72,6 +74,8 @@ class Checkups:
     def start(self) -> None:
         """Start to watch for trouble."""
         self._keep_running("checkups", self._run)
+        if self._context.records.store.can_announce:
+            self._keep_running("check etcd", self._check_etcd)
 
     async def stop(self) -> None:
         """Stop all probes."""
@@ -149,6 +153,16 @@ class Checkups:
             else:
                 self._seen, self._coordinator = None, ""
 
+    async def _check_etcd(self) -> None:
+        """Notice an unreachable or full etcd, which the logs may not need for a long time [C474]."""
+        while True:
+            await self._runtime.sleep_ms(ETCD_CHECK_MS)
+            try:
+                await self._store.check_metadata()
+                self._is_etcd_failing = False
+            except WoodpeckerError:
+                self._is_etcd_failing = True
+
     def _keep_running(self, name: str, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if name not in self._running:
             task = self._running[name] = self._tasks.spawn(work(), name)
@@ -160,7 +174,7 @@ class Checkups:
         if sum(one.status.bytes_s for one in waiting) >= FLOOD_BYTES_S:
             self._flooded_ms = now_ms
         is_asked = (self._orders.probe_store or self._sickness) and not self._is_unwatched
-        if not (is_asked or self._store.report.store_fault):
+        if not (is_asked or self._is_etcd_failing or self._store.report.store_fault):
             self._store.forget()
             limit_ms = STALLED_MS + self._context.settings.linger_ms
             is_stalled = self._has_fault() or any(one.waited_ms >= limit_ms for one in waiting)

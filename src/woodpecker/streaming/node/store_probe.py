@@ -8,7 +8,7 @@ from itertools import cycle
 from typing import Any
 
 from woodpecker.codec import keys
-from woodpecker.errors import AlreadyExists, Unavailable, WoodpeckerError
+from woodpecker.errors import AlreadyExists, Conflict, Unavailable, WoodpeckerError
 from woodpecker.runtime.tasks import TaskSet, mark_error_seen
 from woodpecker.streaming.codec.records import FEATURES
 from woodpecker.streaming.core.cluster.health import HealthReport
@@ -20,6 +20,7 @@ QUICK_MS, LIMIT_MS = 1_500, 3_000
 STEP_MS = 50
 # Some stores allow only one write a second to each name. Reusing names bounds what is left behind.
 NAMES = 4
+UNUSED_KEY = "meta/probe"
 
 
 class StoreProbe:
@@ -47,7 +48,7 @@ class StoreProbe:
         began_ms, fault = clock(), ""
         try:
             await self._within_limit(self._write(), f"a write of {PROBE_BYTES >> 10} KiB")
-            await self._within_limit(self._context.records.store.get(FEATURES.path), "a read")
+            await self.check_metadata()
         except WoodpeckerError as error:
             fault = str(error)
         is_quick = not fault and clock() - began_ms <= QUICK_MS
@@ -59,6 +60,16 @@ class StoreProbe:
             failing_ms=lasted_ms if fault else 0,
             passing_ms=lasted_ms if is_quick else 0,
         )
+
+    async def check_metadata(self) -> None:
+        """Raise a WoodpeckerError unless the metadata store works."""
+        store = self._context.records.store
+        if not store.can_announce:
+            await self._within_limit(store.get(FEATURES.path), "a read")
+            return
+        # The condition never holds, so this adds nothing to etcd's history. A full etcd refuses it.
+        with suppress(Conflict):
+            await self._within_limit(store.put(UNUSED_KEY, b"", expect="1"), f"at {store.url}")
 
     async def _write(self) -> None:
         objects = self._context.client.environment.places.objects("")

@@ -60,6 +60,11 @@ def abdicated(record: CoordinatorRecord) -> CoordinatorRecord:
     return replace(record, holder=NOBODY, beat=record.beat + 1)
 
 
+def is_uncontested(heard: int, nodes: int) -> bool:
+    """Return whether so many nodes report to a coordinator that it would learn of a successor [C473]."""
+    return 2 * heard > nodes
+
+
 def may_decide(proof_age_ms: float, ttl_ms: float) -> bool:
     """Whether the holder's newest beat is young enough for decisions."""
     return proof_age_ms < ttl_ms / 2
