@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import json
 import os
+import shutil
 import signal
 import ssl
 import subprocess
@@ -190,6 +191,31 @@ class EtcdCluster:
         """Forget history before ``revision``."""
         self._post("kv/compaction", {"revision": str(revision), "physical": True})
 
+    def save_snapshot(self, file: Path) -> None:
+        """Run ``etcdctl snapshot save``, on a cluster without TLS or logins."""
+        endpoint = f"--endpoints={self.endpoints[0]}"
+        _run(require_program("etcdctl"), endpoint, "snapshot", "save", file)
+
+    def restore_snapshot(self, file: Path) -> None:
+        """Kill all members, replace their data by ``snapshot restore``, and start them again."""
+        self.close()
+        for member in self.members:
+            program, *flags = member.argv
+            identity = [one for one in flags if one.startswith(("--name", "--data", "--initial"))]
+            # From 3.6 on, only etcdutl restores.
+            tool = Path(program).with_name("etcdutl")
+            shutil.rmtree(member.log_file.with_name(member.name))
+            _run(
+                tool if tool.exists() else require_program("etcdctl"),
+                "snapshot",
+                "restore",
+                file,
+                *identity,
+            )
+            member.start()
+        for member in self.members:
+            member.wait_ready()
+
     def _post(self, path: str, body: object, token: str = "") -> bytes:
         scheme, context = "http", None
         if self.certificates is not None:
@@ -254,6 +280,13 @@ def _member(
         log_file=directory / f"{name}.log",
         host=host,
     )
+
+
+def _run(*argv: str | Path) -> None:
+    done = subprocess.run(
+        argv, capture_output=True, text=True, timeout=START_TIMEOUT_S, check=False
+    )
+    assert done.returncode == 0, done.stderr
 
 
 def _b64(data: bytes) -> str:
