@@ -12,7 +12,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from woodpecker.app.cluster import Cluster
-from woodpecker.app.store.adapters import etcd_store_for, object_store_for
+from woodpecker.app.store.adapters import etcd_store_for, object_store_for, race_bucket
 from woodpecker.app.store.directory import (
     BUFFER_DIR,
     OBJECTS_DIR,
@@ -52,7 +52,6 @@ from woodpecker.storage.instrumented import InstrumentedStore
 from woodpecker.storage.local_files import translate
 from woodpecker.storage.local_mount import exists
 from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
-from woodpecker.storage.racing import race_writes
 from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url, without_secrets
 
 # How long to try a bucket that the nodes named before reading through the nodes instead.
@@ -378,13 +377,8 @@ class _Parts:
         """Refuse a bucket that is about to get its first data if it lets two writers win [C470]."""
         if settings.scheme in {"file", "memory"} or self._given_adapter is not None:
             return
-        # Some buckets throttle a race, which must not slow down the adapter that writes the logs.
-        objects = self._adapter(settings)
-        try:
-            if fault := await race_writes(objects, self._runtime, swaps=swaps):
-                raise InvalidRequest(fault)
-        finally:
-            await objects.close()
+        if fault := await race_bucket(settings, self._runtime, swaps=swaps):
+            raise InvalidRequest(fault)
 
     async def close(self) -> None:
         for segments in self._segments.values():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -19,7 +20,10 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.storage.base import ObjectStore
 from woodpecker.storage.local import LocalObjectStore
 from woodpecker.storage.memory import MemoryObjectStore
+from woodpecker.storage.racing import race_writes
 from woodpecker.storage.url import StoreSettings
+
+RACE_TIMEOUT_MS = 10_000
 
 
 def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> ObjectStore:
@@ -34,6 +38,17 @@ def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bo
     from woodpecker.storage.cloud import CloudObjectStore
 
     return CloudObjectStore(settings, runtime)
+
+
+async def race_bucket(settings: StoreSettings, runtime: Runtime, *, swaps: bool) -> str | None:
+    """Run ``race_writes`` with an adapter of its own, so that any throttling ends with the race."""
+    # A second winner may be slow, and would go unnoticed if its request timed out.
+    patient = replace(settings, first_timeout_ms=max(settings.first_timeout_ms, RACE_TIMEOUT_MS))
+    objects = object_store_for(patient, runtime, read_only=False)
+    try:
+        return await race_writes(objects, runtime, swaps=swaps)
+    finally:
+        await objects.close()
 
 
 def etcd_store_for(url: str, runtime: Runtime) -> MetadataStore:

@@ -109,9 +109,9 @@ async def _examine_objects(
         if found.is_usable:
             await probe_speed(objects, found)
             await probe_clock(objects, found)
-        # This comes last, because a bucket that throttles the race would then seem slow.
-        if found.is_usable and parse_store_url(url).scheme not in {"file", "memory"}:
-            await probe_races(objects, found, holds_metadata=holds_metadata)
+        settings = parse_store_url(url)
+        if found.is_usable and settings.scheme not in {"file", "memory"}:
+            await probe_races(settings, found, holds_metadata=holds_metadata)
     finally:
         await objects.close()
 

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from woodpecker.app.store.adapters import race_bucket
 from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
 from woodpecker.host.filesystems import NFS3_ADVICE, file_system_of, hides_new_files, is_local
 from woodpecker.host.syncs import sync_file
@@ -20,7 +21,7 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.base import Feature, ObjectStore
 from woodpecker.storage.creating import ensure_object
 from woodpecker.storage.probing import DeleteRefused
-from woodpecker.storage.racing import race_writes
+from woodpecker.storage.url import StoreSettings
 
 SMALL_BYTES, BIG_BYTES, BIG_COUNT = 4 << 10, 8 << 20, 4
 SYNCS, REQUESTS = 200, 30
@@ -135,10 +136,10 @@ async def probe_conditions(objects: ObjectStore, found: Findings, *, holds_metad
         found.add("delete", ok=False, detail=f"{undeleted.code}: {undeleted}")
 
 
-async def probe_races(objects: ObjectStore, found: Findings, *, holds_metadata: bool) -> None:
+async def probe_races(bucket: StoreSettings, found: Findings, *, holds_metadata: bool) -> None:
     """Check that a bucket also honours the conditions of writes that arrive together."""
     try:
-        fault = await race_writes(objects, SystemRuntime(), swaps=holds_metadata)
+        fault = await race_bucket(bucket, SystemRuntime(), swaps=holds_metadata)
     except WoodpeckerError as error:
         fault = f"{error.code}: {error}"
     found.add("racing writes", ok=fault is None, detail=fault or "no race had two winners")
