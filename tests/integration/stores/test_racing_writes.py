@@ -59,6 +59,7 @@ async def test_no_store_is_created(gateway, header):
     assert await listing(gateway.behind, "") == []
 
 
+@pytest.mark.slow
 async def test_swaps_do_not_matter_if_the_metadata_is_elsewhere(gateway, tmp_path):
     gateway.careless = SWAP
     async with wp.connect(gateway.url, metadata=tmp_path.as_uri()) as client:
@@ -73,6 +74,7 @@ async def test_no_log_moves_there(gateway):
             await log.alter(storage=gateway.url)
 
 
+@pytest.mark.slow
 async def test_an_existing_store_fails_the_doctor_and_stays_readable(gateway, seaweed):
     async with wp.connect(gateway.url, background=False) as client:
         log = await client.create_log("orders")

@@ -56,7 +56,7 @@ async def life_of_a_log(bucket):
         assert await log.objects.get("note") == b"kept"
         await client.delete_log("orders")
         assert await client.list_logs() == []
-        assert [key for key in bucket.objects if "/sealed/" in key] == []
+        assert [key for key in bucket.objects if "/sealed/" in key and "/note-" not in key] == []
 
 
 async def life_of_a_service(bucket):

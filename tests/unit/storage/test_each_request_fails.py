@@ -67,6 +67,9 @@ def test_one_failed_request_loses_no_data_and_costs_under_ten_seconds(life, faul
     for number, request in enumerate(requests):
         if fault in APPLIED_AFTER_S and request.method not in ("PUT", "DELETE"):
             continue
+        # Both lives begin with the same forty writes of a race.
+        if life is life_of_a_service and request.key.startswith("probe/race-"):
+            continue
         where = f"request {number}: {request.method} {request.key}"
         try:
             served, took_s = run(live(life, fault, number))

@@ -23,7 +23,7 @@ from woodpecker.storage.memory import MemoryObjectStore
 from woodpecker.storage.racing import race_writes
 from woodpecker.storage.url import StoreSettings
 
-RACE_TIMEOUT_MS = 10_000
+RACE_TIMEOUT_MS = 6_000
 
 
 def object_store_for(settings: StoreSettings, runtime: Runtime, *, read_only: bool) -> ObjectStore:
