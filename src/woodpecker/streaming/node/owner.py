@@ -373,10 +373,11 @@ class PchannelOwner:
             raise CannotOpen(
                 f"the service is at feature level {self._level}, this node knows {LEVEL}"
             )
-        self._log, _ = await asyncio.gather(
+        log, _ = await asyncio.gather(
             context.client.open_log(self.log_name), context.stamps.check()
         )
-        self._checkpoint = await load_checkpoint(context.records, self._log, context.runtime)
+        self._log = log
+        self._checkpoint = await load_checkpoint(context.records, log, context.runtime)
         self._check_clock()
         return machine.RecordRead(is_mine=True, term=term)
 

@@ -84,9 +84,9 @@ def recovered(
     for topic in list(after.values()):
         if topic.vcid in found and not topic.topic and topic.state in reconciling.ALIVE:
             after[topic.name] = _following_logs(topic, after, found)
-    for name, one in after.items():
-        if one.topic and one.vcid in found and _is_hidden(one, after, found[one.vcid]):
-            after[name] = _following_logs(replace(one, topic=""), after, found)
+    for name, part in after.items():
+        if part.topic and part.vcid in found and _is_hidden(part, after, found[part.vcid]):
+            after[name] = _following_logs(replace(part, topic=""), after, found)
     return after
 
 
