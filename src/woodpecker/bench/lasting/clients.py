@@ -51,6 +51,7 @@ class Progress:
     errors: int = 0
     last_error: str = ""
     is_at_end: bool = False
+    has_ended: bool = False
     latencies: list[float] = field(default_factory=list)
 
 
@@ -89,6 +90,16 @@ class _Client:
             self.progress.latencies += [moment - STAMP.unpack_from(value_of(m))[0] for m in timed]
         self.progress.records += len(messages)
         self.report()
+
+    def wait_for_start(self) -> None:
+        """Say that the process is ready, and wait until its input is closed."""
+        self.report(every_s=0)
+        sys.stdin.read()
+        self._begun = now()
+
+    def end(self) -> None:
+        self.progress.has_ended = True
+        self.report(every_s=0)
 
     def report(self, *, every_s: float = REPORT_S) -> None:
         if (seconds := now() - self._begun) >= self.progress.seconds + every_s:
@@ -149,7 +160,7 @@ def _consume_with_kafka(client: _Client) -> None:
                 client.note_error(error)
         client.note_received(messages, library.Message.value)
     progress.is_at_end = not unread
-    client.report(every_s=0)
+    client.end()
     consumer.close()
 
 
@@ -189,13 +200,15 @@ async def _consume_natively(client: _Client) -> None:
                 async for batch in channel.consume_batches(end="tail" if job.seconds else None):
                     client.note_received(batch, lambda message: message.payload)
             client.progress.is_at_end = True
-        client.report(every_s=0)
+        client.end()
 
 
 def main(job: Job) -> None:
     """Do the job."""
     gc.freeze()
     client, produces = _Client(job), job.role == "produce"
+    if job.role == "read":
+        client.wait_for_start()
     if job.client == "kafka":
         (_produce_with_kafka if produces else _consume_with_kafka)(client)
     else:

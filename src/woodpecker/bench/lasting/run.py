@@ -80,13 +80,18 @@ class _Client:
         self.job = job
         self.process = process
         self.progress = Progress()
-        self.has_begun = asyncio.Event()
+        self.is_ready, self.has_begun, self.has_ended = (asyncio.Event() for _ in range(3))
         self._latencies: list[float] = []
         self.listening = asyncio.create_task(self._listen())
 
     @property
     def done_bytes(self) -> int:
         return self.progress.records * self.job.load.size_bytes
+
+    def start(self) -> None:
+        """Let a client with the role ``read`` begin."""
+        assert self.process.stdin is not None
+        self.process.stdin.close()
 
     def take_latencies(self) -> list[float]:
         taken, self._latencies = self._latencies, []
@@ -103,14 +108,18 @@ class _Client:
             self._latencies += self.progress.latencies
             if self.progress.records or self.progress.errors:
                 self.has_begun.set()
+            if self.progress.has_ended:
+                self.has_ended.set()
+            self.is_ready.set()
         await self.process.wait()
-        self.has_begun.set()
+        for event in (self.is_ready, self.has_begun, self.has_ended):
+            event.set()
 
 
 @asynccontextmanager
 async def _client(job: Job) -> AsyncIterator[_Client]:
     argv = [sys.executable, "-m", Job.__module__, json.dumps(asdict(job))]
-    async with running(argv) as process:
+    async with running(argv, stdin=asyncio.subprocess.PIPE) as process:
         client = _Client(job, process)
         try:
             yield client
@@ -213,11 +222,14 @@ class _Watch:
 
 async def _read(name: str, server: Server, job: Job) -> Row:
     """Read from the start. The costs include whatever the server does in the background."""
-    before = await asyncio.to_thread(server.counts)
     async with _client(job) as client:
-        await client.listening
+        # A process takes seconds to start and to end, and the background work of those is left out.
+        await client.is_ready.wait()
+        before = await asyncio.to_thread(server.counts)
+        client.start()
+        await client.has_ended.wait()
         client.check()
-    after, progress = await asyncio.to_thread(server.counts), client.progress
+        after, progress = await asyncio.to_thread(server.counts), client.progress
     megabytes = client.done_bytes / 1e6
     figures = {"seconds": progress.seconds, "mb": megabytes, "mb_s": megabytes / progress.seconds}
     figures |= judged.cost_figures(before, after, client.done_bytes)
