@@ -81,13 +81,14 @@ async def woodpecker(
 ) -> AsyncIterator[Server]:
     """Run one server, or three members in mode ``quorum``, on a new store below ``target``."""
     source = [] if checkout is None else ["env", f"PYTHONPATH={checkout / 'src'}"]
-    pids, http = [], []
+    pids, http, addresses = [], [], {}
     async with AsyncExitStack() as stack:
         store = await stack.enter_async_context(open_target(target.url))
         scratch = Path(stack.enter_context(TemporaryDirectory(dir=target.directory)))
         command = [*source, *WOODPECKER, "--store", store.url]
         for number in range(MEMBERS if plan.is_quorum else 1):
             port, kafka = free_port(), f"{HOST}:{free_port()}"
+            addresses = {"kafka": kafka, "native": f"{HOST}:{port}"}
             http.append(f"{HOST}:{free_port()}")
             flags = {"port": str(port), "kafka": kafka, "http": http[-1]}
             if plan.is_quorum:
@@ -101,7 +102,6 @@ async def woodpecker(
                 await switch.communicate()
             if switch.returncode:
                 raise Unavailable("the cluster did not switch to mode quorum: see the error above")
-        addresses = {"kafka": kafka, "native": f"{HOST}:{port}"}
         yield Server(addresses=addresses, pids=pids, store=store, http=http)
 
 
