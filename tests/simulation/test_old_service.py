@@ -17,7 +17,7 @@ import woodpecker as wp
 from woodpecker.app.dialing import access_of
 from woodpecker.app.repair import service
 from woodpecker.codec import keys
-from woodpecker.streaming.codec.records import LAYOUT
+from woodpecker.streaming.codec.records import LAYOUT, PCHANNELS
 from woodpecker.streaming.core.backup import repairing
 from woodpecker.streaming.core.backup.stamps import PREFIX
 from woodpecker.streaming.core.channels import recovering
@@ -30,6 +30,17 @@ from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
 @pytest.mark.parametrize("seed", seeds(4))
 def test_the_metadata_of_a_random_moment_loses_nothing(seed):
     run_seed(seed)
+
+
+def test_a_leader_whose_idle_writer_has_ended_is_replaced():
+    async def scenario(story):
+        await story.create("a")
+        ((_, leader),) = story.town.leaders()
+        leader.writer._committer.end(wp.Corrupt("its segment is not in the old manifest"))
+        await asyncio.wait_for(story.send("a"), 60)
+        await story.check()
+
+    tell(scenario)
 
 
 async def before(story, change):
@@ -138,6 +149,12 @@ async def a_snapshot_of_the_empty_store(story):
     await stops_and_recovers(story, {marker.key: marker})
 
 
+async def only_an_old_assignment(story):
+    key = PCHANNELS.key("p0").path
+    old = (await before(story, story.restart))[key]
+    await stops_and_recovers(story, snapshot_of(story.town) | {key: old}, kill=False)
+
+
 def unchecked(function):
     """Return the mutation by which one function skips its check of the stamps."""
     real = stamps.Stamps.check
@@ -162,6 +179,7 @@ MUTANTS = [
     (a_lost_protection, unchecked("delete")),
     (a_topic_created_again, unchecked("_begin")),
     (a_parent_that_frees_space, unchecked("read")),
+    (only_an_old_assignment, (stamps.Stamps, "_check_assignment", lambda *_: asyncio.sleep(0))),
     (only_an_old_layout, (owner, "_check_splits", lambda *_: None)),
 ]
 

@@ -24,8 +24,9 @@ from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.shared import SharedCall
 from woodpecker.runtime.waves import together
 from woodpecker.storage.base import ObjectStore
-from woodpecker.streaming.codec.records import STAMP
+from woodpecker.streaming.codec.records import PCHANNELS, STAMP
 from woodpecker.streaming.core.backup.stamps import PREFIX, Stamp, StampRecord, covers, stamps_in
+from woodpecker.streaming.core.records import PchannelRecord
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
 POLL_MS, BILLED_POLL_MS = 5_000.0, 60_000.0
@@ -46,11 +47,13 @@ class Stamps:
     Attributes:
         problem: why the service must not run, as last found, or "".
         listeners: are called when a problem appears.
+        assignment: the record under which this process has last opened a log.
     """
 
     def __init__(self, records: StreamRecords, objects: ObjectStore, runtime: Runtime) -> None:
         self.problem = ""
         self.listeners: list[Callable[[], None]] = []
+        self.assignment: PchannelRecord | None = None
         self._records = records
         self._objects = objects
         self._runtime = runtime
@@ -160,6 +163,7 @@ class Stamps:
                         await self._records.put(STAMP, stopped, expect=seen.version)
         finally:
             is_new, self.problem = not self.problem, problem
+            self.assignment = None
             if is_new:
                 _log.error("the streaming service has stopped: %s", problem)
                 for listener in self.listeners:
@@ -175,6 +179,16 @@ class Stamps:
                 is_due = self._runtime.monotonic_ms() - self._checked_ms >= LIST_MS
                 if is_due or self.problem or record.problem or record != self._record:
                     await self.check()
+                if self.assignment is not None and not self.problem:
+                    await self._check_assignment(self.assignment)
+
+    async def _check_assignment(self, known: PchannelRecord) -> None:
+        """Assignments are not stamped, and an old one would route requests to nobody [C453]."""
+        key = PCHANNELS.key(known.name)
+        found = (await self._records.load(key)).record
+        if found is None or found.term < known.term:
+            what = f"the record of {known.name} lacks term {known.term}"
+            await self.report(str(stale_error(what, where=key.path)))
 
     # --- for a repair ---
 

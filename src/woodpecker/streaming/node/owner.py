@@ -369,6 +369,7 @@ class PchannelOwner:
         if record is None or not is_mine:
             return machine.RecordRead(is_mine=False, term=0 if record is None else record.term)
         self.log_name, self.pin = record.log, record.mode
+        context.stamps.assignment = record
         if self._level > LEVEL:
             raise CannotOpen(
                 f"the service is at feature level {self._level}, this node knows {LEVEL}"

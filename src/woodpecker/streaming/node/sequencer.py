@@ -380,6 +380,9 @@ class Sequencer:
             self._writer.reserve(size_bytes, count, leave_headroom=has_messages)
         except NotWritten as error:
             self.refused = str(error)
+            if not error.retryable:
+                # The writer has ended while it was idle, so no batch in flight has reported that.
+                self.end(error)
             raise
         if has_messages:
             self.refused = ""
