@@ -216,9 +216,19 @@ async def random_story(story):
     for _ in range(rng.choice((4, 8, 14))):
         await story.change()
     moments = story.moments[-rng.choice((8, 40, 10_000)) :]
-    if await story.put_back(rng.choice(moments), kill=rng.random() < 0.6):
+    snapshot, kill, writes = rng.choice(moments), rng.random() < 0.6, []
+    has_stopped = await story.put_back(snapshot, kill=kill)
+    if not (has_stopped or kill):
+        # A running leader may notice an old manifest only when it writes, or leave that to the next.
+        await story.check()
+        writes = [asyncio.create_task(story.send(name)) for name in story.topics]
+        await story.wait()
+        await story.cluster.kill()
+        has_stopped = await story.put_back(snapshot_of(story.town))
+    if has_stopped:
         findings = await story.repair(interrupted_after_s=rng.choice((0, rng.uniform(0, 0.5))))
         changes = findings.changes
+    await asyncio.gather(*writes)
     await story.check()
     for name in list(story.topics):
         await story.transact(name)
