@@ -28,12 +28,13 @@ from woodpecker.codec.records import RestoreRecord
 from woodpecker.core.manifest import Manifest
 from woodpecker.core.register import BatchResult, ProducerState, Register
 from woodpecker.errors import Corrupt, InvalidRequest
-from woodpecker.streaming.codec import forks, needs
+from woodpecker.streaming.codec import forks, needs, origins
 from woodpecker.streaming.codec import records as stream_records
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.tokens import KeptKeys
 from woodpecker.streaming.core.backup.adoption import RestoredLog
 from woodpecker.streaming.core.backup.cut import CutRecord
+from woodpecker.streaming.core.backup.stamps import StampRecord
 from woodpecker.streaming.core.records import (
     CatalogHead,
     CatalogPage,
@@ -56,6 +57,8 @@ DECODERS: dict[str, Callable[..., Any]] = {
     "snapshots": records.decode_snapshots,
     "needs": needs.decode_needs,
     "fork": forks.decode_fork,
+    "origin": origins.decode_origin,
+    "sstamp": partial(stream_records.decode, type_=StampRecord, where="record"),
     "checkpoints": partial(stream_records.decode, type_=CheckpointsRecord, where="record"),
     "pchannel": partial(stream_records.decode, type_=PchannelRecord, where="record"),
     "sdefaults": partial(stream_records.decode, type_=TopicDefaults, where="record"),
