@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 import pytest
@@ -25,6 +25,7 @@ from woodpecker.streaming.metadata import stamps
 from woodpecker.streaming.node import owner
 from woodpecker.streaming.node.splitting import delete_unused_log
 from woodpecker.streaming.node.upkeep.sharing import FamilyNeeds
+from woodpecker.testing.sim.objects import SimObjectStore
 
 
 @pytest.mark.parametrize("seed", seeds(4))
@@ -155,12 +156,58 @@ async def only_an_old_assignment(story):
     await stops_and_recovers(story, snapshot_of(story.town) | {key: old}, kill=False)
 
 
+@contextmanager
+def stamps_out_of_reach():
+    """Imitate mode quorum in an outage of the bucket, where the logs and the metadata still work."""
+
+    def refusing(real):
+        def call(store, key, *args, **options):
+            if key.startswith(PREFIX):
+                raise wp.Unavailable("the bucket is unreachable")
+            return real(store, key, *args, **options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("list", "create"):
+            patch.setattr(SimObjectStore, name, refusing(getattr(SimObjectStore, name)))
+        yield
+
+
+async def a_topic_from_an_outage(story):
+    await story.create("a")
+    snapshot = snapshot_of(story.town)
+    with stamps_out_of_reach():
+        await story.create("b")
+    await asyncio.sleep(6)
+    assert len([key for key in story.town.bucket.objects if PREFIX in key]) >= 2
+    await stops_and_recovers(story, snapshot)
+
+
+async def a_restore_in_an_outage(story):
+    channel = await story.client.create_channel("a")
+    snapshot = snapshot_of(story.town)
+    with stamps_out_of_reach():
+        await story.client.broadcast(["a"], b"1", key="1")
+        await asyncio.sleep(6)
+        put_back(story.town, snapshot)
+        for _, leader in story.town.leaders():
+            with suppress(wp.Unavailable):
+                await leader.context.stamps.check(needs_bucket=False)
+                raise AssertionError("old metadata may be changed")
+    await asyncio.sleep(6)
+    assert not story.town.leaders()
+    await story.repair()
+    assert [one.payload async for one in channel.consume(end="tail")] == [b"1"]
+
+
 def unchecked(function):
     """Return the mutation by which one function skips its check of the stamps."""
     real = stamps.Stamps.check
 
-    def check(self):
-        return asyncio.sleep(0) if sys._getframe(1).f_code.co_name == function else real(self)
+    def check(self, **options):
+        is_skipped = sys._getframe(1).f_code.co_name == function
+        return asyncio.sleep(0) if is_skipped else real(self, **options)
 
     return stamps.Stamps, "check", check
 
@@ -180,6 +227,8 @@ MUTANTS = [
     (a_topic_created_again, unchecked("_begin")),
     (a_parent_that_frees_space, unchecked("read")),
     (only_an_old_assignment, (stamps.Stamps, "_check_assignment", lambda *_: asyncio.sleep(0))),
+    (a_topic_from_an_outage, (stamps.Stamps, "_store_owed", lambda *_: asyncio.sleep(0))),
+    (a_restore_in_an_outage, (stamps, "continues", lambda *_: True)),
     (only_an_old_layout, (owner, "_check_splits", lambda *_: None)),
 ]
 

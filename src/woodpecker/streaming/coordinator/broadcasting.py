@@ -279,7 +279,7 @@ class BroadcastManager:
             while not self._locks.may_go(task.ticket):
                 task.turn.clear()
                 await task.turn.wait()
-            await self._stamps.check()
+            await self._stamps.check(needs_bucket=False)
             task.number = await self._take_id()
             record = replace(record, id=task.number)
             if await self._take_key(record):
@@ -346,7 +346,7 @@ class BroadcastManager:
         is_whole = True
         if record.state is BroadcastState.PENDING:
             # Logs ignore an id that they know, so it must never be given out again [C450].
-            await self._stamps.stamp()
+            await self._stamps.stamp(needs_bucket=False)
             targets = broadcasts.missing(record)
             found = await asyncio.gather(*[self._append(record, *target) for target in targets])
             for (channel, _), outcome in zip(targets, found, strict=True):

@@ -261,7 +261,7 @@ class ChannelManager:
         mode = mode_of(request.attributes)
         if not topic:
             await self.modes.require(mode)
-            await self._stamps.check()
+            await self._stamps.check(needs_bucket=False)
         vcid = await self._vcids.take()
         pchannel = await self._placing.take(request.pchannel, mode, is_own=request.own_log)
         new = VchannelRecord(
@@ -462,7 +462,7 @@ class ChannelManager:
             steps = [self._append(seen.record, "vc-mirror" if is_mirror else "vc-create")]
             if not seen.record.topic:
                 # Any coordinator could finish the topic from the records that exist now [C450].
-                steps.append(self._stamps.stamp())
+                steps.append(self._stamps.stamp(needs_bucket=False))
             await together(lambda step: step, steps)
         except Refused as error:
             if error.refusal.kind in (ErrorCode.EXISTS, ErrorCode.GONE):

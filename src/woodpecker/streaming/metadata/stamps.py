@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
@@ -25,7 +25,14 @@ from woodpecker.runtime.shared import SharedCall
 from woodpecker.runtime.waves import together
 from woodpecker.storage.base import ObjectStore
 from woodpecker.streaming.codec.records import PCHANNELS, STAMP
-from woodpecker.streaming.core.backup.stamps import PREFIX, Stamp, StampRecord, covers, stamps_in
+from woodpecker.streaming.core.backup.stamps import (
+    PREFIX,
+    Stamp,
+    StampRecord,
+    continues,
+    covers,
+    stamps_in,
+)
 from woodpecker.streaming.core.records import PchannelRecord
 from woodpecker.streaming.metadata.store import Seen, StreamRecords
 
@@ -59,6 +66,8 @@ class Stamps:
         self._runtime = runtime
         self._seen: Seen[StampRecord] = Seen(record=None, version=None)
         self._listed: list[Stamp] = []
+        self._remembered: Stamp | None = None  # the newest one that was read or written
+        self._owed: Stamp | None = None  # one that the bucket did not take
         self._checked_ms = -math.inf
         self._shared_check = SharedCall(self._check, gathers=True)
         self._shared_stamp = SharedCall(self._stamp, gathers=True)
@@ -69,7 +78,7 @@ class Stamps:
 
     async def find_problem(self) -> str:
         """Return why the service must not run, or "", and write nothing. Raises: Unavailable."""
-        record, listed = StampRecord(), list[Stamp]()
+        record, listed = StampRecord(), [] if self._owed is None else [self._owed]
 
         async def load() -> None:
             nonlocal record
@@ -85,14 +94,18 @@ class Stamps:
             # Only a record that was read after the listing is evidence [C451].
             await load()
         self._listed = listed
-        if record.problem or covers(record, listed):
+        if record.problem:
             return record.problem
+        if covers(record, listed):
+            self._remember(record)
+            return ""
         what = "the streaming service's records lack changes of topics, logs or users"
         return str(stale_error(what, where=max(listed).key))
 
-    async def check(self) -> None:
+    async def check(self, *, needs_bucket: bool = True) -> None:
         """Prove that the records read so far were not old. Raises: StaleMetadata, Unavailable."""
-        await self._shared_check()
+        if needs_bucket or not (await _in_time(self._shared_check()) or await self._recall()):
+            await self._shared_check()
 
     async def _check(self) -> None:
         if problem := await self.find_problem():
@@ -100,13 +113,14 @@ class Stamps:
             raise StaleMetadata(problem, where=STAMP.path)
         self.problem, self._checked_ms = "", self._runtime.monotonic_ms()
 
-    async def stamp(self) -> None:
+    async def stamp(self, *, needs_bucket: bool = True) -> None:
         """Make sure that metadata without the changes so far would be noticed [C450].
 
         Raises: StaleMetadata. OutcomeUnknown: the changes may not be relied on yet.
         """
         try:
-            await self._shared_stamp()
+            if needs_bucket or not (await _in_time(self._shared_stamp()) or await self._owe()):
+                await self._shared_stamp()
         except StaleMetadata:
             raise
         except WoodpeckerError as error:
@@ -143,6 +157,7 @@ class Stamps:
         record = StampRecord(number=number, token=self._runtime.token())
         version = await self._records.put(STAMP, record, expect=self._seen.version)
         self._seen = Seen(record=record, version=version)
+        self._remember(record)
         with suppress(AlreadyExists):
             await self._objects.create(Stamp(number, record.token).key, b"")
         older = [one.key for one in self._listed if one.number < number]
@@ -150,6 +165,42 @@ class Stamps:
             self._listed = []
             with suppress(WoodpeckerError):
                 await self._objects.delete(older)
+
+    def _remember(self, record: StampRecord) -> None:
+        if self._remembered is None or self._remembered.number < record.number:
+            self._remembered = Stamp(record.number, record.token)
+
+    async def _recall(self) -> Seen[StampRecord] | None:
+        """Return the record if it agrees with what this process remembers [C457]."""
+        remembered = self._remembered
+        seen = await self._records.load(STAMP)
+        return seen if continues(seen.record or StampRecord(), remembered) else None
+
+    async def _owe(self) -> bool:
+        """Raise the number without storing a stamp, and return whether that was allowed [C457]."""
+        for _ in range(TRIES):
+            if (seen := await self._recall()) is None:
+                break
+            number = (seen.record or StampRecord()).number + 1
+            record = StampRecord(number=number, token=self._runtime.token())
+            with suppress(Conflict):
+                await self._records.put(STAMP, record, expect=seen.version)
+                self._remember(record)
+                if self._owed is None:
+                    _log.warning(
+                        "until %s answers, a restore of older metadata could undo new topics and "
+                        "broadcasts unnoticed", self._objects.url,
+                    )  # fmt: skip
+                self._owed = self._remembered
+                return True
+        return False
+
+    async def _store_owed(self) -> None:
+        if (owed := self._owed) is not None:
+            await self.check()
+            await self.stamp()
+            if self._owed is owed:
+                self._owed = None
 
     async def report(self, problem: str) -> None:
         """Stop the service in this process, and tell the others if the store allows it [C452]."""
@@ -163,7 +214,7 @@ class Stamps:
                         await self._records.put(STAMP, stopped, expect=seen.version)
         finally:
             is_new, self.problem = not self.problem, problem
-            self.assignment = None
+            self.assignment = self._remembered = self._owed = None
             if is_new:
                 _log.error("the streaming service has stopped: %s", problem)
                 for listener in self.listeners:
@@ -173,14 +224,18 @@ class Stamps:
         """Notice restores, the reports of other members, and repairs, until cancelled."""
         usual_ms = BILLED_POLL_MS if is_billed(self._records.store.url) else POLL_MS
         while True:
-            await self._runtime.sleep_ms(POLL_MS if self.problem else usual_ms)
+            await self._runtime.sleep_ms(POLL_MS if self.problem or self._owed else usual_ms)
             with suppress(WoodpeckerError):
                 record = (await self._records.load(STAMP)).record or StampRecord()
+                # This process may become coordinator while the bucket is unreachable [C457].
+                if self._remembered is not None:
+                    self._remember(record)
                 is_due = self._runtime.monotonic_ms() - self._checked_ms >= LIST_MS
                 if is_due or self.problem or record.problem or record != self._record:
                     await self.check()
                 if self.assignment is not None and not self.problem:
                     await self._check_assignment(self.assignment)
+                await self._store_owed()
 
     async def _check_assignment(self, known: PchannelRecord) -> None:
         """Assignments are not stamped, and an old one would route requests to nobody [C453]."""
@@ -202,6 +257,18 @@ class Stamps:
         """Declare the metadata current. Raises: Conflict, Unavailable, OutcomeUnknown."""
         await self.find_problem()
         await self._write(max([self._record.number, *(one.number for one in self._listed)]) + 1)
+
+
+async def _in_time(call: Awaitable[None]) -> bool:
+    """Return whether the stores let a call succeed soon. Raises: StaleMetadata."""
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            await call
+    except StaleMetadata:
+        raise
+    except (WoodpeckerError, TimeoutError):
+        return False
+    return True
 
 
 def stamps_of(env: Environment) -> Stamps:

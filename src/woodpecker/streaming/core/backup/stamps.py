@@ -6,6 +6,8 @@
 - [C451] The metadata is old if a record that was read after the listing does not cover each stamp.
 - [C452] Whoever finds old metadata stores the reason in the record. That stops the whole service,
   and only a repair removes it.
+- [C457] While the bucket does not answer, a change that deletes nothing relies on the newest stamp
+  that the process remembers, and its own stamp is stored later.
 """
 
 from __future__ import annotations
@@ -49,3 +51,8 @@ def stamps_in(keys: Iterable[str]) -> list[Stamp]:
 def covers(record: StampRecord, stamps: Iterable[Stamp]) -> bool:
     """Return whether the metadata has all changes that these stamps stand for [C451]."""
     return all(one.number < record.number or one == (record.number, record.token) for one in stamps)
+
+
+def continues(record: StampRecord, remembered: Stamp | None) -> bool:
+    """Return whether a process's memory can stand in for a listing of the stamps [C457]."""
+    return remembered is not None and not record.problem and covers(record, [remembered])
