@@ -6,6 +6,7 @@ from tests.seeds import first_seed, seeds
 from woodpecker.app.repair import rebuilding
 from woodpecker.client import deletion, retention
 from woodpecker.client.evidence import Search
+from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.staleness import StalenessGuard
 from woodpecker.errors import WoodpeckerError
 from woodpecker.testing.sim.rewind import run_rewind
@@ -27,12 +28,19 @@ MUTANTS = {
     "sealed objects are not listed": (Search, "_list_sealed", skipped),
     "a trim is not noted": (retention, "try_note", skipped),
     "a deletion is not noted": (deletion, "try_note", skipped),
+    "an empty segment is not confirmed": (SegmentChain, "confirm_open", nothing),
     "the open segment is left out": (rebuilding.Rebuilding, "_fence", nothing),
 }
 
 
 @pytest.mark.parametrize(
-    "seed", [pytest.param(132, id="a lost drop of unsealed segments"), *seeds(12)]
+    "seed",
+    [
+        pytest.param(132, id="a lost drop of unsealed segments"),
+        pytest.param(2914049811, id="the client of a replaced writer reads"),
+        pytest.param(2914049853, id="a lost close of a quorum segment"),
+        *seeds(12),
+    ],
 )
 def test_old_metadata_is_refused_and_repaired(seed):
     run_rewind(seed)
@@ -40,6 +48,7 @@ def test_old_metadata_is_refused_and_repaired(seed):
 
 @pytest.mark.slow
 @pytest.mark.new_seeds
+@pytest.mark.timeout(600)
 def test_many_seeds_reach_every_case():
     seen = {case for seed in range(200) for case in +run_rewind(first_seed() + seed)}
     assert seen >= {

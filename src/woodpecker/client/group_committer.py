@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from copy import copy
 from functools import partial
 
+from woodpecker.client.empty_segment import EmptySegmentCheck
 from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import Doubt, InFlight
 from woodpecker.client.pacer import Pacer
@@ -75,6 +76,7 @@ class GroupCommitter:
         self.is_kicked = False
         self.streak = LoneStreak()
         self._roller = SegmentRoller(self)
+        self._empty_check = EmptySegmentCheck(self)
         self._in_flight: deque[InFlight] = deque()
         self._metrics = None if env.observer is SILENT else self._new_metrics()
         self._last_timestamp_us = manifest.timestamp_us
@@ -131,6 +133,7 @@ class GroupCommitter:
             and self._shut is None
             and segment is not None
             and segment.slots > 0
+            and not self.chain.may_be_forgotten()
         )
 
     def kick(self) -> None:
@@ -147,6 +150,9 @@ class GroupCommitter:
             segment = chain.current
             if segment is None:
                 self._roller.open()
+                return
+            if chain.may_be_forgotten():
+                self._empty_check.start()
                 return
             if (self._in_flight or not segment.slots or self.pacer.may_wait) and not may_cut(
                 full=queue.is_full(),
@@ -481,6 +487,7 @@ class GroupCommitter:
         self.queue.refuse_all(
             NotWritten(f"log {self.name!r}: not sent, because the writer was closed meanwhile")
         )
+        await self._empty_check.stop()
         clean = is_drained and self.error is None
         try:
             await self.chain.close(self.sessions.settled(), clean=clean)

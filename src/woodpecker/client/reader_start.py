@@ -148,7 +148,7 @@ class _Finder:
         while True:
             try:
                 manifest = await self._env.catalog.read(self._name, log_id=self._log_id)
-                await self._env.staleness.check_unless_recent(manifest)
+                await self._env.staleness.check_unless_recent(manifest, to_read=True)
             except Unavailable as error:
                 await self._retries.back_off(error)
             else:

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
+from woodpecker.client.staleness import RECENT_MS
 from woodpecker.client.takeover import TakenOver
 from woodpecker.client.written_index import WrittenIndex
 from woodpecker.codec.block import PackedBlock, pack, pack_one
@@ -25,7 +27,7 @@ from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, next_scale, should_prepare, young_below
 from woodpecker.core.space import SHORT_LIVED
-from woodpecker.errors import Corrupt, Fenced, NotFound
+from woodpecker.errors import Corrupt, Fenced, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Span
 from woodpecker.runtime.runtime import Runtime
@@ -44,6 +46,7 @@ class _Open:
     writer: SegmentWriter
     prev_digest: bytes
     opened_ms: float
+    trusted_ms: float  # when it was opened, or last checked while empty
     blocks: int = 0
     bytes: int = 0
     next_seq: int = 0
@@ -417,6 +420,10 @@ class SegmentChain:
         if not at.blocks:
             await at.writer.abandon()
             if at.segment.kind is Kind.OBJECT:
+                if self.may_be_forgotten():
+                    # After a restore, the id may belong to another writer's segment.
+                    with suppress(Unavailable):
+                        await self.confirm_open()
                 # Without an end mark, this segment would hide the later ones from a search [L37].
                 await self.recover_open()
             return None
@@ -459,6 +466,7 @@ class SegmentChain:
             writer=writer,
             prev_digest=bytes.fromhex(segment.prev_digest),
             opened_ms=self._env.runtime.monotonic_ms(),
+            trusted_ms=self._env.runtime.monotonic_ms(),
             next_seq=segment.base_seq,
             index=WrittenIndex() if self._may_be_sealed_unread(segment) else None,
         )
@@ -486,6 +494,33 @@ class SegmentChain:
         if manifest is None:
             raise Fenced(f"log {self._name!r} was deleted", outcome="unknown")
         return manifest
+
+    def may_be_forgotten(self) -> bool:
+        """Whether the open segment has been empty for as long as a restore takes [L43]."""
+        at = self._open
+        if at is None or at.blocks:
+            return False
+        return self._env.runtime.monotonic_ms() - at.trusted_ms >= RECENT_MS
+
+    async def confirm_open(self) -> None:
+        """Check that the manifest shows the open segment as ours. Raises: Fenced, Unavailable."""
+        at, owner = self._open, self.owner
+        # A search for evidence could fail, and so hide a manifest that has gone back.
+        now = (await self._env.catalog.load_unchecked(self._name)).manifest
+        if at is None or at is not self._open:
+            return
+        if now is None or not now.owned_by(owner.log_id, owner.epoch, owner.token):
+            why = "this writer no longer owns it"
+        elif now.open_segment is None or now.open_segment.id != at.segment.id:
+            why = f"its metadata does not show segment {at.segment.id} as open"
+        else:
+            return
+        raise Fenced(f"log {self._name!r}: {why}; open a new writer", outcome="not_written")
+
+    def trust_open(self) -> None:
+        """Allow the first block of the open segment."""
+        if self._open is not None:
+            self._open.trusted_ms = self._env.runtime.monotonic_ms()
 
     async def still_owner(self) -> bool:
         """Check ownership with a read that starts after this call. Concurrent callers share it."""

@@ -81,11 +81,14 @@ class StalenessGuard:
         await search.in_buffers()
         await self._conclude(manifest, search)
 
-    async def check_unless_recent(self, manifest: Manifest) -> None:
-        """Check a log, unless that was just done or this client is writing its open segment."""
+    async def check_unless_recent(self, manifest: Manifest, *, to_read: bool = False) -> None:
+        """Check a log, unless that was just done or this client is writing its open segment.
+
+        The latter is not enough ``to_read``, because an idle writer may not know of its successor.
+        """
         known, last = self._of(manifest.name), manifest.open_segment
         if known.checked_ms is not None:
-            is_writing = last is not None and last.token == known.token
+            is_writing = not to_read and last is not None and last.token == known.token
             if is_writing or self._env.runtime.monotonic_ms() - known.checked_ms < RECENT_MS:
                 return
         await self.check_in_use(manifest)

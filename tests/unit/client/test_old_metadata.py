@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 import woodpecker as wp
+from woodpecker.app.client import connect_through
 from woodpecker.app.repair.store import apply_repair, plan_repair
 from woodpecker.client.collect import collect_log
 from woodpecker.client.deletion import finish_deletions
@@ -16,6 +17,10 @@ from woodpecker.codec.records import encode_manifest
 from woodpecker.core.manifest import Anchor, Manifest
 from woodpecker.core.staleness import StaleMetadata
 from woodpecker.metadata.catalog import Catalog
+from woodpecker.metadata.objects import ObjectMetadata
+from woodpecker.observability.base import SILENT
+from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.storage.memory import MemoryBucket, MemoryObjectStore
 
 
 async def test_a_sweep_with_old_metadata_deletes_nothing() -> None:
@@ -73,6 +78,36 @@ async def test_a_running_client_notices_at_once_and_goes_on_after_the_repair(cli
             await call()
     await repair(client)
     assert await write(log, b"two") == range(1, 2)
+
+
+async def test_an_old_version_of_the_manifests_object_is_refused_and_repaired():
+    bucket, runtime, key = MemoryBucket(), SystemRuntime(), keys.manifest("a")
+
+    def connect():
+        options = {"runtime": runtime, "background": False, "observer": SILENT}
+        return connect_through(MemoryObjectStore(bucket, runtime), "s3://bucket/wal", **options)
+
+    objects = MemoryObjectStore(bucket, runtime)
+    async with connect() as client:
+        assert isinstance(client.environment.catalog.store, ObjectMetadata)
+        log = await client.create_log("a")
+        await write(log, b"one")
+        old, _ = await objects.get(key)
+        await write(log, b"two")
+        await client.run_background("a")
+        await write(log, b"three")
+    await objects.replace(key, bytes(old), etag=(await objects.head(key)).etag)
+    before = [info async for page in objects.list(log.log_id) for info in page]
+    async with connect() as client:
+        with pytest.raises(StaleMetadata):
+            await write(await client.open_log("a"), b"lost")
+        with pytest.raises(StaleMetadata):
+            await collect_log(client.environment, "a")
+        assert [info async for page in objects.list(log.log_id) for info in page] == before
+        await repair(client)
+        log = await client.open_log("a")
+        assert await write(log, b"four") == range(3, 4)
+        assert [one.payload async for one in log.read()] == [b"one", b"two", b"three", b"four"]
 
 
 async def test_a_takeover_lists_twice_and_appends_and_rolls_never(client, monkeypatch):

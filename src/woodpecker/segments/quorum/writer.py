@@ -207,6 +207,9 @@ class QuorumSegmentWriter:
         if self._ended is not None:
             raise self._ended
         assert self.pipeline.lac == self.pipeline.sent == end.block, "finish() comes after the last"
+        # If a restore of the metadata undoes the closing CAS, readers depend on the replicas' LAC.
+        for pipe in self._pipes:
+            pipe.tell()
         self._watch.announce(self.name, (pipe.peer for pipe in self._pipes))
         await self._leave(Closed(f"{self._where()} is closed at seq {end.seq}"))
 

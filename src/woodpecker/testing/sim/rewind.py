@@ -1,4 +1,4 @@
-"""Puts back the metadata of a random earlier moment, and then uses and repairs the store [L37 to L42].
+"""Puts back the metadata of a random earlier moment, and then uses and repairs the store [L37 to L43].
 
 Several clients write, seal, trim, move and delete logs. Some keep running through the restore. The
 judge knows every acknowledged entry, and allows an operation only to be right or to be refused.
@@ -157,7 +157,7 @@ class _Story:
             elif now is not None:
                 await records.remove(key, expect=now.version)
                 self.seen["a log is unknown"] += 1
-        # A restore takes longer than a client trusts its last search.
+        # The protocol assumes that a restore takes this long [L38, L43].
         await asyncio.sleep(RECENT_MS / 1000)
 
     async def _try(self, client: Client) -> None:
@@ -181,11 +181,8 @@ class _Story:
     async def _go_on(self, name: str) -> None:
         for writer in self._writers[name]:
             await asyncio.sleep(0.1)
-            chain = writer._committer.chain  # noqa: SLF001  the simulator sees everything
-            # An open but empty segment leaves no evidence. The protocol lists that as not tolerated.
-            if chain.current is None or chain.has_blocks:
-                with suppress(WoodpeckerError):
-                    await self._append(name, writer)
+            with suppress(WoodpeckerError):
+                await self._append(name, writer)
 
     async def _read(self, client: Client, name: str) -> None:
         truth = self._truth[name]

@@ -1,0 +1,99 @@
+"""A writer whose open segment is empty keeps running through a restore of the metadata [L43]."""
+
+import asyncio
+
+import pytest
+from tests.unit.client.test_quorum_rolls import LOG, NAME, a_site
+
+import woodpecker as wp
+from woodpecker.client.log import Log
+from woodpecker.client.segment_chain import SegmentChain
+from woodpecker.client.staleness import RECENT_MS
+from woodpecker.codec import keys
+from woodpecker.testing.faulty import Fault
+from woodpecker.testing.virtual import on_virtual_time
+
+
+async def roll_and_idle(writer):
+    """Leave the writer with an old, empty segment. Return the manifest's record from before it."""
+    chain, store = writer._committer.chain, writer._committer.env.catalog.store
+    await writer.append(b"one")
+    old = await store.get(keys.manifest(NAME))
+    writer.roll()
+    while chain.current is None or chain.has_blocks:
+        await asyncio.sleep(0.01)
+    chain._open.trusted_ms -= RECENT_MS + 1
+    return old
+
+
+async def forget_segment(writer):
+    old, store = await roll_and_idle(writer), writer._committer.env.catalog.store
+    await store.put(old.key, old.value, expect=(await store.get(old.key)).version)
+
+
+async def check_is_fenced(log, writer, *, has_rival):
+    rival = await log.open_writer() if has_rival else None
+    with pytest.raises(wp.Fenced) as refused:
+        await writer.append(b"lost")
+    assert refused.value.outcome == "not_written"
+    async with rival or await log.open_writer() as second:
+        assert await second.append(b"two") == 1
+    assert [one.payload async for one in log.read()] == [b"one", b"two"]
+
+
+@pytest.fixture(params=["file", "object"])
+async def log(request, tmp_path):
+    async with wp.connect(tmp_path, background=False) as client:
+        yield await client.create_log(NAME, mode=request.param)
+
+
+@pytest.mark.parametrize("has_rival", [False, True])
+async def test_the_writer_is_fenced(log, has_rival):
+    async with log.open_writer() as writer:
+        await forget_segment(writer)
+        await check_is_fenced(log, writer, has_rival=has_rival)
+
+
+@pytest.mark.parametrize("has_rival", [False, True])
+@on_virtual_time
+async def test_the_writer_of_a_quorum_is_fenced(has_rival):
+    async with a_site(3) as site, await site.writer() as writer:
+        await forget_segment(writer)
+        site.on_metadata.script("read", Fault.UNAVAILABLE, key=keys.manifest(NAME))
+        await check_is_fenced(Log(site.env, NAME, LOG), writer, has_rival=has_rival)
+
+
+async def test_without_the_check_two_writers_have_the_same_seq(log, monkeypatch):
+    monkeypatch.setattr(SegmentChain, "may_be_forgotten", lambda _: False)
+    async with log.open_writer() as writer:
+        await forget_segment(writer)
+        async with log.open_writer() as rival:
+            assert await writer.append(b"lost") == rival.next_seq
+
+
+async def test_closing_the_writer_leaves_nothing_that_needs_a_repair(log):
+    async with log.open_writer() as writer:
+        await forget_segment(writer)
+    async with log.open_writer() as second:
+        assert await second.append(b"two") == 1
+
+
+@on_virtual_time
+async def test_only_the_first_block_costs_a_read():
+    async with a_site(3) as site, await site.writer() as writer:
+        await roll_and_idle(writer)
+        assert not writer._committer.is_idle(), "a lone append would skip the check"
+        site.on_metadata.requests.clear()
+        for seq in (1, 2, 3):
+            assert await writer.append(b"more") == seq
+        assert site.on_metadata.requests == [("read", keys.manifest(NAME))]
+
+
+@pytest.mark.parametrize("trouble", [("is_away", True), ("delay_ms", 3_600_000)])
+@on_virtual_time
+async def test_appends_continue_without_the_metadata_store(trouble, monkeypatch):
+    async with a_site(3) as site, await site.writer() as writer:
+        await roll_and_idle(writer)
+        with monkeypatch.context() as patch:
+            patch.setattr(site.on_metadata, *trouble)
+            assert await asyncio.wait_for(writer.append(b"two"), 10) == 1
