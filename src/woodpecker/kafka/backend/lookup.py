@@ -105,6 +105,10 @@ class LedPartitions:
             known = await self._look_up(topic, index)
         partition = self._find(known) or await self._open_partition(known)
         await self._configure(partition, topic, index, self._led[known.pchannel].leader)
+        # A repair may have made the record again, with another epoch than the one that is known here.
+        newest = self._catalog.copy.channels.get(records.partition_name(topic, index))
+        if newest is not None and newest.vcid == known.vcid:
+            partition.set_epoch_base(newest.epoch)
         return partition
 
     def leader_of(self, topic: str, index: int) -> PchannelLeader:

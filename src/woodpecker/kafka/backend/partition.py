@@ -69,7 +69,6 @@ class LedPartition:
     ) -> None:
         self.vcid = vcid
         self.log = log
-        self.leader_epoch = epoch_base + leader.term
         self.rules = BatchRules()
         self._ahead_max_ms = self.rules.after_max_ms
         self._default_max_bytes = default_max_bytes
@@ -79,10 +78,15 @@ class LedPartition:
         self._accounts: Accounts = ()
         self._view = PartitionView(leader, vcid)
         self._appender = appender
-        self._fetcher = BatchFetcher(leader, self._view, epoch_base)
         self._age_due_ms = float("-inf")
         self._young = 0, 0, 0.0  # under this age, nothing from this offset on expires until then
         self._configured = -1
+        self.set_epoch_base(epoch_base)
+
+    def set_epoch_base(self, epoch_base: int) -> None:
+        """Set what is added to the term to get the leader epoch."""
+        self.leader_epoch = epoch_base + self._leader.term
+        self._fetcher = BatchFetcher(self._leader, self._view, epoch_base)
 
     @property
     def is_current(self) -> bool:
