@@ -64,7 +64,10 @@ async def plan_repair(env: Environment, *, accept_loss: bool = False) -> RepairP
             findings.add(await relist_snapshots(env, manifest, dry_run=True))
     findings.add(await plan_service(env, names))
     if not await store_id_in(env.catalog.store):
-        findings.changes.append(f"{env.catalog.store.url} becomes the store's metadata")
+        findings.changes.append(
+            f"{env.catalog.store.url} becomes the store's metadata. It is empty, so check that URL "
+            "first: a store must never be used with two sets of metadata"
+        )
     return RepairPlan(logs=logs, findings=_with_unknown(findings), accept_loss=accept_loss)
 
 

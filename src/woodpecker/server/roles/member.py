@@ -51,7 +51,10 @@ from woodpecker.storage.url import parse_store_url
 from woodpecker.streaming.settings import DEFAULTS
 
 AUTO = "auto"
-LOST = "another process has taken its name; was its --dir copied, or a machine restored from a snapshot?"
+LOST = (
+    "another process has taken its name, for example with a copy of its --dir, or a machine or the "
+    "metadata was restored from a snapshot"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
