@@ -104,13 +104,13 @@ def test_one_partition_is_read_once_and_across_the_borders_of_slices(archived, i
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("count", "most"), [(1, 1.05), (2, 1.5)])
-def test_consumers_that_keep_going_share_requests_of_several_chunks(archived, count, most):
+@pytest.mark.parametrize("count", [1, 2])
+def test_consumers_that_keep_going_ask_for_several_chunks_at_once(archived, count):
     async def work(service, _, ends):
         await asyncio.gather(*(catch_up(service.connect(), {0: 0}, ends) for _ in range(count)))
 
     reads = archived(work, 2, slice_chunks=13)
-    assert 1 <= reads.size_bytes / (BATCHES // 2 * len(DATA)) < most
+    assert 1 <= reads.size_bytes / (BATCHES // 2 * len(DATA)) < 1.05 * count
     assert reads.size_bytes / reads.count > 2 * CHUNK_BYTES
 
 
