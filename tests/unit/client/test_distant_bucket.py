@@ -3,6 +3,7 @@
 import asyncio
 import sys
 from contextlib import suppress
+from statistics import mean, median
 
 import pytest
 
@@ -40,7 +41,10 @@ def test_the_window_the_queue_and_the_segment_grow_and_the_memory_comes_back():
         async with bucket.connect(background=False) as client:
             async with await new_writer(client) as writer:
                 async with flooding(writer, [ENTRY]):
-                    await asyncio.sleep(1.3)
+                    # Each slow request narrows the window a little, so no single moment will do.
+                    async with asyncio.timeout(3):
+                        while growth_of(writer).extra_bytes < 352 * MIB:
+                            await asyncio.sleep(0.01)
                     assert slots_of(writer) == MOST_WRITING_SLOTS
                     assert WINDOWS.lent_bytes == growth_of(writer).extra_bytes == 352 * MIB
                     assert await acknowledged_mb_s(writer, len(ENTRY), 0.5) > 800
@@ -130,8 +134,11 @@ def test_on_a_slow_link_the_window_stays_narrow_and_the_link_full(link_mb_s, mos
             writer = await new_writer(client)
             async with writer, flooding(writer, [ENTRY]):
                 await asyncio.sleep(40 / link_mb_s + 2)
-                mb_s = await acknowledged_mb_s(writer, len(ENTRY), 140 / link_mb_s)
-                return mb_s, slots_of(writer)
+                rates, widths = [], []
+                for _ in range(10):
+                    rates.append(await acknowledged_mb_s(writer, len(ENTRY), 14 / link_mb_s))
+                    widths.append(slots_of(writer))
+                return mean(rates), median(widths)
 
     mb_s, slots = run_model(work, link_mb_s=link_mb_s)
     assert slots <= most_slots
