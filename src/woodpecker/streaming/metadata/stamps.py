@@ -71,6 +71,9 @@ class Stamps:
         self._checked_ms = -math.inf
         self._shared_check = SharedCall(self._check, gathers=True)
         self._shared_stamp = SharedCall(self._stamp, gathers=True)
+        self._shared_owing = SharedCall(self._owe, gathers=True)
+        # Metadata in a bucket is slow or unreachable whenever the stamps are.
+        self._is_in_bucket = is_billed(records.store.url)
 
     @property
     def _record(self) -> StampRecord:
@@ -104,6 +107,7 @@ class Stamps:
 
     async def check(self, *, needs_bucket: bool = True) -> None:
         """Prove that the records read so far were not old. Raises: StaleMetadata, Unavailable."""
+        needs_bucket = needs_bucket or self._is_in_bucket
         if needs_bucket or not (await _in_time(self._shared_check()) or await self._recall()):
             await self._shared_check()
 
@@ -119,8 +123,10 @@ class Stamps:
         Raises: StaleMetadata. OutcomeUnknown: the changes may not be relied on yet.
         """
         try:
-            if needs_bucket or not (await _in_time(self._shared_stamp()) or await self._owe()):
+            if needs_bucket or self._is_in_bucket:
                 await self._shared_stamp()
+            elif not await _in_time(self._shared_stamp()):
+                await self._shared_owing()
         except StaleMetadata:
             raise
         except WoodpeckerError as error:
@@ -176,8 +182,8 @@ class Stamps:
         seen = await self._records.load(STAMP)
         return seen if continues(seen.record or StampRecord(), remembered) else None
 
-    async def _owe(self) -> bool:
-        """Raise the number without storing a stamp, and return whether that was allowed [C457]."""
+    async def _owe(self) -> None:
+        """Raise the number without storing a stamp if that is allowed [C457], or else try again."""
         for _ in range(TRIES):
             if (seen := await self._recall()) is None:
                 break
@@ -192,8 +198,8 @@ class Stamps:
                         "broadcasts unnoticed", self._objects.url,
                     )  # fmt: skip
                 self._owed = self._remembered
-                return True
-        return False
+                return
+        await self._shared_stamp()
 
     async def _store_owed(self) -> None:
         if (owed := self._owed) is not None:
@@ -222,7 +228,7 @@ class Stamps:
 
     async def follow(self) -> None:
         """Notice restores, the reports of other members, and repairs, until cancelled."""
-        usual_ms = BILLED_POLL_MS if is_billed(self._records.store.url) else POLL_MS
+        usual_ms = BILLED_POLL_MS if self._is_in_bucket else POLL_MS
         while True:
             await self._runtime.sleep_ms(POLL_MS if self.problem or self._owed else usual_ms)
             with suppress(WoodpeckerError):
