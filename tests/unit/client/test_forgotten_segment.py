@@ -1,16 +1,23 @@
 """A writer whose open segment is empty keeps running through a restore of the metadata [L43]."""
 
 import asyncio
+import random
 
 import pytest
 from tests.unit.client.test_quorum_rolls import LOG, NAME, a_site
 
 import woodpecker as wp
+from woodpecker.app.repair.finding import OldLog
+from woodpecker.app.repair.store import _repair_log
 from woodpecker.client.log import Log
 from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.staleness import RECENT_MS
 from woodpecker.codec import keys
 from woodpecker.testing.faulty import Fault
+from woodpecker.testing.sim.fleet import Fleet
+from woodpecker.testing.sim.loop import simulated_loop
+from woodpecker.testing.sim.weather import Weather
+from woodpecker.testing.sim.world import World
 from woodpecker.testing.virtual import on_virtual_time
 
 
@@ -97,3 +104,35 @@ async def test_appends_continue_without_the_metadata_store(trouble, monkeypatch)
         with monkeypatch.context() as patch:
             patch.setattr(site.on_metadata, *trouble)
             assert await asyncio.wait_for(writer.append(b"two"), 10) == 1
+
+
+async def check_repair_fences(log, writer):
+    """A writer may start before the repair if the old manifest lacks only a seal or a drop."""
+    await roll_and_idle(writer)
+    writer._committer.chain.trust_open()
+    env = writer._committer.env
+    await _repair_log(env, OldLog(await env.catalog.read(NAME), is_new=False), accept_loss=False)
+    with pytest.raises(wp.Fenced):
+        await writer.append(b"lost")
+    async with log.open_writer() as second:
+        assert await second.append(b"two") == 1
+
+
+async def test_a_repair_fences_a_segment_that_was_just_opened(log):
+    async with log.open_writer() as writer:
+        await check_repair_fences(log, writer)
+
+
+def test_a_repair_fences_a_segment_that_was_just_opened_on_nodes():
+    async def run(world):
+        fleet = Fleet(world, random.Random(0), lambda: (Weather(), Weather()))
+        fleet.start(3)
+        await fleet.wait_up()
+        async with world.machine("c", Weather(), Weather()).client(background=False) as client:
+            log = await client.create_log(NAME, mode="quorum")
+            async with log.open_writer() as writer:
+                await check_repair_fences(log, writer)
+        await fleet.end()
+
+    with simulated_loop() as loop:
+        loop.run_until_complete(run(World(loop, 0)))

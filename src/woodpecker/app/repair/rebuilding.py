@@ -27,6 +27,33 @@ from woodpecker.segments.prefetch import closing
 from woodpecker.segments.read_ahead import ReadAhead
 
 
+async def fence_empty_end(
+    env: Environment, old: Manifest, plan: LogPlan, *, accept_loss: bool
+) -> bool:
+    """Fence the log's last segment if the plan leaves it out for being empty [L41].
+
+    Returns: whether a block has arrived meanwhile, so that the plan must be made again.
+    Raises: Corrupt, Unavailable.
+    """
+    last, base = old.open_segment, plan.base
+    if last is None or last.id < max(base.next_segment_id - 1, base.anchor.first_segment):
+        return False
+    if any(link.segment.id == last.id for link in plan.links):
+        return False
+    ref = SegmentRef(log_id=old.log_id, segment=last, name=old.name)
+    try:
+        recovered = await env.store_of(old, last).recover(ref, token=env.runtime.token())
+    except NotFound:
+        # It was closed later, and has been released.
+        return False
+    except (Corrupt, Unavailable) as error:
+        if not accept_loss:
+            raise
+        plan.given_up.append(str(error))
+        return False
+    return recovered.end is not None
+
+
 class Rebuilding:
     """Builds the manifest for one plan. Call ``run`` once."""
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from woodpecker.app.repair.finding import OldLog, all_manifests, find_old_logs, generated_name
 from woodpecker.app.repair.log_plan import LogPlan, plan_log
-from woodpecker.app.repair.rebuilding import Rebuilding
+from woodpecker.app.repair.rebuilding import Rebuilding, fence_empty_end
 from woodpecker.app.repair.replicas import relist_snapshots
 from woodpecker.app.repair.report import Findings
 from woodpecker.app.repair.service import plan_service, repair_service, stop_service
@@ -128,6 +128,8 @@ async def _repair_log(env: Environment, log: OldLog, *, accept_loss: bool) -> Fi
         if old is stored and not old.is_tombstone:
             await _bury(env, catalog, old)
         return Findings(changes=[f"log {old.name!r} is deleted again"])
+    if await fence_empty_end(env, old, plan, accept_loss=accept_loss):
+        plan = await plan_log(env, old, accept_loss=accept_loss)
     new = await Rebuilding(env, plan, accept_loss=accept_loss).run()
     await catalog.change(new.name, RepairLog(stale=stored, manifest=new))
     env.hub.moved(new.log_id)
