@@ -5,8 +5,8 @@ from tests.seeds import first_seed, seeds
 
 from woodpecker.app.repair import rebuilding
 from woodpecker.client import deletion, retention
+from woodpecker.client.empty_segment import EmptySegmentGuard
 from woodpecker.client.evidence import Search
-from woodpecker.client.segment_chain import SegmentChain
 from woodpecker.client.staleness import StalenessGuard
 from woodpecker.errors import WoodpeckerError
 from woodpecker.testing.sim.rewind import run_rewind
@@ -20,6 +20,10 @@ async def nothing(*_args, **_options):
     return None
 
 
+def trusted(guard):
+    guard._chain.has_evidence = True
+
+
 MUTANTS = {
     "a takeover does not check": (StalenessGuard, "check_in_use", skipped),
     "a reader does not check": (StalenessGuard, "check_unless_recent", skipped),
@@ -28,7 +32,7 @@ MUTANTS = {
     "sealed objects are not listed": (Search, "_list_sealed", skipped),
     "a trim is not noted": (retention, "try_note", skipped),
     "a deletion is not noted": (deletion, "try_note", skipped),
-    "an empty segment is not confirmed": (SegmentChain, "confirm_open", nothing),
+    "an empty segment is trusted": (EmptySegmentGuard, "_leave_evidence", trusted),
     "the open segment is left out": (rebuilding.Rebuilding, "_fence", nothing),
 }
 
@@ -55,6 +59,7 @@ def test_many_seeds_reach_every_case():
         "read is refused",
         "write is refused",
         "a log is unknown",
+        "a writer is cut off",
         "a repair is interrupted",
     }
 

@@ -1,63 +1,116 @@
-"""Holds back the first block of a segment that old metadata may have forgotten.
+"""Keeps a writer from using a segment that old metadata may have forgotten.
 
 [L43] An empty segment leaves no evidence [L37], so after a restore neither a takeover nor a repair
-fences it. If it has been empty for ``RECENT_MS``, its writer reads the manifest before the first
-block, and ends unless that shows the segment as open and as its own.
+would fence it. A segment that stays empty therefore gets a block without entries, before a restore
+can have ended. If no block is durable by then, the writer sends and acknowledges nothing until the
+manifest shows the segment as open and as its own.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
+from typing import Protocol
 
+from woodpecker.client.in_flight import InFlight
 from woodpecker.client.segment_roller import RETRY_MS, BlockSender
-from woodpecker.errors import Closed, Unavailable, WoodpeckerError
+from woodpecker.errors import Closed, NotWritten, Unavailable, WoodpeckerError
 from woodpecker.runtime.tasks import cancel_and_wait
 
-# An open segment must stay writable while the metadata store is down. Nobody can take the log over
-# during that time, and afterwards the block is evidence.
-PATIENCE_MS = 2_000
+# This leaves a third of ``RESTORE_MS`` for the write.
+EMPTY_MS = 20_000
 
 
-class EmptySegmentCheck:
-    """Runs the check for one writer, and then resumes or ends it.
+class GuardedSender(BlockSender, Protocol):
+    """What the guard uses of its ``GroupCommitter``, which documents each member."""
+
+    def can_send_empty(self) -> bool: ...
+    def send_empty(self) -> None: ...
+    def settle_held(self, blocks: Sequence[InFlight], cause: WoodpeckerError | None) -> None: ...
+
+
+class EmptySegmentGuard:
+    """Carries out the rule for one writer.
 
     It is no state of the ``SegmentRoller``, because blocks are also sent while that waits to roll.
     """
 
-    def __init__(self, committer: BlockSender) -> None:
+    def __init__(self, committer: GuardedSender) -> None:
         self._committer = committer
+        self._chain = committer.chain
         self._task: asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        # These blocks still count as in flight, which bounds them.
+        self._held: list[InFlight] = []
+        self._ended_by: WoodpeckerError | None = None
 
-    def start(self) -> None:
-        """Begin the check, unless it is under way."""
-        if self._task is None:
+    def watch(self, after_ms: float = EMPTY_MS) -> None:
+        """Give the open segment a block later, if it then has none."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._chain.current is not None:
+            self._timer = self._committer.loop.call_later(after_ms / 1000, self._leave_evidence)
+
+    def _leave_evidence(self) -> None:
+        committer = self._committer
+        if self._chain.has_blocks or committer.error is not None:
+            return
+        self.watch(RETRY_MS)
+        if not committer.can_send_empty():
+            return
+        if self._chain.may_be_forgotten():
+            self.check()
+        else:
+            committer.send_empty()
+
+    def holds(self, sent: InFlight) -> bool:
+        """Accept a durable block as evidence or, if it is late, keep it for ``settle_held``."""
+        if not (self._held or self._chain.may_be_forgotten()):
+            self._chain.has_evidence = True
+            return False
+        self._held.append(sent)
+        self.check()
+        return True
+
+    def check(self) -> None:
+        """Begin to read the manifest, unless that is under way."""
+        if self._ended_by is not None:
+            self._release(self._ended_by)
+        elif self._task is None:
             name = f"log {self._committer.name}: empty segment"
             self._task = self._committer.env.runtime.spawn(self._check(), name)
             self._task.add_done_callback(self._on_done)
 
     async def stop(self) -> None:
-        """Cancel the check, because the writer is closing."""
+        """Cancel all work, because the writer is closing."""
+        self._ended_by = Closed(f"log {self._committer.name!r}: the writer was closed meanwhile")
+        if self._timer is not None:
+            self._timer.cancel()
+        self._release(self._ended_by)
         task, self._task = self._task, None
         await cancel_and_wait(task)
 
     async def _check(self) -> None:
-        chain = self._committer.chain
-        patience_ms = min(PATIENCE_MS, chain.options.append_timeout_ms / 2)
+        committer = self._committer
         try:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(patience_ms / 1000):
-                    await self._confirm()
+            async with asyncio.timeout(self._chain.options.append_timeout_ms / 1000):
+                await self._confirm()
+        except TimeoutError:
+            text = (
+                f"log {committer.name!r}: the first block of its segment is late, and "
+                f"{committer.env.catalog.store.url} does not answer whether that is still open"
+            )
+            self._release(Unavailable(text))
+            if self._chain.may_be_forgotten():
+                committer.refuse_waiting(NotWritten(f"{text}; try again later"))
         except WoodpeckerError as error:
-            self._committer.end(error)
-        else:
-            chain.trust_open()
+            self._end(error)
 
     async def _confirm(self) -> None:
-        # The first request after a restore may fail only because its connection is old.
         while True:
             with suppress(Unavailable):
-                return await self._committer.chain.confirm_open()
+                return await self._chain.confirm_open()
             await self._committer.env.runtime.sleep_ms(RETRY_MS)
 
     def _on_done(self, task: asyncio.Task[None]) -> None:
@@ -65,9 +118,21 @@ class EmptySegmentCheck:
             return
         committer, self._task = self._committer, None
         if task.cancelled():
-            committer.end(Closed(f"log {committer.name!r}: this writer's task was cancelled"))
+            self._end(Closed(f"log {committer.name!r}: this writer's task was cancelled"))
         elif (bug := task.exception()) is not None:
-            committer.end(committer.broken(bug))
+            self._end(committer.broken(bug))
             raise bug
         else:
+            self._release(None)
             committer.kick()
+
+    def _end(self, cause: WoodpeckerError) -> None:
+        self._release(cause)
+        self._committer.end(cause)
+
+    def _release(self, cause: WoodpeckerError | None) -> None:
+        held, self._held = [one for one in self._held if not one.is_stranded], []
+        if held and cause is not None:
+            # No later block may be acknowledged after these have failed.
+            self._ended_by = cause
+        self._committer.settle_held(held, cause)

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from copy import copy
 from functools import partial
 
-from woodpecker.client.empty_segment import EmptySegmentCheck
+from woodpecker.client.empty_segment import EmptySegmentGuard
 from woodpecker.client.environment import Environment
 from woodpecker.client.in_flight import Doubt, InFlight
 from woodpecker.client.pacer import Pacer
@@ -76,7 +76,7 @@ class GroupCommitter:
         self.is_kicked = False
         self.streak = LoneStreak()
         self._roller = SegmentRoller(self)
-        self._empty_check = EmptySegmentCheck(self)
+        self._guard = EmptySegmentGuard(self)
         self._in_flight: deque[InFlight] = deque()
         self._metrics = None if env.observer is SILENT else self._new_metrics()
         self._last_timestamp_us = manifest.timestamp_us
@@ -133,7 +133,7 @@ class GroupCommitter:
             and self._shut is None
             and segment is not None
             and segment.slots > 0
-            and not self.chain.may_be_forgotten()
+            and self.chain.has_evidence
         )
 
     def kick(self) -> None:
@@ -151,8 +151,8 @@ class GroupCommitter:
             if segment is None:
                 self._roller.open()
                 return
-            if chain.may_be_forgotten():
-                self._empty_check.start()
+            if not chain.has_evidence and chain.may_be_forgotten():
+                self._guard.check()
                 return
             if (self._in_flight or not segment.slots or self.pacer.may_wait) and not may_cut(
                 full=queue.is_full(),
@@ -256,6 +256,10 @@ class GroupCommitter:
                 # The result is ignored, but retrieve it so that asyncio does not warn.
                 future.exception()
             return
+        if not self.chain.has_evidence:
+            is_durable = not future.cancelled() and future.exception() is None
+            if is_durable and self._guard.holds(sent):
+                return
         self._in_flight.remove(sent)
         if future.cancelled():
             self._failed(sent, OutcomeUnknown(f"log {self.name!r}: a write was cancelled"))
@@ -407,6 +411,37 @@ class GroupCommitter:
         if drained is not None:
             drained.set_result(None)
 
+    # --- called by the guard of empty segments ---
+
+    def can_send_empty(self) -> bool:
+        """Whether the open segment would take a block without entries now."""
+        segment = self.chain.current
+        if segment is None or not segment.slots or self._roller.is_stopped or self._shut:
+            return False
+        try:
+            self.reserve(0)
+        except WoodpeckerError:
+            return False
+        return True
+
+    def send_empty(self) -> None:
+        """Send a block without entries as the segment's first, ahead of any draft that lingers."""
+        queue, segment, now_ms = self.queue, self.chain.current, self._now_ms()
+        assert segment is not None
+        before_us = queue.drafts[0].before_us if queue.drafts else queue.last_timestamp_us
+        # No roll follows, or an idle log with tiny segments would never come to rest.
+        self._send(Pending(self.visible, first_ms=now_ms, before_us=before_us), segment, now_ms)
+
+    def settle_held(self, blocks: Sequence[InFlight], cause: WoodpeckerError | None) -> None:
+        """Acknowledge durable blocks that were held back, or fail them with an unknown outcome."""
+        for sent in blocks:
+            if cause is not None:
+                self._in_flight.remove(sent)
+                self._failed(sent, error_of_stranded(cause))
+            elif not self._guard.holds(sent):
+                self._in_flight.remove(sent)
+                self._acknowledge(sent)
+
     # --- called by the segment roller ---
 
     def settle(self) -> None:
@@ -414,6 +449,7 @@ class GroupCommitter:
         if self.error is None and self.chain.current is not self._segment:
             self._segment = self.chain.current
             self._take_options()
+            self._guard.watch()
             if self.queue.drafts and self._segment is not None:
                 try:
                     # These entries reserved their space in the previous segment.
@@ -487,7 +523,7 @@ class GroupCommitter:
         self.queue.refuse_all(
             NotWritten(f"log {self.name!r}: not sent, because the writer was closed meanwhile")
         )
-        await self._empty_check.stop()
+        await self._guard.stop()
         clean = is_drained and self.error is None
         try:
             await self.chain.close(self.sessions.settled(), clean=clean)

@@ -14,7 +14,6 @@ from typing import Any
 
 from woodpecker.client.environment import Environment
 from woodpecker.client.kept import on_kept
-from woodpecker.client.staleness import RECENT_MS
 from woodpecker.client.takeover import TakenOver
 from woodpecker.client.written_index import WrittenIndex
 from woodpecker.codec.block import PackedBlock, pack, pack_one
@@ -27,6 +26,7 @@ from woodpecker.core.manifest import End, Manifest, Options, Segment, placed
 from woodpecker.core.register import Register
 from woodpecker.core.rolling import is_due, is_overgrown, next_scale, should_prepare, young_below
 from woodpecker.core.space import SHORT_LIVED
+from woodpecker.core.staleness import may_be_forgotten
 from woodpecker.errors import Corrupt, Fenced, NotFound, Unavailable
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.observability.names import Counter, Span
@@ -46,7 +46,6 @@ class _Open:
     writer: SegmentWriter
     prev_digest: bytes
     opened_ms: float
-    trusted_ms: float  # when it was opened, or last checked while empty
     blocks: int = 0
     bytes: int = 0
     next_seq: int = 0
@@ -79,6 +78,7 @@ class SegmentChain:
         may_linger: whether these options can delay a block.
         current: the writer of the open segment, or None. A segment is only opened once an entry is
             waiting.
+        has_evidence: whether a block of the newest segment became durable in time [L43].
     """
 
     def __init__(self, env: Environment, name: str, taken: TakenOver) -> None:
@@ -88,6 +88,8 @@ class SegmentChain:
         self._learn(taken.manifest)
         self._open: _Open | None = None
         self.current: SegmentWriter | None = None
+        self.has_evidence = False
+        self._confirmed_ms = 0.0  # when the last request began that showed the segment as open
         self._ahead: tuple[Segment, SegmentWriter] | None = None  # prepared for the next roll
         self._ownership = OwnershipCheck(env.runtime, self._owns)
         # called when the open segment asks for a roll
@@ -335,10 +337,10 @@ class SegmentChain:
             ahead, base_seq=self._manifest.next_seq, prev_digest=self._manifest.digest
         )
         command = OpenSegment(owner=self.owner, segment=segment)
-        timeout_ms = self.options.append_timeout_ms
+        timeout_ms, asked_ms = self.options.append_timeout_ms, self._env.runtime.monotonic_ms()
         self._learn(await self._env.catalog.change(self._name, command, timeout_ms=timeout_ms))
         self._ahead = None
-        self._begin(segment, writer)
+        self._begin(segment, writer, asked_ms)
 
     @property
     def can_be_stranded(self) -> bool:
@@ -394,6 +396,7 @@ class SegmentChain:
             (before.base_seq, before.prev_digest) if end is None else (end.seq, end.digest)
         )
         following = replace(ahead, base_seq=seq, prev_digest=digest)
+        asked_ms = self._env.runtime.monotonic_ms()
         try:
             with self._env.observer.span(Span.ROLL, log=self._name, segment=before.id):
                 await self._close_cas(at, end, register, following)
@@ -401,7 +404,7 @@ class SegmentChain:
             await writer.abandon()
             raise
         self._env.observer.count(Counter.ROLLS, kind=str(before.kind))
-        self._begin(following, writer)
+        self._begin(following, writer, asked_ms)
 
     async def close(self, register: Register, *, clean: bool) -> None:
         """Release all resources. With ``clean``, close the open segment first."""
@@ -460,13 +463,13 @@ class SegmentChain:
         self._env.hub.moved(self.owner.log_id)
         self._env.hub.work(self._name)
 
-    def _begin(self, segment: Segment, writer: SegmentWriter) -> None:
+    def _begin(self, segment: Segment, writer: SegmentWriter, asked_ms: float) -> None:
+        self.has_evidence, self._confirmed_ms = False, asked_ms
         self._open = _Open(
             segment=segment,
             writer=writer,
             prev_digest=bytes.fromhex(segment.prev_digest),
             opened_ms=self._env.runtime.monotonic_ms(),
-            trusted_ms=self._env.runtime.monotonic_ms(),
             next_seq=segment.base_seq,
             index=WrittenIndex() if self._may_be_sealed_unread(segment) else None,
         )
@@ -496,15 +499,14 @@ class SegmentChain:
         return manifest
 
     def may_be_forgotten(self) -> bool:
-        """Whether the open segment has been empty for as long as a restore takes [L43]."""
-        at = self._open
-        if at is None or at.blocks:
-            return False
-        return self._env.runtime.monotonic_ms() - at.trusted_ms >= RECENT_MS
+        """Whether the segment has left no evidence for as long as a restore takes [L43]."""
+        unconfirmed_ms = self._env.runtime.monotonic_ms() - self._confirmed_ms
+        return may_be_forgotten(unconfirmed_ms, has_evidence=self.has_evidence)
 
     async def confirm_open(self) -> None:
         """Check that the manifest shows the open segment as ours. Raises: Fenced, Unavailable."""
         at, owner = self._open, self.owner
+        asked_ms = self._env.runtime.monotonic_ms()
         # A search for evidence could fail, and so hide a manifest that has gone back.
         now = (await self._env.catalog.load_unchecked(self._name)).manifest
         if at is None or at is not self._open:
@@ -514,13 +516,9 @@ class SegmentChain:
         elif now.open_segment is None or now.open_segment.id != at.segment.id:
             why = f"its metadata does not show segment {at.segment.id} as open"
         else:
+            self._confirmed_ms = asked_ms
             return
         raise Fenced(f"log {self._name!r}: {why}; open a new writer", outcome="not_written")
-
-    def trust_open(self) -> None:
-        """Allow the first block of the open segment."""
-        if self._open is not None:
-            self._open.trusted_ms = self._env.runtime.monotonic_ms()
 
     async def still_owner(self) -> bool:
         """Check ownership with a read that starts after this call. Concurrent callers share it."""

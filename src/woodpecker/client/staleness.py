@@ -22,7 +22,7 @@ from woodpecker.core.staleness import Progress, Stage
 from woodpecker.errors import WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 
-RECENT_MS = 30_000
+RECENT_MS = staleness.RESTORE_MS
 # A log that can be written without the bucket waits no longer than this for it.
 BUCKET_S = 2.0
 # A log that has been forgotten only costs another search.

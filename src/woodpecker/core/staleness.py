@@ -16,6 +16,9 @@ from woodpecker.core.keeping import floor_of
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import Corrupt
 
+# A restore is assumed to take this long, from the last current answer to the first old one.
+RESTORE_MS = 30_000
+
 
 class StaleMetadata(Corrupt):
     """The metadata is older than the data, as after a restore of etcd."""
@@ -95,6 +98,11 @@ def _shows(manifest: Manifest, evidence: Evidence) -> bool:
         Stage.TRIMMED: manifest.trim_point,
     }
     return evidence.number < reached[evidence.stage]
+
+
+def may_be_forgotten(unconfirmed_ms: float, *, has_evidence: bool) -> bool:
+    """Whether a restore may have removed an open segment from the manifest unnoticed [L43]."""
+    return not has_evidence and unconfirmed_ms >= RESTORE_MS
 
 
 class Progress(NamedTuple):

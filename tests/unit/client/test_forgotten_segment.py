@@ -22,14 +22,14 @@ from woodpecker.testing.virtual import on_virtual_time
 
 
 async def roll_and_idle(writer):
-    """Leave the writer with an old, empty segment. Return the manifest's record from before it."""
+    """Imitate a pause of the process after a roll. Return the manifest's record from before it."""
     chain, store = writer._committer.chain, writer._committer.env.catalog.store
     await writer.append(b"one")
     old = await store.get(keys.manifest(NAME))
     writer.roll()
     while chain.current is None or chain.has_blocks:
         await asyncio.sleep(0.01)
-    chain._open.trusted_ms -= RECENT_MS + 1
+    chain._confirmed_ms -= RECENT_MS + 1
     return old
 
 
@@ -101,15 +101,65 @@ async def test_only_the_first_block_costs_a_read():
 async def test_appends_continue_without_the_metadata_store(trouble, monkeypatch):
     async with a_site(3) as site, await site.writer() as writer:
         await roll_and_idle(writer)
+        await asyncio.sleep(30)
         with monkeypatch.context() as patch:
             patch.setattr(site.on_metadata, *trouble)
+            await asyncio.sleep(60)
             assert await asyncio.wait_for(writer.append(b"two"), 10) == 1
+
+
+@on_virtual_time
+async def test_a_writer_without_evidence_refuses_entries_until_the_metadata_answers():
+    async with a_site(3) as site, await site.writer() as writer:
+        await roll_and_idle(writer)
+        site.on_metadata.is_away = True
+        with pytest.raises(wp.NotWritten, match="try again later"):
+            await writer.append(b"refused")
+        site.on_metadata.is_away = False
+        assert await writer.append(b"two") == 1
+
+
+@pytest.mark.parametrize("error", [None, wp.Fenced, wp.OutcomeUnknown])
+@on_virtual_time
+async def test_a_first_block_that_is_stored_late_needs_the_manifest(error, monkeypatch):
+    async with a_site(3) as site, await site.writer() as writer:
+        await (forget_segment if error is wp.Fenced else roll_and_idle)(writer)
+        chain = writer._committer.chain
+        # The pause begins only once the block has been sent.
+        monkeypatch.setattr(
+            chain,
+            "may_be_forgotten",
+            lambda: chain.has_blocks and SegmentChain.may_be_forgotten(chain),
+        )
+        site.on_metadata.is_away = error is wp.OutcomeUnknown
+        if error is None:
+            assert await writer.append(b"two") == 1
+        else:
+            with pytest.raises(error):
+                await writer.append(b"two")
+            assert [one.first_seq for one in writer._committer.doubts] == [1]
+
+
+async def test_an_empty_block_is_evidence_and_the_repair_fences_it(log):
+    async with log.open_writer() as writer:
+        await forget_segment(writer)
+        committer = writer._committer
+        committer.chain._confirmed_ms += RECENT_MS
+        committer._guard._leave_evidence()
+        await writer.flush()
+        with pytest.raises(wp.Corrupt, match="segment 1 was opened"):
+            await log.open_writer()
+        old = (await committer.env.catalog.load_unchecked(NAME)).manifest
+        await _repair_log(committer.env, OldLog(old, is_new=False), accept_loss=False)
+        with pytest.raises(wp.Fenced):
+            await writer.append(b"lost")
+    assert (await log.verify()).entries == 1
 
 
 async def check_repair_fences(log, writer):
     """A writer may start before the repair if the old manifest lacks only a seal or a drop."""
     await roll_and_idle(writer)
-    writer._committer.chain.trust_open()
+    await writer._committer.chain.confirm_open()
     env = writer._committer.env
     await _repair_log(env, OldLog(await env.catalog.read(NAME), is_new=False), accept_loss=False)
     with pytest.raises(wp.Fenced):

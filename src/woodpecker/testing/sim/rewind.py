@@ -22,7 +22,7 @@ from woodpecker.errors import NotFound, WoodpeckerError
 from woodpecker.testing.sim import limits
 from woodpecker.testing.sim.fleet import Fleet
 from woodpecker.testing.sim.loop import simulated_loop
-from woodpecker.testing.sim.weather import Weather
+from woodpecker.testing.sim.weather import Fault, Weather
 from woodpecker.testing.sim.witness import Witness
 from woodpecker.testing.sim.world import World
 
@@ -77,6 +77,7 @@ class _Story:
         self._truth: dict[str, _Truth] = {}
         self._writers: dict[str, list[LogWriter]] = {name: [] for name in NAMES}
         self._open = AsyncExitStack()
+        self._oldest = 0  # the restored metadata has at least this many writes
 
     async def run(self) -> None:
         rng = self._rng
@@ -90,15 +91,20 @@ class _Story:
                 await self._step(rng.choice(clients), rng.choice(NAMES))
             plan = await plan_repair(clients[0].environment)
             assert not plan.logs and not plan.findings.problems, f"false alarm: {plan.findings}"
+            await self._cut_off_a_writer()
             await self._put_back()
             for _ in range(rng.randint(0, 6)):
                 await self._try(rng.choice([*clients, None]) or await self._client())
             await self._repair()
+            self._world.to_records.cut_off.clear()
             for name in NAMES:
                 await self._judge(rng.choice(clients), name)
 
+    def _next_machine(self) -> str:
+        return f"c{len(self._world.machines)}"
+
     async def _client(self) -> Client:
-        machine = self._world.machine(f"c{len(self._world.machines)}", Weather(), Weather())
+        machine = self._world.machine(self._next_machine(), Weather(), Weather())
         return await self._open.enter_async_context(machine.client(background=False))
 
     async def _step(self, client: Client, name: str) -> None:
@@ -147,9 +153,26 @@ class _Story:
         assert seq >= truth.end, f"log {name}: seq {seq} is used twice"
         truth.entries[seq] = payload
 
+    async def _cut_off_a_writer(self) -> None:
+        """In some runs, leave a writer with an empty segment and without the metadata [L43]."""
+        rng = random.Random(f"{self._world.seed} cut off")
+        if not self._truth or rng.random() < 0.6:
+            return
+        name, machine = rng.choice(sorted(self._truth)), self._next_machine()
+        writer = await (await (await self._client()).open_log(name)).open_writer()
+        self._open.push_async_callback(_close, writer)
+        self._writers[name].append(writer)
+        await self._append(name, writer)
+        for _ in range(2):
+            self._oldest = rng.choice((self._oldest, len(self._historian.writes)))
+            writer.roll()
+            await asyncio.sleep(1)
+        self._world.to_records.cut_off[machine] = rng.choice((Fault.REFUSING, Fault.SILENT))
+        self.seen["a writer is cut off"] += 1
+
     async def _put_back(self) -> None:
         records, writes = self._world.records, self._historian.writes
-        old = dict(writes[: self._rng.randint(0, len(writes))])
+        old = dict(writes[: self._rng.randint(self._oldest, len(writes))])
         for key in map(keys.manifest, NAMES):
             now = await records.get(key)
             if now is not None and key in old:

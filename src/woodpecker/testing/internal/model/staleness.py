@@ -16,6 +16,7 @@ from woodpecker.core.manifest import Manifest, Segment
 from woodpecker.core.staleness import Evidence, Stage, first_unknown
 from woodpecker.testing.internal.model import cases
 from woodpecker.testing.internal.model.checker import Model
+from woodpecker.testing.internal.model.empty_segment import EmptySegmentModel
 
 OPEN, CLOSED, SEALED = ids.State.OPEN, ids.State.CLOSED, ids.State.SEALED
 VERSIONS = ((), (OPEN,), (CLOSED,), (SEALED,), (SEALED, OPEN))
@@ -86,11 +87,25 @@ class StalenessModel(Model[State]):
 
 STALENESS = cases.Part(
     name="staleness",
-    worlds=tuple(
-        cases.World(name=f"mode {kind}", make=partial(StalenessModel, kind=kind))
-        for kind in ids.Kind
+    worlds=(
+        *(
+            cases.World(name=f"mode {kind}", make=partial(StalenessModel, kind=kind))
+            for kind in ids.Kind
+        ),
+        cases.World(name="an empty segment", make=EmptySegmentModel),
     ),
     mutants=(
+        cases.Mutant(
+            name="a segment stays empty", make=partial(EmptySegmentModel, sends_empty_block=False)
+        ),
+        cases.Mutant(
+            name="a late first block is acknowledged",
+            make=partial(EmptySegmentModel, holds_late_block=False),
+        ),
+        cases.Mutant(
+            name="a writer stops waiting for the manifest",
+            make=partial(EmptySegmentModel, gives_up=True),
+        ),
         cases.Mutant(
             name="the manifest is read first", make=partial(StalenessModel, lists_first=False)
         ),
