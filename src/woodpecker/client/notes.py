@@ -16,8 +16,10 @@ from dataclasses import replace
 
 from woodpecker.client.stores import Stores
 from woodpecker.codec import notes, records
+from woodpecker.core.ids import Kind
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import (
+    Corrupt,
     InvalidRequest,
     NotFound,
     NotWritten,
@@ -83,8 +85,53 @@ async def read_note(env: Stores, key: str) -> Manifest | None:
     objects = env.places.objects("")
     with suppress(NotFound):
         data, _ = await objects.get(key)
-        return records.decode_manifest(data, where=f"{objects.url}/{key}")
+        try:
+            return records.decode_manifest(data, where=f"{objects.url}/{key}")
+        except Corrupt as error:
+            raise Corrupt(
+                f"{error}. This note holds no entries, and `woodpecker log verify NAME --repair` "
+                "rewrites it. If that fails too, restore this object from a copy, or delete it",
+                where=error.where,
+            ) from error
     return None
+
+
+async def damaged_notes(env: Stores, manifest: Manifest) -> dict[str, Corrupt]:
+    """Read the notes of a log, any of which may be absent, and return the errors by key."""
+    damaged: dict[str, Corrupt] = {}
+    if not env.has_rights:
+        return damaged
+    listed = [
+        note.key
+        async for page in env.places.objects("").list(notes.plain(manifest.log_id, ""))
+        for info in page
+        if (note := notes.parse(info.key)) is not None and note.kind != notes.DELETED
+    ]
+    for key in (notes.name_prefix(manifest.name) + manifest.log_id, *listed):
+        try:
+            await read_note(env, key)
+        except Corrupt as error:
+            damaged[key] = error
+    return damaged
+
+
+def possible_moves(manifest: Manifest) -> dict[str, Manifest]:
+    """Return by key the note of each mode in each of the log's storages."""
+    moved = (
+        replace(manifest, storage=storage, options=replace(manifest.options, mode=mode))
+        for storage in range(len(manifest.storages))
+        for mode in Kind
+    )
+    return {notes.moved(one): one for one in moved}
+
+
+async def rewrite_note(env: Stores, key: str, manifest: Manifest) -> None:
+    """Replace a damaged note. That of any anchor gives way to that of the manifest's anchor."""
+    await env.places.objects("").delete([key])
+    if not key.startswith(notes.plain(manifest.log_id, notes.ANCHOR)):
+        await write_note(env, key, manifest)
+    elif manifest.anchor.first_segment:
+        await write_note(env, notes.anchor(manifest), manifest)
 
 
 async def name_notes(env: Stores, prefix: str) -> dict[str, str]:

@@ -1,7 +1,7 @@
 """Verifies every byte along the chain of a log, or of a range of it.
 
-It reads the manifest, pages, registers, blocks, padding, indexes and footers, and the end marks of
-unsealed segments. It skips what nobody reads: the bytes after the end of an unsealed file, the
+It reads the manifest, notes, pages, registers, blocks, padding, indexes and footers, and the end marks
+of unsealed segments. It skips what nobody reads: the bytes after the end of an unsealed file, the
 words in side files, and older versions of a record.
 """
 
@@ -15,6 +15,7 @@ from woodpecker.client.chain import ChainScan
 from woodpecker.client.checkpoints import last_closed, register_before
 from woodpecker.client.environment import Environment
 from woodpecker.client.indexing import check_index, describe_index, encode_index, store_index
+from woodpecker.client.notes import damaged_notes, possible_moves, rewrite_note
 from woodpecker.client.repair import beyond_repair, check_retained, repair_segment
 from woodpecker.client.sealed_objects import check_sealed
 from woodpecker.codec import keys
@@ -122,7 +123,7 @@ class _Walk:
         self._timestamp_us = 0
 
     async def run(self) -> VerifyReport:
-        await self._env.staleness.check_log(await self._manifest(), is_thorough=True)
+        await self._check_notes_and_staleness(await self._manifest())
         tries = 0
         while True:
             manifest = await self._manifest()
@@ -135,6 +136,19 @@ class _Walk:
                 if tries == MOVED_TRIES:
                     where = f"log {self._name!r}"
                     raise Corrupt(f"{where}: data that the manifest refers to is missing: {error}", where=where) from error  # fmt: skip
+
+    async def _check_notes_and_staleness(self, manifest: Manifest) -> None:
+        env, moves = self._env, possible_moves(manifest)
+        damaged = await damaged_notes(env, manifest)
+        if damaged and not self._repair:
+            raise next(iter(damaged.values()))
+        # The check reads the notes of moves. The others must not be made from an old manifest.
+        for key in sorted(damaged.keys() & moves.keys()):
+            await rewrite_note(env, key, moves[key])
+        await env.staleness.check_log(manifest, is_thorough=True)
+        for key in sorted(damaged.keys() - moves.keys()):
+            await rewrite_note(env, key, manifest)
+        self._repaired += damaged
 
     async def _manifest(self) -> Manifest:
         manifest = await self._env.catalog.read(self._name, log_id=self._log_id)

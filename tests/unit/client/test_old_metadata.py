@@ -183,3 +183,25 @@ def test_the_keys_of_notes_stay_as_commit_d63d61fd_wrote_them():
     assert notes.anchor(log) == under + "anchor-000000000003-00000000000000000012"
     assert notes.moved(log) == under + "moved-object-99aa06d3014798d86001c324468d497f"
     assert notes.name_prefix("orders") == "names/b4/b47e5f278b024151d3047ab9cc789b9d-"
+
+
+@pytest.mark.parametrize("kind", [notes.NAMES, "anchor", "moved-file", "moved-object"])
+async def test_verify_names_a_damaged_note_and_rewrites_it(tmp_path, kind):
+    async with wp.connect(tmp_path, background=False) as client:
+        log = await client.create_log("a", mode="object")
+        for mode in ("file", "object"):
+            await write(log, b"one")
+            await log.alter(mode=mode)
+        await log.trim(1)
+        await client.run_background("a")
+        objects = client.environment.places.objects("")
+        (key,) = [one.key async for page in objects.list("") for one in page if kind in one.key]
+        await objects.delete([key])
+        await log.verify()
+        await objects.create(key, b"damaged")
+        with pytest.raises(wp.Corrupt, match="--repair") as caught:
+            await log.verify()
+        assert key in caught.value.where
+        assert (await log.verify(repair=True)).repaired == (key,)
+        assert await objects.head(key) is not None
+        await log.verify()
