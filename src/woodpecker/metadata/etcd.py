@@ -1,7 +1,7 @@
 """Metadata in etcd, for clusters. Importing this without the extra ``etcd`` raises InvalidRequest.
 
-A version is the revision of the key's last change. Revisions count all changes of the cluster, so
-none ever repeats, also not after a removal. Reads are linearizable, writes are transactions that
+A version holds the revision of the key's last change (``etcd_versions.py``), so none repeats, even
+after a removal. Reads are linearizable, writes are transactions that
 compare the revision; neither is repeated once its outcome is unclear.
 """
 
@@ -16,6 +16,7 @@ from woodpecker.errors import Closed, Conflict, Corrupt, InvalidRequest, Woodpec
 from woodpecker.metadata.base import Lease, Record
 from woodpecker.metadata.checks import check_key, check_value
 from woodpecker.metadata.etcd_room import EtcdRoom
+from woodpecker.metadata.etcd_versions import SeenVersions, revision_of
 from woodpecker.runtime.forks import import_grpc
 from woodpecker.runtime.runtime import Runtime
 
@@ -67,6 +68,9 @@ class EtcdMetadata:
         self._root = f"{prefix.strip('/')}/" if prefix.strip("/") else ""
         self._leases = EtcdLeases(self._connection, runtime, self)
         self._watches = EtcdWatches(self._connection, runtime, self._look)
+        self._versions = SeenVersions()
+        self._runtime = runtime
+        self._timeout_ms = timeout_ms
         self._closed = False
 
     @property
@@ -74,11 +78,12 @@ class EtcdMetadata:
         return f"etcd://{','.join(self._connection.endpoints)}/{self._root.rstrip('/')}"
 
     async def get(self, key: str) -> Record | None:
+        asked_ms = self._runtime.monotonic_ms()
         if key == METADATA_MARKER and self._connection.marker is None:
             reply = await self._find_store()
         else:
             reply = await self._range(pb.RangeRequest(key=self._key(key)))
-        return self._record(reply.kvs[0]) if reply.kvs else None
+        return self._record(reply.kvs[0], asked_ms) if reply.kvs else None
 
     async def put(self, key: str, value: bytes, *, expect: str | None) -> str:
         check_value(key, value)
@@ -104,12 +109,13 @@ class EtcdMetadata:
         end = _after_prefix(first)
         start = max(first, (self._root + start_after).encode() + b"\0") if start_after else first
         found: list[Record] = []
+        asked_ms = self._runtime.monotonic_ms()
         while len(found) < limit:
             page = min(limit - len(found), PAGE_RECORDS)
             reply = await self._range(
                 pb.RangeRequest(key=start or b"\0", range_end=end, limit=page)
             )
-            found += [self._record(kv) for kv in reply.kvs]
+            found += [self._record(kv, asked_ms) for kv in reply.kvs]
             if not reply.more:
                 break
             start = reply.kvs[-1].key + b"\0"
@@ -180,8 +186,9 @@ class EtcdMetadata:
         return reply
 
     async def _look(self, key: str) -> tuple[str | None, int]:
+        asked_ms = self._runtime.monotonic_ms()
         reply = await self._range(pb.RangeRequest(key=self._key(key)))
-        version = str(reply.kvs[0].mod_revision) if reply.kvs else None
+        version = self._record(reply.kvs[0], asked_ms).version if reply.kvs else None
         return version, reply.header.revision
 
     async def _range(self, request: pb.RangeRequest) -> pb.RangeResponse:
@@ -190,24 +197,34 @@ class EtcdMetadata:
 
     async def _commit(self, key: str, expect: str | None, change: pb.RequestOp) -> str:
         self._check_open()
+        asked_ms = self._runtime.monotonic_ms()
         condition = pb.Compare(key=self._key(key), result=pb.Compare.EQUAL)
         if expect is None:
             condition.target, condition.create_revision = pb.Compare.CREATE, 0
         else:
-            condition.target, condition.mod_revision = pb.Compare.MOD, _revision(expect)
+            is_safe = self._versions.is_safe_until(expect, asked_ms + self._timeout_ms)
+            if not is_safe and (await self._look(key))[0] != expect:
+                raise self._conflict(key, expect)
+            condition.target, condition.mod_revision = pb.Compare.MOD, revision_of(expect)
         reply = await self._connection.call(
             TXN, pb.TxnRequest(compare=[condition], success=[change])
         )
         if not reply.succeeded:
-            raise Conflict(f"{self.url}: {key} is not at version {expect}; read it again")
-        return str(reply.header.revision)
+            raise self._conflict(key, expect)
+        return self._versions.add(reply.header.revision, change.request_put.value, asked_ms)
+
+    def _conflict(self, key: str, expect: str | None) -> Conflict:
+        return Conflict(f"{self.url}: {key} is not at version {expect}; read it again")
 
     def _key(self, key: str) -> bytes:
         return (self._root + check_key(key)).encode()
 
-    def _record(self, kv: pb.KeyValue) -> Record:
+    def _record(self, kv: pb.KeyValue, asked_ms: float) -> Record:
         key = kv.key.decode()[len(self._root) :]
-        return Record(key=key, value=kv.value, version=str(kv.mod_revision))
+        value = kv.value
+        return Record(
+            key=key, value=value, version=self._versions.add(kv.mod_revision, value, asked_ms)
+        )
 
     def _check_open(self) -> None:
         if self._closed:
@@ -219,12 +236,6 @@ def _store_id(marker: bytes) -> str:
         return decode_store_marker(marker).store_id
     except (Corrupt, InvalidRequest):
         return ""
-
-
-def _revision(version: str) -> int:
-    """The revision of a version; one that no key has (0 is that of an absent one) for any other."""
-    known = version.isdecimal() and len(version) < 19 and int(version) > 0
-    return int(version) if known else -1
 
 
 def _after_prefix(prefix: bytes) -> bytes:

@@ -11,6 +11,7 @@ from typing import Literal
 from woodpecker.errors import WoodpeckerError
 from woodpecker.metadata import etcd_pb2 as pb
 from woodpecker.metadata.etcd_rpc import WATCH, EtcdConnection
+from woodpecker.metadata.etcd_versions import revision_of
 from woodpecker.runtime.runtime import Runtime
 from woodpecker.runtime.tasks import cancel_and_wait
 
@@ -46,7 +47,7 @@ class EtcdWatches:
 
         A stream that was lost, or history that was compacted away, is made good by a read.
         """
-        start = int(version) + 1 if version and version.isdecimal() else None
+        start = revision_of(version) + 1 if version and revision_of(version) > 0 else None
         while True:
             if start is None:
                 found, revision = await self._look(name)

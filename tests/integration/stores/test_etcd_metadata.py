@@ -22,6 +22,7 @@ from woodpecker.errors import (
 )
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd, find_newer_etcd
 from woodpecker.metadata.etcd import EtcdLogin, EtcdMetadata, EtcdTls
+from woodpecker.metadata.etcd_versions import revision_of
 from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.testing.servers.certificates import make_certificates
 from woodpecker.testing.servers.etcd import EtcdCluster
@@ -55,6 +56,23 @@ def impatient(store):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(store._connection, "_timeout_ms", 700)
         yield
+
+
+async def test_a_revision_that_a_restore_gives_out_again_is_another_version(
+    cluster, store, tmp_path, monkeypatch
+):
+    first = await store.put(KEY, b"one", expect=None)
+    await asyncio.to_thread(cluster.save_snapshot, tmp_path / "snapshot")
+    lost = await store.put(KEY, b"lost", expect=first)
+    await asyncio.to_thread(cluster.restore_snapshot, tmp_path / "snapshot")
+    now_ms = RUNTIME.monotonic_ms
+    monkeypatch.setattr(RUNTIME, "monotonic_ms", lambda: now_ms() + 30_000)
+    await _put_by_effect(store, b"two", first)
+    with pytest.raises(Conflict):
+        await store.put(KEY, b"after the lost one", expect=lost)
+    with pytest.raises(Conflict):
+        await store.remove(KEY, expect=lost)
+    assert (await store.get(KEY)).value == b"two"
 
 
 async def test_killed_and_started_again(cluster, store):
@@ -134,7 +152,7 @@ async def test_a_wait_from_before_a_compaction_neither_ends_nor_misses(cluster, 
     last = ""
     for number in range(20):
         last = await store.put(f"{KEY}/{number}", b"x", expect=None)
-    await asyncio.to_thread(cluster.compact, int(last))
+    await asyncio.to_thread(cluster.compact, revision_of(last))
     waiting = asyncio.create_task(store.wait_change(KEY, version, 3_600_000))
     await asyncio.sleep(0.5)
     assert not waiting.done()
