@@ -251,7 +251,7 @@ def test_objects_whose_metadata_is_elsewhere(env, tmp_path: Path) -> None:
     for path in (tmp_path / "store").glob("metadata.sqlite*"):
         path.unlink()
     said = _fails(env, 3, "log", "create", "y")
-    assert "pass the metadata= that the store was made with" in said
+    assert "pass the --metadata that the store was made with" in said
 
 
 def test_the_sizes_that_cannot_be(env, tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.costs import is_billed
 from woodpecker.core.durability import promise
 from woodpecker.core.ids import Kind
-from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
+from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
 from woodpecker.streaming.core.cluster.workers import member_of
 
@@ -146,13 +146,15 @@ def status(ctx: typer.Context) -> None:
     from woodpecker.metadata.last_backup import load_last_backup
 
     session: Session = ctx.obj
+    stopped: list[Need] = []
 
     async def work(client: Client) -> dict[str, Any]:
         cluster = await look(session, client)
         manifests = await _manifests(client, [record.log for record in cluster.pchannels])
         state, of_mirrors = await _ask_leader(session, client, cluster)
+        stopped.extend(await _old_metadata(client))
         more = [
-            *await _old_metadata(client),
+            *stopped,
             *_refusing(cluster),
             *of_mirrors,
             *await open_ports(session, client, cluster.members),
@@ -165,9 +167,11 @@ def status(ctx: typer.Context) -> None:
     found = session.with_client(work, reads=True)
     if session.is_json:
         print_json(found)
-        return
-    for line in _lines(found):
-        print(line)
+    else:
+        for line in _lines(found):
+            print(line)
+    if stopped:
+        raise Corrupt(stopped[0].text)
 
 
 def _parts(

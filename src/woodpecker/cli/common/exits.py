@@ -51,6 +51,8 @@ WORDS = {
     "partition_by": "--partition-by",
     "commit_bytes": "--commit-bytes",
     "commit_after_s": "--commit-after",
+    "the metadata= that": "the --metadata that",
+    "or buffer= with": "or --buffer with",
     "read_only=True": "WOODPECKER_READ_ONLY=true",
 }
 # A usage error repeats what was typed, which may be a URL with a key or a password.
