@@ -297,10 +297,15 @@ class Day:
         assert Subscription.name in self.shell.run("subscription", "list", TOPIC)
         assert TOPIC in self.shell.run("group", "describe", Group.name)
 
+    def check_nothing_needs_repair(self):
+        found = self.shell.json("repair", "--yes")
+        assert found == {"applied": False, "changes": [], "unknown": [], "problems": []}
+
     def check_everything(self):
         for feature in self.features:
             feature.check(self)
         self.service.check(self)
+        self.check_nothing_needs_repair()
         self.queue.reject_one(self)
         self.check_what_the_operator_sees()
         exported = CliClient(self.service, self.user).table(TOPIC)
