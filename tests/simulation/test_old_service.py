@@ -17,7 +17,7 @@ import woodpecker as wp
 from woodpecker.app.dialing import access_of
 from woodpecker.app.repair import service
 from woodpecker.codec import keys
-from woodpecker.streaming.codec.records import LAYOUT, PCHANNELS
+from woodpecker.streaming.codec.records import LAYOUT, PCHANNELS, VCHANNELS
 from woodpecker.streaming.core.backup import repairing
 from woodpecker.streaming.core.backup.stamps import PREFIX
 from woodpecker.streaming.core.channels import recovering
@@ -201,6 +201,32 @@ async def a_restore_in_an_outage(story):
     assert [one.payload async for one in channel.consume(end="tail")] == [b"1"]
 
 
+async def changes_in_an_outage(story):
+    snapshot = await before(story, lambda _: story.create("b"))
+    with stamps_out_of_reach():
+        await asyncio.sleep(40)
+        await story.keep_longer("a")
+        await story.grow("a")
+        await story.delete("b")
+    await asyncio.sleep(6)
+    await stops_and_recovers(story, snapshot)
+
+
+async def a_restore_that_memory_cannot_show(story):
+    await story.create("a")
+    async with story.cluster.store() as store:
+        view = stamps.stamps_of(store.environment)
+        await view.check()
+        snapshot = snapshot_of(story.town)
+        await story.keep_longer("a")
+        await story.cluster.kill()
+        await asyncio.sleep(30)
+        put_back(story.town, snapshot)
+        with stamps_out_of_reach(), suppress(wp.Unavailable):
+            await view.check(needs_bucket=False, may_delete=True)
+            raise AssertionError("an old retention may be sent")
+
+
 def unchecked(function):
     """Return the mutation by which one function skips its check of the stamps."""
     real = stamps.Stamps.check
@@ -229,12 +255,19 @@ MUTANTS = [
     (only_an_old_assignment, (stamps.Stamps, "_check_assignment", lambda *_: asyncio.sleep(0))),
     (a_topic_from_an_outage, (stamps.Stamps, "_store_owed", lambda *_: asyncio.sleep(0))),
     (a_restore_in_an_outage, (stamps, "continues", lambda *_: True)),
+    (a_restore_that_memory_cannot_show, (stamps, "RESTORE_MS", 1e9)),
     (only_an_old_layout, (owner, "_check_splits", lambda *_: None)),
 ]
 
 
 @pytest.mark.parametrize(
-    "scenario", [*dict(MUTANTS), a_child_that_looks_unused, a_snapshot_of_the_empty_store]
+    "scenario",
+    [
+        *dict(MUTANTS),
+        a_child_that_looks_unused,
+        a_snapshot_of_the_empty_store,
+        changes_in_an_outage,
+    ],
 )
 def test_nothing_is_lost(scenario):
     tell(scenario)
@@ -261,6 +294,45 @@ def test_a_topic_that_an_earlier_release_has_replaced_gets_a_generated_name():
         assert [one.payload async for one in found.consume(end="tail")] == list(values.values())
         await story.client.delete_channel(found.name)
         await story.check()
+
+    tell(scenario)
+
+
+def test_repairs_raise_the_leader_epoch_of_a_recreated_topic_without_multiplying_it():
+    async def leader_epoch(story):
+        records = story.town.leaders()[0][1].context.records
+        topic = (await records.load(VCHANNELS.key("a"))).record
+        return topic.epoch + (await records.load(PCHANNELS.key(topic.pchannel))).record.term
+
+    async def scenario(story):
+        async def restore(snapshot):
+            await story.cluster.kill()
+            put_back(story.town, snapshot)
+            await story.repair()
+            return await leader_epoch(story)
+
+        oldest = await before(story, story.keep_longer)
+        first = await restore(oldest)
+        await story.delete("a")
+        # A new log has a low term, so the topic's record makes up the difference.
+        await story.create("a", 1, own_log=True)
+        snapshot = snapshot_of(story.town)
+        await story.keep_longer("a")
+        assert first < await restore(snapshot) < await restore(oldest) < first + 1_000
+        await story.check()
+
+    tell(scenario)
+
+
+def test_a_request_just_after_a_repair_is_not_told_to_repair():
+    async def scenario(story):
+        await story.create("a")
+        async with story.cluster.store() as store:
+            view = stamps.stamps_of(store.environment)
+            await view.stop_service("a repair has not finished")
+            await asyncio.sleep(10)
+            await view.resume_service()
+            assert list(await story.client.list_channels()) == ["a"]
 
     tell(scenario)
 

@@ -37,7 +37,7 @@ from woodpecker.streaming.core.records import (
     Features,
     Life,
 )
-from woodpecker.streaming.core.splits.layout import LayoutRecord
+from woodpecker.streaming.core.splits.layout import LayoutRecord, holders_of
 from woodpecker.streaming.metadata.layout import change_layout
 from woodpecker.streaming.metadata.stamps import stamps_of
 from woodpecker.streaming.metadata.store import StreamRecords
@@ -91,11 +91,14 @@ async def repair_service(env: Environment, *, accept_loss: bool = False) -> Find
     records = StreamRecords(env.catalog.store, env.runtime)
     term = await _fence(env, records, survey)
     await _store_logs(env, records, survey, term)
+    # The new term alone exceeds every leader epoch. A later repair finds it in the logs, but could
+    # not know what a lost record has added to it.
+    channels = {name: one for name, one in survey.before.items() if one.epoch} | survey.channels
 
     async def store_channel(name: str) -> None:
-        await _put(records, codec.VCHANNELS.key(name), survey.channels[name])
+        await _put(records, codec.VCHANNELS.key(name), replace(channels[name], epoch=0))
 
-    await in_pool(store_channel, list(survey.channels), RECORDS_AT_ONCE)
+    await in_pool(store_channel, list(channels), RECORDS_AT_ONCE)
     await stamps.resume_service()
     return _findings(survey)
 
@@ -115,8 +118,11 @@ async def _fence(env: Environment, records: StreamRecords, survey: Survey) -> in
     terms += [one.term for one in survey.pchannels.values()]
     if coordinator := (await records.load(codec.COORDINATOR)).record:
         terms.append(coordinator.epoch)
-    epoch = max((one.epoch for one in survey.before.values()), default=0)
-    term = term_after_restore([one + epoch for one in terms], env.runtime.now_us())
+    holders = holders_of(survey.layout)
+    for channel in survey.before.values():
+        holder = survey.pchannels.get(holders.of(channel.pchannel, channel.vcid))
+        terms.append(channel.epoch + (holder.term if holder else 0))
+    term = term_after_restore(terms, env.runtime.now_us())
     await _put(records, codec.COORDINATOR, CoordinatorRecord(epoch=term, holder=NOBODY, address=""))
 
     stored = ((await records.load(codec.FEATURES)).record or Features()).level

@@ -94,7 +94,7 @@ class Changes:
                 while self._defaults.is_outdated(record):
                     self._unsettled.add(request.name)
                     record = await self._apply(ChangeChannel(name=request.name))
-                await self._stamps.stamp()
+                await self._stamps.stamp(needs_bucket=False)
                 return record
             except (Refused, WoodpeckerError, asyncio.CancelledError):
                 if request.name in self._unsettled or request.partitions is not None:
@@ -217,7 +217,7 @@ class Changes:
         if record.topic:
             raise is_partition(record)
         # An old record could bring back a shorter retention [C456].
-        await self._stamps.check()
+        await self._stamps.check(needs_bucket=False, may_delete=True)
         request = as_settings(request, record)
         default_ms = await self._defaults.load()
         attributes, age_s = _changed(record, request, default_ms)
@@ -336,7 +336,10 @@ class Changes:
             await self._partitions.check(record.name, count)
             made = await self._partitions.make(record, record.partitions, count)
             await align_added(self._owners, record, made)
-            steps = (self._inheriting.prepare(record, count), self._stamps.stamp())
+            steps = (
+                self._inheriting.prepare(record, count),
+                self._stamps.stamp(needs_bucket=False),
+            )
             await together(lambda step: step, steps)
         return count
 

@@ -352,7 +352,7 @@ class ChannelManager:
             # This is a repeat, so it must not delete a newer channel of the same name.
             await self._finish(request.name, seen)
             return Done()
-        await self._stamps.check()
+        await self._stamps.check(needs_bucket=False, may_delete=True)
         await self._delete(seen.record, request.request, seen)
         await self._stamps.stamp_if_possible()
         return Done()

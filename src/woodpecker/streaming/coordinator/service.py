@@ -164,12 +164,14 @@ class Coordinator:
 
     async def discover(self, stream: Stream[DiscoverDown, DiscoverUp]) -> None:
         """Serve one Discover stream while it leads. Raises: Refused(NOT_LEADER), Refused(UNKNOWN)."""
+        await self._notice_repair()
         leadership = self._leading()
         await leadership.publisher.serve(stream)
         self._leading()
 
     async def assign(self, request: Request[Reply]) -> Reply:
         """Answer a unary request. Raises: Refused."""
+        await self._notice_repair()
         leadership = self._leading()
         is_read = isinstance(request, READS) or (
             isinstance(request, requests.SyncCatalog) and leadership.may_describe()
@@ -186,6 +188,12 @@ class Coordinator:
             return cast("Reply", await handler(request))
         except WoodpeckerError as error:
             raise _refused(_class_of(error), str(error)) from error
+
+    async def _notice_repair(self) -> None:
+        # Clients do not retry a refusal for old metadata, so it must not outlast the repair.
+        if self._stamps.problem:
+            with suppress(StaleMetadata):
+                await self._check_stamps()
 
     def _leading(self) -> CoordinatorTerm:
         if self._stamps.problem:

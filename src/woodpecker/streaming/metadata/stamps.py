@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from woodpecker.client.environment import Environment
 from woodpecker.core.costs import is_billed
-from woodpecker.core.staleness import StaleMetadata, stale_error
+from woodpecker.core.staleness import RESTORE_MS, StaleMetadata, stale_error
 from woodpecker.errors import (
     AlreadyExists,
     Conflict,
@@ -42,6 +42,7 @@ LIST_MS = 300_000.0
 # A stamp builds on a check of at most this age, instead of making its own.
 RECENT_MS = 2_000.0
 PATIENCE_S = 2.0
+POLL_PATIENCE_S = 15.0
 TRIES = 8
 DELETED_TOGETHER = 16
 
@@ -69,6 +70,8 @@ class Stamps:
         self._remembered: Stamp | None = None  # the newest one that was read or written
         self._owed: Stamp | None = None  # one that the bucket did not take
         self._checked_ms = -math.inf
+        # From the last check until this time, no gap between two reads was as long as a restore.
+        self._watched_ms = -math.inf
         self._shared_check = SharedCall(self._check, gathers=True)
         self._shared_stamp = SharedCall(self._stamp, gathers=True)
         self._shared_owing = SharedCall(self._owe, gathers=True)
@@ -105,17 +108,29 @@ class Stamps:
         what = "the streaming service's records lack changes of topics, logs or users"
         return str(stale_error(what, where=max(listed).key))
 
-    async def check(self, *, needs_bucket: bool = True) -> None:
-        """Prove that the records read so far were not old. Raises: StaleMetadata, Unavailable."""
-        needs_bucket = needs_bucket or self._is_in_bucket
-        if needs_bucket or not (await _in_time(self._shared_check()) or await self._recall()):
-            await self._shared_check()
+    async def check(self, *, needs_bucket: bool = True, may_delete: bool = False) -> None:
+        """Prove that the records read so far were not old. Raises: StaleMetadata, Unavailable.
+
+        Args:
+            may_delete: do without the bucket only if there was no time for a restore [C457].
+        """
+        if not (needs_bucket or self._is_in_bucket):
+            if await _in_time(self._shared_check()):
+                return
+            if await self._recall() and (not may_delete or self._is_watched()):
+                return
+        await self._shared_check()
+
+    def _is_watched(self) -> bool:
+        return self._runtime.monotonic_ms() - self._watched_ms < RESTORE_MS
 
     async def _check(self) -> None:
+        asked_ms = self._runtime.monotonic_ms()
         if problem := await self.find_problem():
             await self.report(problem)
             raise StaleMetadata(problem, where=STAMP.path)
         self.problem, self._checked_ms = "", self._runtime.monotonic_ms()
+        self._watched_ms = max(self._watched_ms, asked_ms)
 
     async def stamp(self, *, needs_bucket: bool = True) -> None:
         """Make sure that metadata without the changes so far would be noticed [C450].
@@ -194,7 +209,7 @@ class Stamps:
                 self._remember(record)
                 if self._owed is None:
                     _log.warning(
-                        "until %s answers, a restore of older metadata could undo new topics and "
+                        "until %s answers, a restore of older metadata could undo changes of topics and "
                         "broadcasts unnoticed", self._objects.url,
                     )  # fmt: skip
                 self._owed = self._remembered
@@ -231,17 +246,27 @@ class Stamps:
         usual_ms = BILLED_POLL_MS if self._is_in_bucket else POLL_MS
         while True:
             await self._runtime.sleep_ms(POLL_MS if self.problem or self._owed else usual_ms)
-            with suppress(WoodpeckerError):
-                record = (await self._records.load(STAMP)).record or StampRecord()
-                # This process may become coordinator while the bucket is unreachable [C457].
-                if self._remembered is not None:
-                    self._remember(record)
-                is_due = self._runtime.monotonic_ms() - self._checked_ms >= LIST_MS
-                if is_due or self.problem or record.problem or record != self._record:
-                    await self.check()
-                if self.assignment is not None and not self.problem:
-                    await self._check_assignment(self.assignment)
-                await self._store_owed()
+            with suppress(WoodpeckerError, TimeoutError):
+                # A bucket that hangs must not interrupt the reads of the record for long.
+                is_urgent = self._is_watched() and not self._is_in_bucket
+                async with asyncio.timeout(POLL_PATIENCE_S if is_urgent else None):
+                    await self._poll()
+
+    async def _poll(self) -> None:
+        asked_ms = self._runtime.monotonic_ms()
+        record = (await self._records.load(STAMP)).record or StampRecord()
+        if self._is_watched():
+            self._watched_ms = asked_ms
+        # This process may become coordinator while the bucket is unreachable [C457].
+        if self._remembered is not None:
+            self._remember(record)
+        is_due = self._runtime.monotonic_ms() - self._checked_ms >= LIST_MS
+        has_gap = not (self._is_in_bucket or self._is_watched())
+        if is_due or has_gap or self.problem or record.problem or record != self._record:
+            await self.check()
+        if self.assignment is not None and not self.problem:
+            await self._check_assignment(self.assignment)
+        await self._store_owed()
 
     async def _check_assignment(self, known: PchannelRecord) -> None:
         """Assignments are not stamped, and an old one would route requests to nobody [C453]."""

@@ -6,8 +6,9 @@
 - [C451] The metadata is old if a record that was read after the listing does not cover each stamp.
 - [C452] Whoever finds old metadata stores the reason in the record. That stops the whole service,
   and only a repair removes it.
-- [C457] While the bucket does not answer, a change that deletes nothing relies on the newest stamp
-  that the process remembers, and its own stamp is stored later.
+- [C457] While the bucket does not answer, a change relies on the newest stamp that the process
+  remembers, and its own stamp is stored later. One that can delete messages also requires that the
+  process has read the record too often since its last check for a restore to fit in between.
 """
 
 from __future__ import annotations
