@@ -43,7 +43,7 @@ COUNTS = {
     "DescribeConfigs": (0, 0, 0),
     "CreateTopics": (7, 15, 9),
     "DeleteTopics": (9, 15, 11),
-    "CreatePartitions": (27, 38, 39),
+    "CreatePartitions": (27, 38, 41),
     "AlterConfigs": (14, 17, 14),
     "IncrementalAlterConfigs": (14, 17, 14),
     "AlterPartitionReassignments": (0, 0, 0),
