@@ -131,7 +131,9 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     """Name a failed test at once: a run that is cut short never reaches its summary."""
     if report.failed and "PYTEST_XDIST_WORKER" not in os.environ:
         lines = report.longreprtext.strip().splitlines()
-        ending = [line for line in lines if line.startswith("E ")][:3] or lines[-3:]
+        # If the error quotes the output of a process, the cause is at its end.
+        errors = [line[:300] for line in lines if line.startswith("E ")]
+        ending = errors[:3] + errors[3:][-12:] or lines[-3:]
         named = f"\nFAILED {report.nodeid} ({report.when}, {report.duration:.0f} s)"
         sys.stdout.write("\n  ".join([named, *ending]) + "\n")
 
