@@ -95,7 +95,7 @@ def row_lines(row: Row) -> list[str]:
 
 def _interpreter(report: Report) -> str:
     parts = (f"Python {report.python}", f"{report.build} build", report.loop)
-    return ", ".join(parts if report.build else parts[:1])
+    return ", ".join(filter(None, parts) if report.build else parts[:1])
 
 
 def _doubts(report: Report) -> list[str]:

@@ -58,7 +58,8 @@ def has_failed(found: Report) -> bool:
 
 def lines(found: Report) -> list[str]:
     """Return the report as text, with the figures over time as a table."""
-    text, is_in_table = report.heading(found), False
+    # The servers choose their own event loop, and that of this process does not matter.
+    text, is_in_table = report.heading(replace(found, loop="")), False
     for row in found.rows:
         if "second" not in row.figures:
             text += report.row_lines(row)
