@@ -19,7 +19,6 @@ from woodpecker.cli.catalog import SECTIONS, LazyCommands
 from woodpecker.cli.common.exits import Debug, guarded
 from woodpecker.cli.common.global_options import Buffer, Metadata, Output, Store, Trace
 from woodpecker.cli.common.help import help_text
-from woodpecker.cli.common.plain_values import PlainValues
 from woodpecker.errors import NotFound
 from woodpecker.host.system import print_in_utf8
 
@@ -29,7 +28,7 @@ YOUNG_OBJECTS = 50_000
 FIRST_COLLECTION_OBJECTS = 500_000
 
 
-class Commands(PlainValues, TyperGroup):
+class Commands(TyperGroup):
     """The root command group. It turns any command's error into one line and an exit code."""
 
     def __init__(self, **settings: Any) -> None:  # noqa: ANN401  as TyperGroup

@@ -31,14 +31,14 @@ from woodpecker.__main__ import main
 main()
 """
 NOT_FOR_LISTING = (
-    "rich", "pyarrow", "pydantic", "obstore", "crc32c",
+    "rich", "pyarrow", "obstore", "crc32c",
     "woodpecker.bench", "woodpecker.testing", "woodpecker.server",
     "woodpecker.kafka", "woodpecker.logstore", "woodpecker.streaming.node",
     "woodpecker.streaming.coordinator", "woodpecker.streaming.client.write.producer",
     "woodpecker.streaming.client.read.consumer", "woodpecker.cli.cluster", "woodpecker.cli.dev",
 )  # fmt: skip
 NOT_FOR_SERVING = (
-    "rich", "pyarrow", "pydantic", "woodpecker.bench", "woodpecker.testing", "woodpecker.mirror",
+    "rich", "pyarrow", "woodpecker.bench", "woodpecker.testing", "woodpecker.mirror",
     "pyiceberg", "woodpecker.blocking", "woodpecker.cli.channel", "woodpecker.cli.log",
 )  # fmt: skip
 

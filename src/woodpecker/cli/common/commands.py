@@ -25,7 +25,6 @@ from woodpecker.cli.common.exits import Debug
 from woodpecker.cli.common.global_options import GLOBALS
 from woodpecker.cli.common.help import help_text, summary
 from woodpecker.cli.common.output import warn
-from woodpecker.cli.common.plain_values import PlainValues
 from woodpecker.cli.common.unused_options import warn_of_unused
 from woodpecker.config.paths import PATHS
 from woodpecker.errors import InvalidRequest
@@ -44,7 +43,7 @@ _ANY_BYTES = {
 DEFAULTS: dict[str, Any] = {"debug": False}  # of the others: None
 
 
-class Subcommands(PlainValues, TyperGroup):
+class Subcommands(TyperGroup):
     """What typer builds from a ``CommandGroup``."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401  click's or typer's own
@@ -125,7 +124,7 @@ def _check_values(ctx: typer.Context, values: Mapping[str, object]) -> None:
                 local_path(value, name if name.startswith("-") else name.upper())
 
 
-class Command(PlainValues, TyperCommand):
+class Command(TyperCommand):
     """A command that parses ``-1`` and ``-5m`` as arguments instead of as unknown options."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:  # noqa: ANN401  click's or typer's own
