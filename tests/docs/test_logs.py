@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
+import re
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
 
 import pytest
 from tests.docs import pages
@@ -17,20 +16,21 @@ PAGE = "docs/guides/logs.md"
 DETAILS = "docs/reference/log-details.md"
 
 
-def test_the_blocks_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    *snippets, in_threads = pages.blocks(PAGE, "python")
-    names: dict[str, Any] = {}
-
-    async def run_all() -> None:
-        await pages.run(snippets, names, tmp_path)
-        await names["client"].close()
-
-    asyncio.run(run_all())
-    printed = capsys.readouterr().out.splitlines()
-    assert printed[:3] == ["True", "True", "0 b'paid' ((b'shop', b'12'),)"]
-    assert printed[-1] == "2"
-    exec(pages.parse(in_threads.replace("/tmp/woodpecker-", f"{tmp_path}/"), PAGE), names)
-    assert capsys.readouterr().out == "1006\n"
+def test_the_blocks_run_in_the_interpreter_that_the_guide_names(tmp_path: Path) -> None:
+    """Unlike a script, it needs a blank line after a compound statement, and echoes values."""
+    assert "`python -m asyncio`" in (pages.ROOT / PAGE).read_text(encoding="utf-8")
+    typed = "\n\n".join([*pages.blocks(PAGE, "python"), "await client.close()", ""])
+    done = subprocess.run(
+        [sys.executable, "-m", "asyncio"], input=typed.replace("/tmp/woodpecker-", f"{tmp_path}/"),
+        capture_output=True, text=True, check=True, timeout=100,
+    )  # fmt: skip
+    assert not re.search(r"Error|Traceback", done.stderr), done.stderr
+    printed = re.sub(r"(>>>|\.\.\.) ", "", done.stdout).strip().splitlines()
+    assert len(printed) < 100
+    first = printed.index("True")
+    assert printed[first : first + 3] == ["True", "True", "0 b'paid' ((b'shop', b'12'),)"]
+    assert "paid: 2" in printed
+    assert printed[-1] == "1006"
 
 
 def test_the_example_of_a_test_finds_the_bug(tmp_path: Path) -> None:
