@@ -1,7 +1,7 @@
 # Three members on three machines. Build deploy/container/Containerfile, and set the image below.
 # Then run these commands with the URL of your store:
 #   kubectl create secret generic woodpecker \
-#     --from-literal=WOODPECKER_STORE=s3://bucket/wal \
+#     --from-literal=WOODPECKER_STORE=s3://bucket/cluster \
 #     --from-literal=WOODPECKER_SECRET=$(openssl rand -hex 32)
 #   kubectl apply -f woodpecker.yaml
 #   kubectl exec woodpecker-0 -- woodpecker user add shop --read '*' --write '*' --manage '*'

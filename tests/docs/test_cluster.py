@@ -127,7 +127,7 @@ def back_up_and_restore(cluster: Cluster) -> None:
     for machine in list(cluster.running):
         cluster.end(machine, cluster.shell.stop)
     cluster.run(
-        "sed -i 's|s3://bucket/wal|s3://bucket/restored|' woodpecker.toml ~/*/*/woodpecker.toml"
+        "sed -i 's|s3://bucket/cluster|s3://bucket/restored|' woodpecker.toml ~/*/*/woodpecker.toml"
     )
     for machine in (1, 3, 4):
         shutil.rmtree(cluster.folder(machine) / "journal")
