@@ -67,6 +67,8 @@ async def test_a_kafka_port_that_asks_for_nothing_keeps_working_with_warnings(se
     needs = json.loads(await cli("status", "--output", "json"))["needs"]
     (need,) = [one for one in needs if address in one["text"]]
     assert SETTING in need["command"]
+    assert need in json.loads(await service.page("/api/v1/overview"))["needs"]
+    assert f"{need['text']}  {need['command']}" in await cli("doctor")
     host, port = service.address.split(":")
     assert "--client-certificates off" in await why_refused(host, int(port), stranger)
 

@@ -18,9 +18,12 @@ from jsonschema import Draft202012Validator
 from openapi_spec_validator import validate
 from tests.integration.console.console_kit import HOSTILE, api, ask, fill
 from tests.integration.streaming_kit import run, up
+from tests.unit.cli.kit import Cli
 from tests.unit.streaming.mirror_kit import Copier
 
 from woodpecker.app.streaming import connect
+from woodpecker.rpc.credentials import Access
+from woodpecker.server.console import open_ports
 from woodpecker.server.console.routes import ROOT, ROUTES, document
 from woodpecker.streaming.client.messages import Message
 
@@ -300,6 +303,37 @@ async def test_users_see_what_they_may_read_and_nobody_else_sees_anything(tmp_pa
                 await asyncio.sleep(0.1)
     finally:
         service.cleanup()
+
+
+@pytest.mark.slow
+async def test_findings_name_users_only_to_those_who_may_list_them(tmp_path):
+    service, cli = up(tmp_path), Cli(str(tmp_path / "store"))
+
+    def add_operators():
+        cli.ok("log", "create", "events")
+        keys = [cli("user", "add", name, "--operate").stdout.strip() for name in ("ann", "bob")]
+        for acl in ("bob describe cluster --deny", "ghost read topic orders"):
+            assert cli("acl", "add", *acl.split()).exit_code == 0
+        return [{"Authorization": "Basic " + b64encode(key.encode()).decode()} for key in keys]
+
+    ann, bob = await asyncio.to_thread(add_operators)
+    try:
+        await service.start()
+        needs = (await asyncio.to_thread(cli.json, "status"))["needs"]
+        (need,) = [one for one in needs if "ghost" in one["text"]]
+        assert need in (await ask(service, "/api/v1/overview", headers=ann))[1]["needs"]
+        assert (await ask(service, "/api/v1/users", headers=bob))[0] == 403
+        for path, method in (("/overview", "GET"), ("/doctor", "POST")):
+            status, found, _ = await ask(service, ROOT + path, method=method, headers=bob)
+            assert status == 200 and "ghost" not in str(found)
+    finally:
+        service.cleanup()
+
+
+async def test_a_port_without_a_login_is_reported_unless_it_is_on_loopback(service, monkeypatch):
+    assert await open_ports._open_at(Access(), [service.address]) == ""
+    monkeypatch.setattr(open_ports, "is_loopback", lambda _: False)
+    assert await open_ports._open_at(Access(), [service.address]) == service.address
 
 
 async def test_a_channel_shows_its_policy(service):

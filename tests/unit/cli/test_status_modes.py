@@ -114,6 +114,15 @@ def test_cluster_mode_promises_no_more_than_status(mixture, no_rolling):
     assert "Too few journals" in said
 
 
+@pytest.mark.deep
+def test_doctor_names_the_modes_of_a_service_instead_of_recommending_one(mixture):
+    cli, _, in_file = mixture
+    in_file.alter(mode="quorum")
+    found, promise = cli.json("doctor"), cli.json("status")["promise"]
+    assert found["advice"] == f"The service uses mode file and object and quorum. {promise}"
+    assert found["usable"]
+
+
 def test_a_drained_journal_does_not_count_for_mode_quorum():
     """It responds, but refuses new segments."""
     states = NodeState.ACTIVE, NodeState.ACTIVE, NodeState.DRAINED

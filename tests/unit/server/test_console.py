@@ -171,21 +171,26 @@ def test_a_member_can_be_stopped_only_when_its_journal_is_drained(journal, said)
 
 
 def test_the_weakest_segment_says_what_a_message_survives() -> None:
-    assert survival_of([], in_bucket=True) is None
-    alone = survival_of([Kind.FILE], in_bucket=False)
+    assert survival_of([], 3, in_bucket=True) is None
+    alone = survival_of([Kind.FILE], 3, in_bucket=False)
     assert alone is not None
     assert (alone.process_dies, alone.disk_lost) == ("yes", "no")
-    mixed = survival_of([Kind.QUORUM, Kind.FILE], in_bucket=True)
+    mixed = survival_of([Kind.QUORUM, Kind.FILE], 3, in_bucket=True)
     assert mixed is not None
     assert mixed.disk_lost == "only once it is uploaded to the bucket"
-    bucket = survival_of([Kind.OBJECT], in_bucket=True)
+    bucket = survival_of([Kind.OBJECT], 3, in_bucket=True)
     assert bucket is not None
     assert (bucket.disk_lost, bucket.zone_lost) == ("yes", "if the bucket survives it")
 
 
+def test_the_last_journal_does_not_survive_the_loss_of_its_disk():
+    assert survival_of([Kind.QUORUM], 2, in_bucket=True).disk_lost.startswith("yes")
+    assert survival_of([Kind.QUORUM], 1, in_bucket=True).disk_lost.startswith("only once")
+
+
 def test_a_directory_is_never_safer_than_its_disk():
     for kind in Kind:
-        found = survival_of([kind], in_bucket=False)
+        found = survival_of([kind], 3, in_bucket=False)
         assert not found.disk_lost.startswith("yes")
         assert not found.zone_lost.startswith("yes")
 

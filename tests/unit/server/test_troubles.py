@@ -17,7 +17,9 @@ from woodpecker.server.console import overview
 from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import PROBLEM
 from woodpecker.server.console.backend import Backend, View
+from woodpecker.server.console.findings import Survey
 from woodpecker.server.console.health_notices import silent_journals
+from woodpecker.server.console.login import UsersOnly
 from woodpecker.server.roles.troubles import Troubles
 from woodpecker.streaming.auth.audit import PREFIX
 from woodpecker.streaming.client.client import StreamingClient
@@ -80,7 +82,8 @@ class Cluster:
             members=[await stream_nodes._facts(record, dialer) for record in records],
             records=records, journals=[], answering=frozenset(), refusals={}, pchannels=[],
         )  # fmt: skip
-        found = status._facts(client, seen, [], await self.backend.cluster(), [])
+        state = await self.backend.cluster()
+        found = status._facts(client, seen, [], state, of_mirrors=[], survey=Survey())
         return found, status._lines({**found, "last_backup_at_ms": None})
 
     def series(self):
@@ -111,7 +114,7 @@ async def a_cluster(producers=3):
         stack.callback(asyncio.create_task(cluster.troubles.run(cluster.runtime)).cancel)
         view = View(
             store=cluster.store, connect=cluster.connect, has_service=True, registry=None,
-            gate=lambda: first.authorizer, options=(), access=ACCESS,
+            gate=lambda: UsersOnly(first.authorizer), options=(), access=ACCESS,
         )  # fmt: skip
         cluster.backend = Backend(view, cluster.runtime)
         stack.push_async_callback(cluster.backend.close)

@@ -19,13 +19,15 @@ def add_to(app: typer.Typer) -> None:
 def doctor(ctx: typer.Context) -> None:
     """Check that a store works, measure its latency and recommend a mode.
 
-    The command does not create a store.
+    If the store has a service, this shows its mode and the findings of `status`, which do not
+    change the exit code. The command does not create a store.
     """
     from woodpecker.cli.cluster.examine import advise, examine, url_of
+    from woodpecker.cli.cluster.status import need_lines
 
     session: Session = ctx.obj
     found = run(examine(session))
-    advice = advise(session, found)
+    advice, needs = advise(session, found), found.service.get("needs", [])
     if session.is_json:
         print_json(
             {
@@ -34,12 +36,13 @@ def doctor(ctx: typer.Context) -> None:
                 "checks": found.checks,
                 "figures": found.figures,
                 "advice": advice,
+                "needs": needs,
             }
         )
     else:
         print(url_of(session))
         for check in found.checks:
             print(f"  {MARKS[check.ok]}  {check.name:<18}  {check.detail}")
-        print(advice)
+        print(advice, *need_lines(needs), sep="\n")
     if not found.is_usable:
         raise typer.Exit(UNUSABLE)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from contextlib import suppress
@@ -11,6 +12,7 @@ from woodpecker.app.client import open_objects
 from woodpecker.app.repair.finding import check_all
 from woodpecker.app.store.directory import refuse_directory_on_windows
 from woodpecker.app.store.urls import as_url
+from woodpecker.cli.cluster import status, stream_nodes
 from woodpecker.cli.cluster.probes import (
     Findings,
     probe_clock,
@@ -22,6 +24,7 @@ from woodpecker.cli.cluster.probes import (
 )
 from woodpecker.cli.common.exposure import others_can_read
 from woodpecker.cli.common.session import Session
+from woodpecker.client.client import Client
 from woodpecker.codec.keys import METADATA_MARKER
 from woodpecker.errors import InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.host.filesystems import is_local
@@ -32,6 +35,7 @@ from woodpecker.runtime.runtime import SystemRuntime
 from woodpecker.storage.url import parse_store_url
 
 NODE_TIMEOUT_MS = 3_000
+SERVICE_TIMEOUT_S = 15
 
 
 def url_of(session: Session) -> str:
@@ -146,6 +150,7 @@ async def _examine_store(session: Session, found: Findings) -> None:
     try:
         async with session.connect(reads=True) as client:
             count = len(await client.list_logs())
+            await _examine_service(session, client, found)
             await check_all(client.environment)
         found.add("store", ok=True, detail=f"a Woodpecker store with {count} logs")
         await _examine_etcd(session, found)
@@ -157,6 +162,21 @@ async def _examine_store(session: Session, found: Findings) -> None:
         )
     except WoodpeckerError as error:
         found.add("store", ok=False, detail=f"{error.code}: {error}")
+
+
+async def _examine_service(session: Session, client: Client, found: Findings) -> None:
+    """Add what ``status`` reports. The troubles of a service do not make its store unusable."""
+    try:
+        async with asyncio.timeout(SERVICE_TIMEOUT_S):
+            if not await stream_nodes.pchannels(client):
+                return
+            found.service = await status.report(session, client)
+    except (WoodpeckerError, TimeoutError) as error:
+        detail = f"not examined ({str(error) or 'timed out'}): run `woodpecker status`"
+    else:
+        members = found.service["members"]
+        detail = status.members_text(members) if members else "not running"
+    found.add("service", ok=None, detail=detail)
 
 
 async def _examine_etcd(session: Session, found: Findings) -> None:
@@ -197,6 +217,10 @@ def advise(session: Session, found: Findings) -> str:
             "Mode quorum fits: an append waits until two of three nodes have synced it. "
             "For details, run `woodpecker doctor` on the store that the nodes use."
         )
+    if modes := found.service.get("modes"):
+        return f"The service uses mode {' and '.join(modes)}. {found.service['promise']}"
+    if any(check.name == "service" for check in found.checks):
+        return "The store is usable, but the mode of its service is not known."
     if "sync_p50_ms" in figures and is_local(Path(parse_store_url(url_of(session)).path)):
         return (
             "Mode file fits: an append waits for one synced write, which takes "

@@ -40,10 +40,14 @@ class Check:
 
 @dataclass(slots=True, kw_only=True)
 class Findings:
-    """Collects all checks and the measured figures, whose names include their units."""
+    """Collects all checks and the measured figures, whose names include their units.
+
+    ``service`` is the report of ``status``, and is empty if no service has run on the store.
+    """
 
     checks: list[Check] = field(default_factory=list)
     figures: dict[str, float] = field(default_factory=dict)
+    service: dict[str, Any] = field(default_factory=dict)
 
     def add(self, name: str, ok: bool | None, detail: str) -> None:
         """Note a check."""

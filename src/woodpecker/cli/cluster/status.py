@@ -19,13 +19,12 @@ import typer
 
 from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.cluster.audit import is_audited, note
-from woodpecker.cli.cluster.open_ports import open_ports
 from woodpecker.cli.cluster.upgrade import upgrade
 from woodpecker.cli.common.output import bytes_text, counted, print_json, time_text, warn
 from woodpecker.cli.common.session import Session
 from woodpecker.cli.common.tables import table_lines
 from woodpecker.core.costs import is_billed
-from woodpecker.core.durability import promise
+from woodpecker.core.durability import kind_written, promise, writable_journals
 from woodpecker.core.ids import Kind
 from woodpecker.errors import Corrupt, InvalidRequest, NotFound, WoodpeckerError
 from woodpecker.lazy_dataclasses import dataclass
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from woodpecker.core.manifest import Manifest
     from woodpecker.core.membership import NodeRecord as JournalRecord
     from woodpecker.server.console.answers import Need
+    from woodpecker.server.console.findings import Survey
     from woodpecker.streaming.client.cluster.admin import AdminClient
     from woodpecker.streaming.core.cluster.mixture import Part
     from woodpecker.streaming.core.records import NodeRecord, PchannelRecord
@@ -72,11 +72,7 @@ class Cluster:
     @property
     def writable(self) -> frozenset[str]:
         """The journals that respond and are not drained."""
-        from woodpecker.core.membership import NodeState
-
-        return self.answering - {
-            record.node for record in self.journals if record.state is NodeState.DRAINED
-        }
+        return writable_journals(self.journals, self.answering)
 
 
 def add_to(app: typer.Typer, cluster: typer.Typer) -> None:
@@ -142,36 +138,36 @@ async def _manifests(client: Client, logs: Sequence[str]) -> dict[str, Manifest]
 
 def status(ctx: typer.Context) -> None:
     """Show the members, the durability of messages, and what needs attention."""
-    from woodpecker.cli.cluster.unmatched_rules import unmatched_needs
-    from woodpecker.metadata.last_backup import load_last_backup
-
     session: Session = ctx.obj
-    stopped: list[Need] = []
-
-    async def work(client: Client) -> dict[str, Any]:
-        cluster = await look(session, client)
-        manifests = await _manifests(client, [record.log for record in cluster.pchannels])
-        state, of_mirrors = await _ask_leader(session, client, cluster)
-        stopped.extend(await _old_metadata(client))
-        more = [
-            *stopped,
-            *_refusing(cluster),
-            *of_mirrors,
-            *await open_ports(session, client, cluster.members),
-            *await unmatched_needs(session, client, cluster.records),
-        ]
-        facts = _facts(client, cluster, _parts(cluster, manifests, state), state, more)
-        backup = await load_last_backup(client.environment.catalog.store)
-        return {**facts, "last_backup_at_ms": backup and backup.started_ms}
-
-    found = session.with_client(work, reads=True)
+    found = session.with_client(lambda client: report(session, client), reads=True)
     if session.is_json:
         print_json(found)
     else:
         for line in _lines(found):
             print(line)
-    if stopped:
-        raise Corrupt(stopped[0].text)
+    if stopped := _stop_reasons(found):
+        raise Corrupt(stopped[0])
+
+
+async def report(session: Session, client: Client) -> dict[str, Any]:
+    """Return the JSON of ``status``, which ``doctor`` also draws on. Raises: Unavailable."""
+    from woodpecker.cli.cluster.unmatched_rules import own_prefixes
+    from woodpecker.metadata.last_backup import load_last_backup
+    from woodpecker.server.console.survey import survey
+
+    cluster = await look(session, client)
+    manifests = await _manifests(client, [record.log for record in cluster.pchannels])
+    state, of_mirrors = await _ask_leader(session, client, cluster)
+    running = {one["node"]: one["address"] for one in cluster.members if one["answers"]}
+    surveyed = await survey(client, session.access, cluster.records, running, own_prefixes(session))
+    parts = _parts(cluster, manifests, state)
+    facts = _facts(client, cluster, parts, state, of_mirrors=of_mirrors, survey=surveyed)
+    backup = await load_last_backup(client.environment.catalog.store)
+    return {**facts, "last_backup_at_ms": backup and backup.started_ms}
+
+
+def _stop_reasons(found: dict[str, Any]) -> list[str]:
+    return [need["text"] for need in found["needs"] if need["command"] == "woodpecker repair"]
 
 
 def _parts(
@@ -181,10 +177,7 @@ def _parts(
     from woodpecker.streaming.core.cluster.mixture import parts_of
     from woodpecker.streaming.requests import PchannelInfo
 
-    kinds = {
-        name: one.options.mode if one.open_segment is None else one.open_segment.kind
-        for name, one in manifests.items()
-    }
+    kinds = {name: kind_written(one) for name, one in manifests.items()}
     statuses = {one.pchannel: one.status for one in state.pchannels} if state else {}
     infos = [
         PchannelInfo(
@@ -235,33 +228,6 @@ def _of_modes(
     }
 
 
-def _shared_machine(cluster: Cluster, parts: Sequence[Part]) -> list[Need]:
-    """`cluster mode quorum` asks for --yes in this case, but the creation of a channel cannot."""
-    from woodpecker.server.console.answers import Need
-    from woodpecker.server.console.attention import NOTICE
-
-    is_used = any(part.pin and part.partitions and Kind.QUORUM in part.kinds for part in parts)
-    text = (
-        "Two journals share a machine, so losing it can lose messages of channels in mode quorum."
-    )
-    need = Need(level=NOTICE, text=text, command="woodpecker docs modes")
-    return [need] if is_used and _share_a_machine(cluster) else []
-
-
-async def _old_metadata(client: Client) -> list[Need]:
-    """Ask the store itself, because a service with old metadata has no coordinator [C452]."""
-    from woodpecker.server.console.answers import Need
-    from woodpecker.server.console.attention import PROBLEM
-    from woodpecker.streaming.metadata.stamps import stamps_of
-
-    with suppress(WoodpeckerError, TimeoutError):
-        async with asyncio.timeout(5):
-            if problem := await stamps_of(client.environment).find_problem():
-                text = f"The service has stopped: {problem}."
-                return [Need(level=PROBLEM, text=text, command="woodpecker repair")]
-    return []
-
-
 def _refusing(cluster: Cluster) -> list[Need]:
     from woodpecker.server.console.answers import Need
     from woodpecker.server.console.attention import NOTICE
@@ -308,17 +274,20 @@ def _facts(
     cluster: Cluster,
     parts: Sequence[Part],
     state: ClusterState | None,
-    more_needs: Sequence[Need],
+    *,
+    of_mirrors: Sequence[Need],
+    survey: Survey,
 ) -> dict[str, Any]:
-    from woodpecker.server.console.attention import PROBLEM, by_level, mode_needs, needs_of
-    from woodpecker.server.console.health_notices import silent_journals
+    from woodpecker.server.console.findings import Observed, findings_of
 
+    seen = Observed(
+        now_ms=client.environment.runtime.now_us() // 1000, state=state, journals=cluster.journals,
+        answering=cluster.answering, parts=parts, of_mirrors=of_mirrors, survey=survey,
+        gaps=_refusing(cluster),
+    )  # fmt: skip
+    needs = findings_of(seen, may_see_rules=True)
     journals = {record.node: record for record in cluster.journals}
-    needs = [] if state is None else needs_of(state, cluster.journals)
-    unreachable = [one for one in cluster.journals if one.node not in cluster.answering]
-    needs += silent_journals(unreachable, client.environment.runtime.now_us() // 1000, PROBLEM)
     sick = {node.node: node.sick for node in state.nodes if node.sick} if state else {}
-    needs = by_level([*needs, *more_needs, *mode_needs(parts), *_shared_machine(cluster, parts)])
     statuses = [one.status for one in state.pchannels if one.status] if state else []
     bill = None if state is None else state.bill
     members = [
@@ -375,18 +344,12 @@ def _lines(found: dict[str, Any]) -> list[str]:
     if backup_ms == 0:
         backup = ["No good backup is left: run `woodpecker backup`."]
     if not members:
-        old = [need["text"] for need in found["needs"] if need["command"] == "woodpecker repair"]
+        old = _stop_reasons(found)
         return [
             *(old or ["No service runs on this store: start one with `woodpecker up`."]),
             *backup,
         ]
-    names = {member_of(each["name"]) for each in members}
-    count = f"{len(names)} member{'s' if len(names) > 1 else ''}"
-    up = {member_of(each["name"]) for each in members if each["answers"] or each["refusal"]}
-    if up != names:
-        count = f"{len(up)} of {count} up"
-    elif len(members) > len(names):
-        count += f" with {len(members)} workers"
+    count = members_text(members)
     modes = " and ".join(found["modes"])
     lines = [
         ", ".join(
@@ -420,9 +383,22 @@ def _lines(found: dict[str, Any]) -> list[str]:
         *table_lines(("member", "address", "zone", "state", "pchannels", "journal"), rows, None),
     ]
     lines += [f"journal {each['name']} at {each['address']}" for each in found["journals"]]
-    if found["needs"]:
-        lines += ["", *(f"{need['text']}  {need['command']}" for need in found["needs"])]
-    return lines
+    return lines + need_lines(found["needs"])
+
+
+def members_text(members: Sequence[dict[str, Any]]) -> str:
+    """Say how many members there are, and how many of them are up."""
+    names = {member_of(each["name"]) for each in members}
+    count = counted(len(names), "member")
+    up = {member_of(each["name"]) for each in members if each["answers"] or each["refusal"]}
+    if up != names:
+        return f"{len(up)} of {count} up"
+    return f"{count} with {len(members)} workers" if len(members) > len(names) else count
+
+
+def need_lines(needs: Sequence[dict[str, str]]) -> list[str]:
+    """Return a paragraph with each finding and its command."""
+    return ["", *(f"{need['text']}  {need['command']}" for need in needs)] if needs else []
 
 
 def _part_line(part: dict[str, Any]) -> str:
@@ -563,6 +539,8 @@ def _pins(client: Client, cluster: Cluster) -> dict[str, Kind]:
 
 def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
     """Raises: InvalidRequest: fewer than three can be written, or two share a machine."""
+    from woodpecker.server.console.findings import share_a_machine
+
     count = len(cluster.writable)
     if count < JOURNALS <= len(cluster.answering):
         raise InvalidRequest(
@@ -575,17 +553,11 @@ def check_journals(cluster: Cluster, *, is_sure: bool) -> None:
             "start the members with --dir, or stay with mode object if you have only two "
             "machines"
         )
-    if _share_a_machine(cluster) and not is_sure:
+    if share_a_machine(cluster.writable, cluster.records) and not is_sure:
         raise InvalidRequest(
             "two journals share a machine, so losing it could lose both copies of a "
             "message: give --yes to switch anyway"
         )
-
-
-def _share_a_machine(cluster: Cluster) -> bool:
-    machines = {record.node: record.host.partition("/")[0] for record in cluster.records}
-    hosts = [machines.get(name) or name for name in cluster.writable]
-    return len(set(hosts)) < len(hosts)
 
 
 def _kind(client: Client, wanted: Mode) -> Kind:

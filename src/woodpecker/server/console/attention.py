@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
+from woodpecker.core.durability import Protection, protection_of
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
 from woodpecker.server.console.answers import Need, Survival
@@ -23,7 +24,7 @@ ARCHIVE_LATE_MIN = 15
 
 
 def needs_of(state: ClusterState, journals: Sequence[NodeRecord]) -> list[Need]:
-    """Return all findings, with problems before notices."""
+    """Return the findings that follow from the coordinator's state, with problems first."""
     state = with_journals(state, journals)
     nodes = {node.node: node for node in state.nodes}
     with_journal = {one.node for one in journals if one.state is not NodeState.FORGOTTEN}
@@ -257,34 +258,20 @@ def _of_journal(record: NodeRecord) -> Iterator[Need]:
         )
 
 
-def survival_of(kinds: Iterable[Kind], *, in_bucket: bool) -> Survival | None:
+def survival_of(kinds: Collection[Kind], journals: int, *, in_bucket: bool) -> Survival | None:
     """Return what messages in segments of these kinds survive, or None if there are none."""
-    found = sorted(set(kinds))
-    if not found:
+    protection = protection_of(kinds, journals, in_bucket=in_bucket)
+    if protection is None:
         return None
-    answers = [_survival(kind, in_bucket=in_bucket) for kind in found]
-    return Survival(
-        modes=[str(kind) for kind in found],
-        process_dies=YES,
-        power_fails=_weakest(answer[0] for answer in answers),
-        disk_lost=_weakest(answer[1] for answer in answers),
-        zone_lost=_weakest(answer[2] for answer in answers),
-    )
-
-
-def _survival(kind: Kind, *, in_bucket: bool) -> tuple[str, str, str]:
-    """Return the answers for a power failure, a lost disk and a lost zone."""
-    sealed = "only once it is uploaded to the bucket" if in_bucket else NO
-    if kind is Kind.QUORUM and not in_bucket:
-        unsealed = "only until it is moved to the store's directory"
-        return YES, unsealed, unsealed
-    if kind is Kind.QUORUM:
-        return YES, "yes, if only one is lost", "yes, with journals in three zones"
-    if kind is Kind.OBJECT and in_bucket:
-        return YES, YES, "if the bucket survives it"
-    return YES, sealed, sealed
-
-
-def _weakest(answers: Iterable[str]) -> str:
-    """The first "no", then the first condition, then yes."""
-    return min(answers, key=lambda text: (text != NO, text.startswith(YES), len(text) <= len(YES)))
+    if protection is Protection.BUCKET:
+        disk, zone = YES, "if the bucket survives it"
+    elif protection is not Protection.JOURNALS:
+        disk = zone = "only once it is uploaded to the bucket" if in_bucket else NO
+    elif in_bucket:
+        disk, zone = "yes, if only one is lost", "yes, with journals in three zones"
+        if Kind.OBJECT in kinds:
+            zone = "if the bucket survives it, and the journals are in three zones"
+    else:
+        disk = zone = "only until it is moved to the store's directory"
+    modes = sorted({str(kind) for kind in kinds})
+    return Survival(modes=modes, process_dies=YES, power_fails=YES, disk_lost=disk, zone_lost=zone)

@@ -17,6 +17,7 @@ async def examine(backend: Backend, _: Asked) -> Findings:
         raise Unavailable("a test of the store is already running: try again when it has finished")
     async with backend.examining:
         ran = await run(backend.view, ["doctor", "--output", "json"])
+    # This drops the field "needs". The overview has that list, filtered by the visitor's permissions.
     try:
         return msgspec.json.decode(ran.out, type=Findings)
     except msgspec.DecodeError:

@@ -48,5 +48,11 @@ def silent_journals(journals: Iterable[NodeRecord], now_ms: int, level: str) -> 
         for one in journals
         if one.is_up
         and one.state in (NodeState.ACTIVE, NodeState.DRAINING)
-        and now_ms - one.beat_at_ms > one.dead_after_ms + HEARTBEAT_SLACK_MS
+        and not is_beating(one, now_ms)
     ]
+
+
+def is_beating(journal: NodeRecord, now_ms: int) -> bool:
+    """Return whether a journal runs, as far as its heartbeats tell."""
+    limit_ms = journal.dead_after_ms + HEARTBEAT_SLACK_MS
+    return journal.is_up and now_ms - journal.beat_at_ms <= limit_ms

@@ -11,9 +11,11 @@ from prometheus_client import CollectorRegistry
 
 from woodpecker import __version__
 from woodpecker.client.client import Client
+from woodpecker.core.costs import is_billed
+from woodpecker.core.durability import kind_written, writable_journals
 from woodpecker.core.ids import Kind
 from woodpecker.core.membership import NodeRecord, NodeState
-from woodpecker.errors import NotFound, WoodpeckerError
+from woodpecker.errors import NotFound, Unavailable, WoodpeckerError
 from woodpecker.metadata.last_backup import load_last_backup
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.observability.prometheus import PREFIX
@@ -22,21 +24,25 @@ from woodpecker.server.console.asked import Asked
 from woodpecker.server.console.attention import (
     NOTICE,
     PROBLEM,
-    by_level,
     is_served,
-    mode_needs,
     needs_of,
     survival_of,
     why_not,
 )
 from woodpecker.server.console.backend import Backend
-from woodpecker.server.console.health_notices import silent_journals
+from woodpecker.server.console.findings import Observed, Survey, findings_of
+from woodpecker.server.console.health_notices import is_beating
 from woodpecker.server.console.history import SAMPLE_MS, History
+from woodpecker.server.console.login import OwnerOnly
 from woodpecker.server.console.mirrors import mirror_needs, mirrors_among
+from woodpecker.server.console.survey import stop_reason, survey
 from woodpecker.streaming.client.cluster.mirrors import Mirrors
+from woodpecker.streaming.codec.records import NODES
+from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.cluster.draining import with_journals
 from woodpecker.streaming.core.cluster.mixture import Part, parts_of, transfer_per_month
 from woodpecker.streaming.core.cluster.node_state import node_state
+from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.requests import (
     ClusterState,
     DescribeCluster,
@@ -47,7 +53,10 @@ from woodpecker.streaming.requests import (
 RECORDS_MS = 10_000.0
 COUNT_MS = 10_000.0
 BACKUP_MS = 60_000.0
+SURVEY_MS = 30_000.0
 OUTAGE_S = 3.0
+NO_STORE = "The store cannot be read, so this page may lack channels, journals and backups."
+NO_SURVEY = "The checks of ports, access rules and metadata have not finished."
 MOST_LOGS = 16  # A sample is enough to find the mode, because logs with the same pin are alike.
 _COUNTED = ("appends", "appended_bytes", "stream_delivered", "stream_ack_ms")
 
@@ -56,8 +65,8 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     """Summarize the service: throughput, durability, cost and what needs attention"""
     store = await backend.store()
     if not backend.view.has_service:
-        return _of_store(store, await _backup_ms(backend, store))
-    state = await backend.cluster()
+        return await _of_store(backend, store)
+    state = await _state(backend, store)
     serving = [each.status for each in state.pchannels if each.status is not None]
     backup_ms, channels, kinds = None, 0, dict[str, Kind]()
     journals, of_mirrors = list[NodeRecord](), list[answers.Need]()
@@ -68,9 +77,18 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
             "channels", COUNT_MS, lambda: _channels(backend)
         )
         kinds = await backend.shared("modes", RECORDS_MS, lambda: _kinds(store, state.pchannels))
-    parts = parts_of(state.pchannels, kinds)
-    silent = silent_journals(journals, backend.runtime.now_us() // 1000, PROBLEM)
-    in_bucket = not store.environment.url.startswith("file:")
+    surveyed = Survey()
+    if not missing:
+        async with _despite_outage(state, NO_SURVEY) as missing:
+            surveyed = await _survey(backend, store, state.nodes)
+    parts, now_ms = parts_of(state.pchannels, kinds), backend.runtime.now_us() // 1000
+    answering = frozenset(one.node for one in journals if is_beating(one, now_ms))
+    seen = Observed(
+        now_ms=now_ms, state=state, journals=journals, answering=answering, parts=parts,
+        of_mirrors=of_mirrors, survey=surveyed, gaps=missing,
+    )  # fmt: skip
+    writable = len(writable_journals(journals, answering))
+    in_bucket = is_billed(store.environment.url)
     return answers.Overview(
         version=__version__,
         store=store.environment.url,
@@ -84,23 +102,51 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
         bytes_s=sum(status.bytes_s for status in serving),
         lag_ms=max((status.lag_ms for status in serving), default=0),
         memory_bytes=sum(status.memory_bytes for status in serving),
-        survives=survival_of(kinds.values(), in_bucket=in_bucket),
-        needs=by_level(
-            [*needs_of(state, journals), *silent, *missing, *of_mirrors, *mode_needs(parts)]
-        ),
+        survives=survival_of(kinds.values(), writable, in_bucket=in_bucket),
+        needs=_findings(backend, seen),
         counters=_counters(backend),
         messages_s=sum(status.messages_s for status in serving),
         delivered_s=sum(status.delivered_s for status in serving),
         cost_per_month=None if state.bill is None else round(state.bill.total, 2),
         max_cost_per_month=None if state.bill is None else state.bill.limit or None,
         last_backup_at_ms=backup_ms,
-        by_mode=_by_mode(parts, in_bucket=in_bucket),
+        by_mode=_by_mode(parts, writable, in_bucket=in_bucket),
         transfer_per_month=None if state.bill is None else transfer_per_month(parts),
     )
 
 
+def _findings(backend: Backend, seen: Observed) -> list[answers.Need]:
+    # An ACL can deny an operator the page of users, whose names some findings contain.
+    return findings_of(seen, may_see_rules=backend.reception.allows(Action.DESCRIBE_CLUSTER, ""))
+
+
+async def _state(backend: Backend, store: Client) -> ClusterState:
+    """Ask the coordinator. If old metadata has stopped the service, the error says so."""
+    try:
+        return await backend.cluster()
+    except Unavailable:
+        if reason := await backend.shared("stop reason", SURVEY_MS, lambda: stop_reason(store)):
+            raise Unavailable(reason) from None
+        raise
+
+
+async def _survey(backend: Backend, store: Client, nodes: Sequence[NodeInfo]) -> Survey:
+    env, access, gate = store.environment, backend.view.access, backend.view.gate()
+    # A page stays open for days, and must not fill the audit trail with probes that have to fail.
+    may_be_open = not access.secret and (gate.is_open or isinstance(gate, OwnerOnly))
+    to_probe = {node.node: node.address for node in nodes if node.is_alive and may_be_open}
+
+    async def work() -> Survey:
+        stored = await StreamRecords(env.catalog.store, env.runtime).all(NODES)
+        return await survey(store, access, [one.record for one in stored.values()], to_probe)
+
+    return await backend.shared(f"the survey of {sorted(to_probe)}", SURVEY_MS, work)
+
+
 @asynccontextmanager
-async def _despite_outage(state: ClusterState) -> AsyncIterator[list[answers.Need]]:
+async def _despite_outage(
+    state: ClusterState, text: str = NO_STORE
+) -> AsyncIterator[list[answers.Need]]:
     """Give up on the store if the coordinator knows of a problem, so that the page can name it."""
     missing: list[answers.Need] = []
     has_problem = any(need.level == PROBLEM for need in needs_of(state, ()))
@@ -110,7 +156,6 @@ async def _despite_outage(state: ClusterState) -> AsyncIterator[list[answers.Nee
     except (WoodpeckerError, TimeoutError):
         if not has_problem:
             raise
-        text = "The store cannot be read, so this page may lack channels, journals and backups."
         missing.append(answers.Need(level=NOTICE, text=text, command="woodpecker doctor"))
 
 
@@ -120,14 +165,16 @@ async def _backup_ms(backend: Backend, store: Client) -> int | None:
     return None if backup is None else backup.started_ms
 
 
-def _by_mode(parts: Sequence[Part], *, in_bucket: bool) -> tuple[answers.ModePart, ...]:
+def _by_mode(
+    parts: Sequence[Part], journals: int, *, in_bucket: bool
+) -> tuple[answers.ModePart, ...]:
     return tuple(
         answers.ModePart(
             pin=part.pin or None,
             logs=part.logs,
             partitions=part.partitions,
             bytes_s=part.bytes_s,
-            survives=survival_of(part.kinds, in_bucket=in_bucket),
+            survives=survival_of(part.kinds, journals, in_bucket=in_bucket),
         )
         for part in parts
         if len(parts) > 1
@@ -167,7 +214,18 @@ def _by_number(row: answers.Member | answers.Journal | answers.Pchannel) -> str:
     return re.sub(r"\d+", lambda digits: digits[0].zfill(20), row.name)
 
 
-def _of_store(store: Client, backup_ms: int | None) -> answers.Overview:
+async def _of_store(backend: Backend, store: Client) -> answers.Overview:
+    journals, surveyed, gaps = list[NodeRecord](), Survey(), list[answers.Need]()
+    try:
+        journals, surveyed = await _journals(backend, store), await _survey(backend, store, ())
+    except WoodpeckerError:
+        # Whoever reads logs may have no access to the records of a service.
+        gaps.append(answers.Need(level=NOTICE, text=NO_SURVEY, command="woodpecker status"))
+    seen = Observed(
+        now_ms=backend.runtime.now_us() // 1000, state=None, journals=journals,
+        answering=frozenset(), parts=(), of_mirrors=(), survey=surveyed, gaps=gaps,
+    )  # fmt: skip
+    backup_ms = await _backup_ms(backend, store)
     return answers.Overview(
         version=__version__,
         store=store.environment.url,
@@ -181,7 +239,7 @@ def _of_store(store: Client, backup_ms: int | None) -> answers.Overview:
         lag_ms=0,
         memory_bytes=0,
         survives=None,
-        needs=[],
+        needs=_findings(backend, seen),
         counters=None,
         last_backup_at_ms=backup_ms,
     )
@@ -215,13 +273,12 @@ async def _journals(backend: Backend, store: Client) -> list[NodeRecord]:
 
 
 async def _kinds(store: Client, pchannels: Sequence[PchannelInfo]) -> dict[str, Kind]:
-    """Return the kind of the newest segment of some logs of each pin."""
+    """Return the mode in which some logs of each pin are written."""
     catalog, found = store.environment.catalog, dict[str, Kind]()
     for pin in sorted({one.mode for one in pchannels}):
         for name in [one.log for one in pchannels if one.mode == pin][:MOST_LOGS]:
             with suppress(NotFound):
-                if segments := (await catalog.read(name)).segments:
-                    found[name] = segments[-1].kind
+                found[name] = kind_written(await catalog.read(name))
     return found
 
 

@@ -33,11 +33,16 @@ function Attention({ found }) {
     return html`<section aria-label="Attention">
       <p>No service runs on this store. You can read <a href="#/logs">its logs</a>. To see channels, start a service:</p>
       <${Command} text="woodpecker up" />
-    </section>`;
+    </section>
+    ${found.needs.length > 0 && html`<${Needs} found=${found} />`}`;
   }
   if (!found.needs.length) {
     return html`<p class="calm"><${State} kind="good">Nothing needs your attention.<//></p>`;
   }
+  return html`<${Needs} found=${found} />`;
+}
+
+function Needs({ found }) {
   return html`<section aria-labelledby="needs">
     <h2 id="needs">Needs attention</h2>
     <ul class="needs" aria-live="polite">

@@ -5,10 +5,11 @@ People complain about a grant that has no effect, but nobody complains about suc
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.access.names import GROUP, USER, issuer_prefix, qualified
+from woodpecker.streaming.core.records import NodeRecord
 
 
 def token_prefixes(groups_claims: Mapping[str, str]) -> tuple[str, ...]:
@@ -22,6 +23,14 @@ def token_prefixes(groups_claims: Mapping[str, str]) -> tuple[str, ...]:
         for label, claim in groups_claims.items()
         for kind in ((USER, GROUP) if claim else (USER,))
     )
+
+
+def published_prefixes(members: Iterable[NodeRecord]) -> set[str] | None:
+    """Return the token prefixes of the running members, or None unless all publish theirs."""
+    published = [one.token_prefixes for one in members if one.is_up]
+    if not published or None in published:
+        return None
+    return {prefix for each in published for prefix in each or ()}
 
 
 def unmatched(rules: Rules, prefixes: Collection[str]) -> dict[str, str]:

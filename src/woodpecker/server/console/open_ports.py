@@ -1,41 +1,35 @@
-"""Probes a service for ports that admit unauthenticated clients, for ``woodpecker status``."""
+"""Probes a service's own ports to find those that admit clients without a login."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
 
+from woodpecker.app.dialing import make_dialer
+from woodpecker.client.client import Client
 from woodpecker.errors import WoodpeckerError
-
-if TYPE_CHECKING:
-    from woodpecker.cli.common.session import Session
-    from woodpecker.client.client import Client
-    from woodpecker.rpc.credentials import Access
-    from woodpecker.server.console.answers import Need
+from woodpecker.host.sockets import is_loopback
+from woodpecker.rpc.credentials import Access, parse_address
+from woodpecker.rpc.tls import NEEDS_CERTIFICATE, client_context, why_refused
+from woodpecker.runtime.runtime import SystemRuntime
+from woodpecker.server.console.answers import Need
+from woodpecker.server.console.attention import PROBLEM, open_to_all
+from woodpecker.streaming.client.cluster.admin import AdminClient
+from woodpecker.streaming.codec.records import KAFKA_BROKERS
+from woodpecker.streaming.metadata.store import StreamRecords
+from woodpecker.streaming.requests import ListChannels
 
 TRY_S = 5
 
 
-async def open_ports(
-    session: Session, client: Client, members: Sequence[Mapping[str, Any]]
-) -> list[Need]:
-    """What to tell the operator. ``members``: as ``stream_nodes.facts``."""
-    from woodpecker.app.streaming import access_of
-    from woodpecker.server.console.answers import Need
-    from woodpecker.server.console.attention import PROBLEM, open_to_all
-
-    # With users, each probe would appear in the audit trail as a failed login.
-    if not (await access_of(client).load()).is_open:
-        return []
-    answering = {member["node"]: member["address"] for member in members if member["answers"]}
+async def open_ports(client: Client, access: Access, members: Mapping[str, str]) -> list[Need]:
+    """Return a finding for each kind of open port. ``members`` maps names to addresses."""
     needs = []
-    if address := await _open_at(session.access, list(answering.values())):
+    if address := await _open_at(access, list(members.values())):
         needs.append(open_to_all(address))
-    access = session.access
-    if access.has_tls and (address := await _kafka_without_certificates(access, client, answering)):
+    if access.has_tls and (address := await _kafka_without_certificates(access, client, members)):
         text = (
             f"Kafka clients at {address} need neither a certificate nor a login, unlike "
             "other clients, and may read and delete everything."
@@ -46,22 +40,20 @@ async def open_ports(
 
 
 async def _open_at(access: Access, addresses: Sequence[str]) -> str:
-    """Where other machines reach a member that lets in whoever comes; "": nowhere."""
-    from woodpecker.cli.common.stream_session import work_with_admin
-    from woodpecker.host.sockets import is_loopback
-    from woodpecker.rpc.credentials import parse_address
-    from woodpecker.streaming.requests import ListChannels
-
+    """Return an address at which other machines get in without a login, or ""."""
     remote = [one for one in addresses if not is_loopback(parse_address(one, "address")[0])]
     if not remote:
         return ""
     stranger = replace(access, secret=b"", secret_file=None, key="", key_file=None)
     stranger = replace(stranger, token="", token_file=None)
     try:
-        async with asyncio.timeout(TRY_S):
-            await work_with_admin(
-                remote, stranger, lambda admin: admin.ask(ListChannels(limit=1), "look around")
-            )
+        async with AsyncExitStack() as stack, asyncio.timeout(TRY_S):
+            runtime = SystemRuntime()
+            dialer = make_dialer(runtime, stranger)
+            stack.push_async_callback(dialer.close)
+            admin = AdminClient(dialer, remote, runtime, TRY_S)
+            stack.push_async_callback(admin.close)
+            await admin.ask(ListChannels(limit=1), "look around")
     except (WoodpeckerError, TimeoutError):
         return ""
     return remote[0]
@@ -71,20 +63,18 @@ async def _kafka_without_certificates(
     access: Access, client: Client, members: Mapping[str, str]
 ) -> str:
     """A Kafka address that serves anyone although its member asks other clients for a certificate; "": none."""
-    from woodpecker.kafka.client import KafkaClient
-    from woodpecker.kafka.wire.topics_api import MetadataRequest
-    from woodpecker.rpc.credentials import parse_address
-    from woodpecker.rpc.tls import NEEDS_CERTIFICATE, client_context, why_refused
-    from woodpecker.streaming.codec.records import KAFKA_BROKERS
-    from woodpecker.streaming.metadata.store import StreamRecords
-
     # Where a login is needed anyway, trying without one would only add refusals to the audit trail.
     if access.secret:
         return ""
     env = client.environment
     known = (await StreamRecords(env.catalog.store, env.runtime).load(KAFKA_BROKERS)).record
+    if known is None:
+        return ""
+    from woodpecker.kafka.client import KafkaClient  # noqa: PLC0415  rarely needed
+    from woodpecker.kafka.wire.topics_api import MetadataRequest  # noqa: PLC0415  rarely needed
+
     stranger = replace(access, tls_cert=None, tls_key=None)
-    tls = client_context(stranger)
+    tls = await asyncio.to_thread(client_context, stranger)
 
     async def open_address(member: str, host: str, port: int) -> str:
         with suppress(WoodpeckerError, TimeoutError):
@@ -96,7 +86,7 @@ async def _kafka_without_certificates(
 
     tries = [
         open_address(members[broker.node], host, port)
-        for broker in (() if known is None else known.brokers)
+        for broker in known.brokers
         if broker.node in members
         for _, host, port in broker.addresses
     ]
