@@ -10,16 +10,19 @@ from unittest.mock import AsyncMock, patch
 import pytest
 from tests.stateful.kafka_client import KafkaClient
 from tests.unit.backup.kit import back_up
+from tests.unit.backup.place_kit import Site, ignore
 from tests.unit.streaming.split_kit import GrowingCluster, run_cluster
 
 import woodpecker as wp
 from woodpecker.app import backup
+from woodpecker.app.backup.planning import Plan
 from woodpecker.cli.channel.verify import _verify
 from woodpecker.client import retention
 from woodpecker.client.continuation import create_continuation
 from woodpecker.codec import keys
 from woodpecker.core import space
 from woodpecker.streaming.codec.records import PCHANNELS
+from woodpecker.streaming.coordinator.pchannels import Pchannels
 from woodpecker.streaming.core.splits import layout as splits
 from woodpecker.streaming.core.splits.needs import Needs
 from woodpecker.streaming.metadata.layout import change_layout
@@ -269,17 +272,58 @@ def test_a_backup_fails_if_the_parent_lacks_what_its_child_needs(lost, settings,
 
 
 @pytest.mark.usefixtures("without_a_cut")
-def test_a_backup_without_a_cut_fails_unless_every_split_was_complete_when_it_began(tmp_path):
+@pytest.mark.deep
+@pytest.mark.parametrize("step", ["check_splits", "records"])
+@pytest.mark.parametrize("target", ["directory", "place"])
+def test_a_backup_without_a_cut_starts_again_after_a_split(target, step, tmp_path, monkeypatch):
+    plain = getattr(Plan, step)
+
+    async def scenario(cluster):
+        async def split_first(plan):
+            monkeypatch.setattr(Plan, step, plain)
+            await split_anyway(cluster)
+            await send(cluster, 1)
+            return await plain(plan)
+
+        monkeypatch.setattr(Plan, step, split_first)
+        await send(cluster, 0)
+        copy, reports = GrowingCluster(1, "restored", cluster.town.plan.settings), {}
+        async with cluster.store() as store, copy.store() as new:
+            if target == "directory":
+                await back_up(store, tmp_path)
+                assert len([*(tmp_path / "logs").iterdir()]) == 2
+                await backup.restore(new, tmp_path, ignore)
+            else:
+                place = Site(store.environment.runtime, store, None).place()
+                made = await backup.back_up_to(store, place, reports.__setitem__)
+                assert (made.logs, made.bytes) == (2, sum(one.bytes for one in reports.values()))
+                await backup.prune(place)
+                await backup.restore_from(new, place, made, ignore)
+        cluster.kill("n0")
+        await copy.grow()
+        await send(copy, 2)
+        await assert_whole(copy)
+
+    run(scenario)
+
+
+def test_a_backup_has_a_child_that_the_coordinator_has_not_recorded(tmp_path):
     async def scenario(cluster):
         await send(cluster, 0)
-        async with cluster.store() as store:
-            with pytest.raises(wp.Unavailable, match="was not finished"):
-                await back_up(store, tmp_path / "during", partial(split_anyway, cluster))
+        await send(cluster, 1)
+        with patch.object(Pchannels, "_create_child", lambda *_: asyncio.Event().wait()):
+            splitting = asyncio.create_task(split(cluster, "p0", "child"))
+            while not (await cluster.layout()).splits:
+                await asyncio.sleep(0.01)
             cluster.kill("n0")
-            key = PCHANNELS.key("p5000")
-            await cluster.records.remove(key, expect=(await cluster.records.load(key)).version)
-            with pytest.raises(wp.Unavailable, match="was not finished"):
-                await back_up(store, tmp_path / "stopped")
+            splitting.cancel()
+        assert (await cluster.records.load(PCHANNELS.key("p5000"))).record is None
+        async with cluster.store() as store:
+            await back_up(store, tmp_path)
+        copy = await restored(tmp_path, cluster.town.plan.settings)
+        await copy.grow()
+        await send(copy, 2)
+        await assert_whole(copy)
 
     run(scenario)
 

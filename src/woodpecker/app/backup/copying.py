@@ -28,7 +28,7 @@ from woodpecker.app.backup.checking import ObjectChecks
 from woodpecker.app.backup.ends import CopyPlan, fold_at, overtaken
 from woodpecker.app.backup.index import INDEX, LOGS, Backup, Meter, Told, make_empty, write_index
 from woodpecker.app.backup.locating import refuse_inside_store
-from woodpecker.app.backup.planning import Plan, planning
+from woodpecker.app.backup.planning import Plan, SplitMeanwhile, planning
 from woodpecker.app.backup.problems import advice_for, as_one, texts_of
 from woodpecker.app.backup.records import layout_of
 from woodpecker.client.client import Client
@@ -107,12 +107,16 @@ async def back_up(
         path = await run_on_path(directory, partial(new_file_for, directory / LOGS, name, ".wal"))
         return partial(FileOutput, path, None if meter is None else meter.advance)
 
+    async def discard() -> None:
+        for path in await run_on_path(directory, lambda: [*(directory / LOGS).iterdir()]):
+            await run_on_path(directory, path.unlink)
+
     env = client.environment
     await refuse_inside_store(local_path(directory, "this kind of backup"), env.runtime)
     await env.require_whole()
     await run_on_path(directory, partial(make_empty, directory / LOGS))
     started_ms = env.runtime.now_us() // 1000
-    backup, problems = await copy_store(client, file_of, told, meter)
+    backup, problems = await copy_store(client, file_of, told, meter, discard)
     await run_on_path(directory, partial(write_index, directory / INDEX, backup))
     if problems:
         raise as_one(f"the backup in {directory} is incomplete", problems, advice_for(problems))
@@ -121,18 +125,38 @@ async def back_up(
 
 
 async def copy_store(
-    client: Client, target_of: Callable[[str], Awaitable[Target]], told: Told, meter: Meter | None
+    client: Client,
+    target_of: Callable[[str], Awaitable[Target]],
+    told: Told,
+    meter: Meter | None,
+    discard: Callable[[], Awaitable[None]],
 ) -> tuple[Backup, list[WoodpeckerError]]:
     """Export each log to its target, and return the index and what keeps the backup from being good.
 
+    If it has to start again, it has ``discard`` drop the copies, and tells of the logs once more.
+
     Raises: the errors of the logs, if none could be copied; those of the store and the targets.
     """
+    # Each repeat needs a new split, and a store has at most MOST_SPLITS of them.
+    while True:
+        try:
+            return await _copy_once(client, target_of, told, meter)
+        except SplitMeanwhile as reason:
+            _log.warning("%s, so the backup starts again to include the new logs", reason)
+        await discard()
+
+
+async def _copy_once(
+    client: Client, target_of: Callable[[str], Awaitable[Target]], told: Told, meter: Meter | None
+) -> tuple[Backup, list[WoodpeckerError]]:
     async with planning(client) as plan:
         if meter is not None:
             meter.expect(sum(await in_pool(partial(_size, client), plan.logs, SIZES_AT_ONCE)))
         copier, logs = _Copier(client, plan), []
         await copier.fold_all()
         for name in plan.logs:
+            if name in plan.copies:
+                await plan.check_splits()
             target = await target_of(name)
             try:
                 report = await copier.copy(name, target)

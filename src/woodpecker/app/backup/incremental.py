@@ -60,10 +60,10 @@ async def back_up_to(
 
     Cancellation: harms no finished backup. A pruning removes what was written.
     """
-    env, sizes = client.environment, []
+    env, sizes = client.environment, dict[str, int]()
 
     def tell(name: str, report: ExportReport) -> None:
-        sizes.append(report.bytes)
+        sizes[name] = report.bytes
         told(name, report)
 
     await env.require_whole()
@@ -75,14 +75,14 @@ async def back_up_to(
     async with _running(place, origin) as (running, uploads):
         copies = _Copies(place, uploads, meter, is_full=is_full)
         await copies.load_base(running.base)
-        backup, problems = await copy_store(client, copies.target, tell, meter)
+        backup, problems = await copy_store(client, copies.target, tell, meter, copies.discard)
         vanished = await _vanished(env, running.base, copies.base, backup)
         history = "" if running.base is None else running.base.history
         if running.base is not None and (copies.has_diverged or vanished):
             _log.warning(DIVERGED, running.base.name)
             history = running.name
         backup = replace(backup, lacks=texts_of(problems := problems + vanished))
-        origin = replace(origin, history=history, bytes=sum(sizes))
+        origin = replace(origin, history=history, bytes=sum(sizes[name] for name in backup.logs))
         index = await copies.add_index(env, backup, origin, running.base)
         await uploads.drain()
         finished = Finished(
@@ -227,6 +227,10 @@ class _Copies:
             return output
 
         return make
+
+    async def discard(self) -> None:
+        """Forget the copies so far. A pruning deletes their chunks."""
+        self.recipes.clear()
 
     async def add_index(
         self, env: Environment, backup: Backup, origin: Origin, base: Finished | None

@@ -32,11 +32,11 @@ from woodpecker.runtime.waves import in_pool
 from woodpecker.streaming.codec import records as codec
 from woodpecker.streaming.core.backup.ends import may_have_committed
 from woodpecker.streaming.core.channels.modes import is_restored
-from woodpecker.streaming.core.splits.layout import FIRST_CHILD, log_of
+from woodpecker.streaming.core.splits.layout import FIRST_CHILD, LayoutRecord, log_of
 from woodpecker.streaming.metadata.layout import load_layout
 from woodpecker.streaming.metadata.store import StreamRecords
 
-CUT_TRIES, SPLIT_TRIES = 4, 10
+CUT_TRIES = 4
 RETRY_MS = 1_000
 CAVEAT = (
     "this backup is not one moment of the service, because {}. It may have an effect without its "
@@ -47,6 +47,10 @@ IN_JOURNALS = (
 )
 
 T = TypeVar("T")
+
+
+class SplitMeanwhile(Exception):
+    """A log was split after a backup without a cut had been planned, which voids the plan [C217]."""
 
 
 class Plan:
@@ -97,7 +101,7 @@ class Plan:
 
     async def _look(self, stack: AsyncExitStack) -> None:
         """Read the records, hold the logs that they name, and only then read the tails [L33]."""
-        self._values = await self._read_between_splits()
+        self._values = await read_values(self._stored, {})
         self.pchannels = {one.log: one.name for one in all_of(self._values, codec.PCHANNELS)}
         await self._for_each(partial(self._hold, stack), self.pchannels.keys() - self._held.keys())
         # A log that the service creates after the cut must not be copied as if it were a plain one.
@@ -148,18 +152,6 @@ class Plan:
             log = await self._hold(stack, name)
             self.starts[name] = await read_start(self._env, name, log.log_id)
 
-    async def _read_between_splits(self) -> Values:
-        """Read the records, and wait for a split that is just being finished. Raises: Unavailable."""
-        for _ in range(SPLIT_TRIES):
-            values = await read_values(self._stored, {})
-            with suppress(Unavailable):
-                _check_splits(values, values)
-                return values
-            await self._env.runtime.sleep_ms(RETRY_MS)
-        values = await read_values(self._stored, {})
-        _check_splits(values, values)
-        return values
-
     async def _end_at(self, cut: Cut) -> None:
         async def wait_until_readable(name: str) -> None:
             # In mode quorum, readers learn a moment later what the leader has confirmed.
@@ -209,13 +201,22 @@ class Plan:
         )
         return later
 
+    async def check_splits(self) -> None:
+        """Find out early that the rest is not worth copying. Raises: SplitMeanwhile."""
+        if self.caveat:
+            self._require_known(await load_layout(self._stored))
+
+    def _require_known(self, layout: LayoutRecord) -> None:
+        if new := layout.splits[len(layout_of(self._values).splits) :]:
+            raise SplitMeanwhile(f"log {log_of(new[0].cession.parent)!r} has been split")
+
     async def records(self) -> Values:
-        """Return the service's records. Call this when all logs are copied. Raises: Unavailable."""
+        """Return the service's records, once all logs are copied. Raises: SplitMeanwhile."""
         after = await read_values(self._stored, self._values) if self.caveat else self._values
         records = merged_values(self._values, after)
         for key, value in records.items():
             envelope.unwrap("service's", value, f"{self._env.url}#{key}")
-        _check_splits(self._values, records)
+        self._require_known(layout_of(records))
         return records
 
 
@@ -244,14 +245,3 @@ async def _logs_to_copy(client: Client, records: StreamRecords, used: Container[
         if manifest is None or is_unused_continuation(manifest):
             unused.add(name)
     return [name for name in names if name not in unused]
-
-
-def _check_splits(before: Values, after: Values) -> None:
-    """Raise Unavailable unless every split was complete when the backup began [C217]."""
-    known = layout_of(before).splits
-    for split in layout_of(after).splits:
-        if split not in known or codec.PCHANNELS.key(split.cession.child).path not in before:
-            raise Unavailable(
-                f"the split of log {log_of(split.cession.parent)!r} was not finished when this "
-                "backup began. A running service finishes it within seconds; then back up again"
-            )

@@ -13,7 +13,7 @@ from woodpecker.streaming.core.records import (
     Assignment,
     Life,
 )
-from woodpecker.streaming.core.splits.layout import LayoutRecord
+from woodpecker.streaming.core.splits.layout import LayoutRecord, child_record, holders_of
 from woodpecker.streaming.metadata.catalog import stored_channels
 from woodpecker.streaming.metadata.store import StreamRecords
 
@@ -30,11 +30,19 @@ async def read_values(records: StreamRecords, earlier: Values) -> dict[str, byte
     """
     store, table = records.store, codec.VCHANNELS
     found = await _listed(store, codec.ROOT, skipped=table.prefix)
+    found = _children_of(layout_of(found)) | found
     wanted = [codec.name_of(key, table) for key in earlier if key.startswith(table.prefix)]
     channels = await stored_channels(records, wanted)
     if channels is None:
         return found | await _listed(store, table.prefix)
     return found | {table.key(name).path: encoded(one) for name, one in channels.items()}
+
+
+def _children_of(layout: LayoutRecord) -> dict[str, bytes]:
+    """Return the first record of each child, which the coordinator may not have written yet [C217]."""
+    holders = holders_of(layout)
+    children = (child_record(holders, split) for split in layout.splits)
+    return {codec.PCHANNELS.key(one.name).path: encoded(one) for one in children}
 
 
 async def _listed(store: MetadataStore, prefix: str, *, skipped: str = "") -> dict[str, bytes]:

@@ -17,7 +17,13 @@ from woodpecker.streaming.coordinator.context import CoordinatorContext
 from woodpecker.streaming.core.channels.modes import MOST_PINNED, pin_of, pinned_names
 from woodpecker.streaming.core.records import Counters, PchannelRecord
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
-from woodpecker.streaming.core.splits.layout import FIRST_CHILD, Split, holders_of, log_of
+from woodpecker.streaming.core.splits.layout import (
+    FIRST_CHILD,
+    Split,
+    child_record,
+    holders_of,
+    log_of,
+)
 from woodpecker.streaming.core.splits.slots import NO_SPLITS, Holders
 from woodpecker.streaming.metadata.features import record_chosen
 from woodpecker.streaming.metadata.layout import load_layout
@@ -138,12 +144,8 @@ class Pchannels:
             self._on_split(before)
 
     async def _create_child(self, holders: Holders, split: Split) -> Stored[PchannelRecord]:
-        name = split.cession.child
-        mode = pin_of(holders.ancestors(name)[-1])
-        new = PchannelRecord(
-            name=name, log=log_of(name), log_id=split.log_id, term=split.term, mode=mode
-        )
-        return await self._records.change(PCHANNELS.key(name), partial(_made, new))
+        new = child_record(holders, split)
+        return await self._records.change(PCHANNELS.key(new.name), partial(_made, new))
 
     def logs_wanted(self, leading: int, *, is_pinned: bool) -> int:
         """Return over how many shared logs new partitions should be spread [C293].

@@ -10,8 +10,8 @@
   sent again. The dead-letter channel may have been copied before the letter arrived.
 - [C61] A backup succeeds only if it contains every object of the archive that the restored fold names.
   Programs that know nothing of the archive cannot read the checkpoints record of a log that has one.
-- [C217] A backup without a cut fails if a log is split while it runs. Every backup must contain what each
-  child needs of its ancestors. A restore drops unfinished splits, and all reports of needs.
+- [C217] A backup without a cut starts again if a log is split while it runs. Every backup must contain
+  what each child needs of its ancestors. A restore drops unfinished splits, and all reports of needs.
 - [C227] After a restore or a loss, every open transaction is aborted and its producer is fenced. The
   producer may have aborted it since, or have sent messages that the log lacks, and would commit it.
 """

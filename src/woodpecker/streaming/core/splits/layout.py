@@ -22,6 +22,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from woodpecker.lazy_dataclasses import dataclass
+from woodpecker.streaming.core.channels.modes import pin_of
+from woodpecker.streaming.core.records import PchannelRecord
 from woodpecker.streaming.core.splits.slots import Cession, Holders
 
 # Children are numbered above all pchannels that can hold groups.
@@ -84,6 +86,15 @@ def log_of(pchannel: str) -> str:
 def holders_of(layout: LayoutRecord) -> Holders:
     """Return the index that finds the holder of each partition."""
     return Holders(one.cession for one in layout.splits)
+
+
+def child_record(holders: Holders, split: Split) -> PchannelRecord:
+    """Return the first pchannel record of a decided child [C206]."""
+    name = split.cession.child
+    mode = pin_of(holders.ancestors(name)[-1])
+    return PchannelRecord(
+        name=name, log=log_of(name), log_id=split.log_id, term=split.term, mode=mode
+    )
 
 
 def splits_of(layout: LayoutRecord, parent: str) -> tuple[Split, ...]:
