@@ -87,7 +87,7 @@ class StoreMarker:
 class LastBackup:
     """A store's last good backup. Its age counts from its start, as that of its data does.
 
-    ``started_ms`` is 0 if damage has left no good one.
+    ``started_ms`` is 0 if damage or a deletion has left no good one.
     """
 
     started_ms: int

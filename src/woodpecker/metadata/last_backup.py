@@ -35,13 +35,13 @@ async def note_backup(store: MetadataStore, runtime: Runtime, backup: LastBackup
 
 
 async def withdraw_backup(
-    store: MetadataStore, runtime: Runtime, damaged_ms: Container[int], instead: LastBackup
+    store: MetadataStore, runtime: Runtime, unusable_ms: Container[int], instead: LastBackup
 ) -> None:
-    """Replace the record if it is that of a damaged backup. Raises: as ``note_backup``."""
+    """Replace the record if it is that of an unusable backup. Raises: as ``note_backup``."""
 
     async def put() -> None:
         record = await store.get(keys.LAST_BACKUP)
-        if record and (known := _decoded(record)) and known.started_ms in damaged_ms:
+        if record and (known := _decoded(record)) and known.started_ms in unusable_ms:
             await store.put(keys.LAST_BACKUP, encode_last_backup(instead), expect=record.version)
 
     await with_retries(runtime, put, Conflict, OutcomeUnknown, tries=TRIES)

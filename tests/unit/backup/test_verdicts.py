@@ -12,7 +12,7 @@ from tests.unit.kafka.service_kit import a_store, service_on
 
 import woodpecker as wp
 from woodpecker.app import backup
-from woodpecker.app.backup.last_good import withdraw_damaged
+from woodpecker.app.backup.last_good import withdraw_unusable
 from woodpecker.app.backup.restoring import Choices, restore_all
 from woodpecker.app.backup.sources import open_backup
 from woodpecker.app.backup.upkeep import mark_damage
@@ -208,7 +208,7 @@ async def test_a_pruning_keeps_the_last_backup_that_can_be_restored(is_verified)
         pruned = await backup.prune(here.place(), keep=1)
         assert (pruned.removed, len(pruned.damage)) == ((), 0 if is_verified else 1)
         assert await verdicts(here) == ["good", "damaged"]
-        assert await withdraw_damaged(here.store, here.place(), {bad.name})
+        assert await withdraw_unusable(here.store, here.place(), {bad.name})
         assert await last_backup_ms(here) == good.started_ms
         await here.remembered()
         assert (await backup.prune(here.place(), keep=1)).removed == (good.name, bad.name)

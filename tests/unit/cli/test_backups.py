@@ -60,6 +60,20 @@ def test_the_life_of_a_place(cli, tmp_path):
     assert str(lost) in last.fails(14, "restore", place, "--name", only["name"])
 
 
+def test_the_time_of_the_last_backup_follows_deletions(cli, tmp_path):
+    place = (tmp_path / "place").as_uri()
+    first, second, third = (cli.json("backup", place)["backup"] for _ in range(3))
+    for one, left_ms in (
+        (second, third["started_at_ms"]),
+        (third, first["started_at_ms"]),
+        (first, 0),
+    ):
+        assert b"may still count" not in cli.ok("backups", "delete", place, one["name"])
+        assert cli.json("status")["last_backup_at_ms"] == left_ms
+    name = cli.json("backup", place)["backup"]["name"]
+    assert b"may still count" in Cli(None).ok("backups", "delete", place, name)
+
+
 def test_damage_that_was_found_is_not_shared_again(cli, tmp_path):
     place = (tmp_path / "place").as_uri()
     first = cli.json("backup", place)["backup"]["name"]

@@ -68,7 +68,7 @@ _OF_THE_SERVICE = (
 
 RULES = (
     Rule(
-        ("plan", "docs", "sim", "backups list", "backups delete", "dev kafka"), _STORE,
+        ("plan", "docs", "sim", "backups list", "dev kafka"), _STORE,
         "this command uses no store",
     ),
     Rule(("dev cluster",), _STORE, "this cluster keeps its store under --dir"),

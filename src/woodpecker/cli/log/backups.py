@@ -245,13 +245,15 @@ def _prune(
         raise
 
 
-def _tell_store(session: Session, url: str, damaged: set[str]) -> bool:
-    """Keep damaged backups out of the store's metric. Return False if it is not their store."""
-    from woodpecker.app.backup.last_good import withdraw_damaged
+def _tell_store(
+    session: Session, url: str, damaged: set[str], removed: Sequence[Finished] = ()
+) -> bool:
+    """Keep unusable backups out of the store's metric. Return False if it is not their store."""
+    from woodpecker.app.backup.last_good import withdraw_unusable
 
     async def work(place: BackupRepository) -> bool:
         async with session.connect() as client:
-            return await withdraw_damaged(client, place, damaged)
+            return await withdraw_unusable(client, place, damaged, removed)
 
     with suppress(WoodpeckerError):
         return with_place(url, work)
@@ -292,9 +294,35 @@ def delete(
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="The backups to remove.")],
 ) -> None:
     """Remove backups by name, also unfinished ones, and delete the data that no other backup needs."""
-    ctx.obj.writable()
-    pruned = _prune(ctx.obj, url, names=names)
-    ctx.obj.report(pruned, _pruned_text(pruned))
+    session: Session = ctx.obj
+    session.writable()
+    before, note = _finished_in(url), ""
+    try:
+        pruned = _prune(session, url, names=names)
+    finally:
+        # The backups may be gone although their data could not be deleted.
+        with suppress(WoodpeckerError):
+            note = _tell_of_removed(session, url, before)
+    session.report(pruned, _pruned_text(pruned) + note)
+
+
+def _finished_in(url: str) -> Sequence[Finished]:
+    return with_place(url, lambda place: place.newest()).catalog.finished
+
+
+def _tell_of_removed(session: Session, url: str, before: Sequence[Finished]) -> str:
+    """Correct the store's time of its last backup, or return a line that says it is wrong."""
+    left = _finished_in(url)
+    removed = [one for one in before if one not in left]
+    if not removed or _tell_store(session, url, set(), removed):
+        return ""
+    newest = {one.store: one for one in before if not one.lacks}
+    return "".join(
+        f"\nthe status and alert of {one.source or 'its store'} may still count {one.name}, because "
+        "--store gave no write access to it: back that store up again if it is in use"
+        for one in newest.values()
+        if one in removed
+    )
 
 
 def _pruned_text(pruned: Pruned) -> str:
