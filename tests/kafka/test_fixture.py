@@ -135,7 +135,7 @@ def test_wrong_markers_and_settings_are_named(project):
     for text in ("only the keywords port", "did you mean num.partitions", "does not apply to"):
         assert text in output
     assert "write NAME=VALUE" in run_pytest(project, "-o", "woodpecker_kafka_users=ann", code=1)
-    assert "give a number" in run_pytest(project, "-o", "woodpecker_kafka_port=x", code=4)
+    assert "give a number" in run_pytest(project, "-o", "woodpecker_kafka_port=x", code=1)
 
 
 def write_suite_that_skips(project, fixture):
@@ -163,6 +163,11 @@ def test_a_fixed_port_that_cannot_be_served_fails_a_suite_that_would_skip(projec
     write_suite_that_skips(project, "woodpecker_kafka_session")
     output = run_pytest(project, "-o", "woodpecker_kafka_config=num.partition=2", code=4)
     assert "did you mean num.partitions" in output
+
+
+def test_a_wrong_setting_only_warns_a_run_that_needs_no_broker(project):
+    (project / "test_a.py").write_text("def test_a(): ...")
+    assert "give a number" in run_pytest(project, "-W", "error", "-o", "woodpecker_kafka_port=x")
 
 
 def test_a_fixture_can_be_imported_without_the_plugin(project):

@@ -296,6 +296,23 @@ async def test_a_store_moved_to_another_kind_of_file_system_goes_on(tmp_path, mo
     assert await read_all(tmp_path / "b") == [b"paid", b"paid"]
 
 
+async def test_mode_file_writes_objects_on_a_disk_that_may_be_exported(
+    tmp_path, monkeypatch, caplog
+):
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: False)
+    await one_log(tmp_path)
+    monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: True)
+    async with wp.connect(tmp_path, background=False) as client:
+        await client.create_log("new", mode="file")
+        log = await client.create_log("orders", mode="file", exist_ok=True)
+        await log.alter(mode="file")
+        async with log.open_writer() as writer:
+            await writer.append(b"sent")
+            assert (await client.environment.catalog.read("orders")).open_segment.kind == "object"
+    assert caplog.text.count("are written in mode 'object'") == 1
+    assert await read_all(tmp_path) == [b"paid", b"sent"]
+
+
 async def test_sqlite_is_not_written_where_other_machines_may_be(tmp_path, monkeypatch):
     await one_log(tmp_path / "store")
     monkeypatch.setattr("woodpecker.app.client.is_local", lambda _: False)

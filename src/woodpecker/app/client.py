@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -58,6 +59,8 @@ from woodpecker.storage.url import OptionValue, StoreSettings, parse_store_url, 
 REACH_TIMEOUT_S = 10.0
 # This allows for the recovery of a whole segment over the network.
 SHARED_BUFFER_TIMEOUT_S = 60.0
+
+_log = logging.getLogger("woodpecker.client")
 
 _allows_lost_metadata = ContextVar("allows_lost_metadata", default=False)
 _shared_memory: dict[str, tuple[MemoryBucket, MemoryRecords]] = {}
@@ -248,6 +251,8 @@ class _Parts:
         self._metadata: MetadataStore | None = None
         # These describe a store in a directory, and are set when the client opens.
         self._may_be_shared = False
+        self._is_on_disk = False
+        self._has_warned_of_mode = False
         self._keeps_sqlite = False
 
     async def open(self) -> Environment:
@@ -348,7 +353,7 @@ class _Parts:
                 check_directory(path, read_only=self._read_only, may_create=self._may_create)
             elif not exists(path / OBJECTS_DIR):
                 raise NotFound(f"there is no store at {path} on this machine")
-            is_on_disk = is_local(path)
+            is_on_disk = self._is_on_disk = is_local(path)
             self._keeps_sqlite = keeps_sqlite(path, is_local=is_on_disk)
             # If the metadata is in objects, this machine may be exporting its disk to other writers.
             self._may_be_shared = not (is_on_disk and self._keeps_sqlite)
@@ -412,10 +417,20 @@ class _Parts:
             raise InvalidRequest(
                 f"segments of mode '{kind}' need access to {self._settings.url}, which this client does not have"
             )
-        if kind is Kind.FILE and self._buffer_for(storage) is None:
-            require_linux("mode 'file'", "use mode 'object'")
+        if kind is not Kind.FILE or self._buffer_for(storage) is not None:
+            return
+        require_linux("mode 'file'", "use mode 'object'")
+        if not self._is_on_disk:
             raise InvalidRequest(
                 "mode 'file' needs a local directory for open segments: pass buffer='file:///dir'"
+            )
+        if not self._has_warned_of_mode:
+            self._has_warned_of_mode = True
+            _log.warning(
+                "logs of mode 'file' are written in mode 'object', because %s was begun on another "
+                "file system, and other machines may share it. If none does, pass buffer=%r",
+                self._settings.url,
+                (Path(self._settings.path).absolute() / BUFFER_DIR).as_uri(),
             )
 
     def next_kind(self, kind: Kind, storage: str) -> Kind:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 import weakref
 from asyncio import get_running_loop, to_thread
@@ -21,6 +22,8 @@ BLOCKED_LOOP = (
     "records() blocked the event loop meanwhile, so an asyncio producer could not send: use "
     "`await broker.wait_for_records(...)`"
 )
+
+_log = logging.getLogger("woodpecker.testing")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,7 +153,8 @@ class KafkaBroker:
         _check_name(name)
         if partitions is not None and (type(partitions) is not int or partitions < 1):
             raise InvalidRequest(f"partitions={partitions!r}: give a number of 1 or more")
-        self._call("create_topic", name, partitions, _as_texts(config))
+        if problem := self._call("create_topic", name, partitions, _as_texts(config)):
+            _log.warning("topic %r was created, but in Kafka, %s", name, problem)
 
     def records(
         self, topic: str, *, at_least: int = 0, timeout_s: float = 10.0
@@ -231,9 +235,9 @@ class KafkaBroker:
             raise Closed("this broker is not running: use it in `with`, or call its start()")
         return self._running
 
-    def _call(self, method: str, *arguments: object) -> None:
+    def _call(self, method: str, *arguments: object) -> object:
         running = self._started()
-        running.host.call(Call(running.number, method, [*arguments]))
+        return running.host.call(Call(running.number, method, [*arguments]))
 
     def _call_for_records(self, topic: str, at_least: int, timeout_s: float) -> Call:
         _check_name(topic)

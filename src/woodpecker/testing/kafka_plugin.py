@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 NAME = "woodpecker_kafka"
 _FIXED_PORT = f"{NAME}_fixed_port"
+_NOT_STARTED = f"{NAME}_not_started"
 
 
 class _Settings:
@@ -56,6 +57,30 @@ class _FixedPort:
             self.release()
 
 
+class _NotStarted:
+    """Says why a fixed port is not served. Tests that need no broker still run."""
+
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+        self._has_skipped = False
+
+    def pytest_collectreport(self, report: pytest.CollectReport) -> None:
+        self._has_skipped |= report.skipped
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self._has_skipped |= report.skipped and not hasattr(report, "wasxfail")
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        """Fail a run that may have passed only because it found no broker."""
+        if self._has_skipped and session.exitstatus == pytest.ExitCode.OK:
+            session.exitstatus = pytest.ExitCode.USAGE_ERROR
+
+    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
+        # One of pytest's own warnings would end a run that has filterwarnings=error.
+        text = f"warning: the test broker did not start, so a skipped test fails the run: {self._reason}"
+        terminalreporter.write_line(text, yellow=True)
+
+
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
     """Declare the settings. This is the earliest hook."""
     _declare_settings(pluginmanager)
@@ -87,7 +112,8 @@ def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
 
 
 def _serve_fixed_port(config: pytest.Config) -> None:
-    if config.pluginmanager.has_plugin(_FIXED_PORT) or config.known_args_namespace.help:
+    has_tried = any(map(config.pluginmanager.has_plugin, (_FIXED_PORT, _NOT_STARTED)))
+    if has_tried or config.known_args_namespace.help:
         return
     try:
         if not _port(config):
@@ -95,7 +121,8 @@ def _serve_fixed_port(config: pytest.Config) -> None:
         fixed = _FixedPort(_configured(config))
     except pytest.fail.Exception as error:
         # The tests may all be skipped without a broker, so no fixture would report this.
-        raise pytest.UsageError(str(error)) from None
+        config.pluginmanager.register(_NotStarted(str(error)), _NOT_STARTED)
+        return
     config.pluginmanager.register(fixed, _FIXED_PORT)
     config.add_cleanup(fixed.release)
 

@@ -21,10 +21,11 @@ pytestmark = pytest.mark.usefixtures("no_threads")
 
 @pytest.mark.parametrize("name", ["ledger", "copy"])
 @pytest.mark.parametrize(
-    "change", ["damaged", "cursors", "other objects", "object 'a'", "settings"]
+    "change",
+    ["damaged", "cursors", "lacks", "added objects", "object 'a'", "settings", "age limit"],
 )
 @on_virtual_time
-async def test_a_log_that_differs_between_the_same_ends_is_refused(change, name):
+async def test_a_log_that_differs_between_the_same_ends_is_reported(change, name, caplog):
     async with site() as here:
         log = await here.append("ledger", 2, 5_000)
         await log.objects.put("a", b"saved")
@@ -38,14 +39,23 @@ async def test_a_log_that_differs_between_the_same_ends_is_refused(change, name)
             flip_in_store(here, log.log_id)
         elif change == "cursors":
             await (await log.cursor("worker")).commit(2)
-        elif change == "other objects":
+        elif change == "added objects":
+            await log.objects.put("b", b"new")
+        elif change == "age limit":
+            await log.alter(retention_age_s=1_000)
+        elif change == "lacks":
             await log.objects.delete("a")
         elif change == "settings":
             await log.alter(linger_ms=5)
         else:
             flip_in_store(here, f"{log.log_id}/objects/")
-        with pytest.raises(wp.AlreadyExists, match=f"{change}.*lose its 2 entries"):
-            await bring_back(here, None, logs=[f"ledger={name}"])
+        assert "left as it is" not in caplog.text
+        if change in ("damaged", "lacks", "object 'a'"):
+            with pytest.raises(wp.AlreadyExists, match=f"{change}.*lose its 2 entries"):
+                await bring_back(here, None, logs=[f"ledger={name}"])
+        else:
+            assert await bring_back(here, None, logs=[f"ledger={name}"]) == {name: None}
+            assert change in caplog.text.partition("left as it is")[2]
 
 
 @on_virtual_time
@@ -61,7 +71,7 @@ async def test_a_log_whose_deletion_was_interrupted_is_restored():
 @pytest.mark.deep
 @pytest.mark.parametrize("change", ["damaged", "subscriptions", "group 'g'", "age limit"])
 @on_virtual_time
-async def test_a_restored_channel_that_differs_between_the_same_ends_is_refused(change):
+async def test_a_restored_channel_that_differs_between_the_same_ends_is_reported(change, caplog):
     async def acknowledge(channel, offset):
         await service.context.groups.log_of("g").commit(
             "g", {channel.vcid: Committed(offset=offset)}
@@ -84,8 +94,13 @@ async def test_a_restored_channel_that_differs_between_the_same_ends_is_refused(
         else:
             copy = await service.native.open_channel("copy")
             await acknowledge(copy, 1 if change == "subscriptions" else 2)
-        with pytest.raises(wp.AlreadyExists, match=f"{change}.*lose its 4 messages"):
-            await bring_back(here, service, "orders=copy")
+        assert "left as it is" not in caplog.text
+        if change == "damaged":
+            with pytest.raises(wp.AlreadyExists, match=f"{change}.*lose its 4 messages"):
+                await bring_back(here, service, "orders=copy")
+        else:
+            assert await bring_back(here, service, "orders=copy") == {"copy": None}
+            assert change in caplog.text.partition("left as it is")[2]
 
 
 @on_virtual_time

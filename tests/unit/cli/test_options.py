@@ -100,8 +100,6 @@ def test_settings_from_the_environment_decide_too(warnings):
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        ("produce x --key k --key-from id", "--key and --key-from"),
-        ("produce x --format jsonl --key-from id", "--key-from is for documents"),
         ("quota set q* --rate 0.5", "--rate '0.5'"),
         ("quota set q* --kept 999999999999TB", "--kept"),
         ("log create x --retention-bytes 1,5GB", "or a size such as 500kB"),

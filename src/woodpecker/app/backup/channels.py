@@ -95,16 +95,16 @@ class ChannelRestore:
         self._sources: list[Fold] = []  # the fold of each partition's log
 
     async def run(self, ages: AgeLimits) -> RestoredChannel | None:
-        """Restore the topic, or return None if an earlier run has and it is still the same.
+        """Restore the topic, or return None if an earlier run has and its messages are the same.
 
         Raises:
-            AlreadyExists: another channel has the name, or this one has changed.
+            AlreadyExists: another channel has the name, or this one has other messages.
             Corrupt: the backup lacks something of it. Nothing is restored.
             OutcomeUnknown, Unavailable: the topic is there whole, or not at all.
         """
         await self._load_sources()
         topic = await self._topic(ages)
-        if await self._is_there(topic):
+        if await self._is_there(topic, ages):
             return None
         try:
             return await self._restore(topic)
@@ -114,7 +114,7 @@ class ChannelRestore:
             if (
                 record is not None
                 and record.request == self._request
-                and await self._is_there(topic)
+                and await self._is_there(topic, ages)
             ):
                 return None
             raise
@@ -174,7 +174,7 @@ class ChannelRestore:
                     f"channel {one.name!r} was deleted during the backup: use an older one"
                 )
 
-    async def _is_there(self, wanted: VchannelRecord) -> bool:
+    async def _is_there(self, wanted: VchannelRecord, ages: AgeLimits) -> bool:
         """Return whether an earlier run has restored the topic. Raises: AlreadyExists."""
         record = (await self._records.load(VCHANNELS.key(self._name))).record
         if record is None or record.state in (Life.DELETED, Life.DELETING):
@@ -194,21 +194,26 @@ class ChannelRestore:
             # The earlier run had given up before the service adopted its log.
             return False
         partitions = await Mirrors(self._service).partitions(topic)
-        if difference := await self._difference(record, wanted, partitions):
+        changes = comparing.Changes("channel", self._name, ages)
+        if difference := await self._difference(record, wanted, partitions, changes):
             raise await self._refusal(record, difference)
+        changes.warn()
         return True
 
     async def _difference(
-        self, found: VchannelRecord, wanted: VchannelRecord, partitions: Sequence[Channel]
+        self,
+        found: VchannelRecord,
+        wanted: VchannelRecord,
+        partitions: Sequence[Channel],
+        changes: comparing.Changes,
     ) -> str:
         """Compare the topic that an earlier run has restored with what this one would make."""
-        if found.retention_age_s != wanted.retention_age_s:
-            return comparing.OTHER_AGE
-        if (dict(found.attributes), found.partitions) != (
-            dict(wanted.attributes),
-            wanted.partitions,
-        ):
-            return comparing.OTHER_SETTINGS
+        if text := changes.age_difference(found.retention_age_s, wanted.retention_age_s):
+            return text
+        if found.partitions != wanted.partitions:
+            return "has more partitions than in the backup"
+        if dict(found.attributes) != dict(wanted.attributes):
+            changes.note("settings")
         mirrors = Mirrors(self._service)
         states = await mirrors.describe(partitions)
         ends = [
@@ -227,8 +232,8 @@ class ChannelRestore:
             for name, offsets in groups:
                 saved = {now[v].vcid: min(one.offset, now[v].end) for v, one in offsets.items()}
                 if not saved.items() <= (await mirrors.group(name, partitions)).offsets.items():
-                    return f"the offsets of group {name!r} differ from the backup's"
-        return await comparing.partitions_difference(self._client, partitions, fold)
+                    changes.note(f"offsets of group {name!r}")
+        return await comparing.partitions_difference(self._client, partitions, fold, changes)
 
     async def _refusal(self, found: VchannelRecord, difference: str) -> AlreadyExists:
         """Return the error for a channel that is in the way."""

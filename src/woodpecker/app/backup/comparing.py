@@ -1,11 +1,13 @@
 """Compares a log or a channel that exists with what a restore would make.
 
-A difference is returned as words that complete the sentence "It exists, and ...", or as "" if there
-is none.
+A *difference* means that data of the backup is not there, and fails the restore. It is returned as
+words that complete the sentence "It exists, and ...", or as "" if there is none. A *change* comes
+from ordinary use, such as the progress of a consumer. It is kept, and reported in a warning.
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
@@ -18,6 +20,7 @@ from woodpecker.codec.holds import holders_of as holders_in
 from woodpecker.codec.records import digest_of
 from woodpecker.core.manifest import Manifest
 from woodpecker.errors import Corrupt
+from woodpecker.streaming.core.backup.expiry import AgeLimits
 from woodpecker.streaming.core.fold import Fold
 from woodpecker.streaming.core.splits.layout import holders_of, log_of
 from woodpecker.streaming.metadata.layout import load_layout
@@ -26,32 +29,69 @@ from woodpecker.streaming.node.archive.verify import ArchiveVerifier, Verified
 from woodpecker.streaming.node.read.lineage import open_lineage
 from woodpecker.streaming.requests import Channel
 
-OTHER_AGE = "has another age limit than this restore would give it"
-OTHER_SETTINGS = "has other settings than in the backup"
+_log = logging.getLogger("woodpecker.backup")
+
+
+class Changes:
+    """Collects the changes of the log or channel ``name``."""
+
+    def __init__(self, kind: str, name: str, ages: AgeLimits) -> None:
+        self._kind = kind
+        self._name = name
+        self._ages = ages
+        self._parts: set[str] = set()
+
+    def note(self, part: str) -> None:
+        """Note what has changed, such as "cursors"."""
+        self._parts.add(part)
+
+    def age_difference(self, found_s: int | None, wanted_s: int | None) -> str:
+        """Compare age limits. Only one that defeats ``--keep-expired`` is a difference."""
+        if found_s == wanted_s:
+            return ""
+        if self._ages.must_remove(self._kind, self._name):
+            return "has an age limit, which this restore was to remove"
+        self._ages.forget(self._kind, self._name)
+        self.note("age limit")
+        return ""
+
+    def warn(self) -> None:
+        """Report the changes, if there are any."""
+        if self._parts:
+            _log.warning(
+                "%s %r is left as it is, although it differs from the backup in its %s. To get "
+                "the backup's, restore it under another name",
+                self._kind, self._name, " and ".join(sorted(self._parts)),
+            )  # fmt: skip
 
 
 async def log_difference(
-    env: Environment, found: Manifest, wanted: Manifest, copy: StoredLog
+    env: Environment, found: Manifest, wanted: Manifest, copy: StoredLog, changes: Changes
 ) -> str:
     """Read a closed log in full. ``wanted`` is what importing ``copy`` with the same id would give."""
     if found.digest != wanted.digest:
         return "has other entries than the backup"
-    if found.options.retention_age_s != wanted.options.retention_age_s:
-        return OTHER_AGE
+    if text := changes.age_difference(
+        found.options.retention_age_s, wanted.options.retention_age_s
+    ):
+        return text
     # An import adapts these two to the store.
     options = replace(wanted.options, mode=found.options.mode, sealing=found.options.sealing)
     if (found.options, found.attributes) != (options, wanted.attributes):
-        return OTHER_SETTINGS
+        changes.note("settings")
     stored = await ordinary_cursors(env, found.log_id)
     if {one.name: (one.cursor.position, one.cursor.data) for one in stored if one.cursor} != {
         name: (min(one.position, copy.next_seq), one.data)
         for name, one in copy.cursors.items()
         if holders_in(name, one) is None
     }:
-        return "its cursors differ from the backup's"
+        changes.note("cursors")
     log = Log(env, found.name, found.log_id)
-    if {one.name for one in await log.objects.list()} != copy.objects.keys():
-        return "has other objects than the backup"
+    objects = {one.name for one in await log.objects.list()}
+    if missing := copy.objects.keys() - objects:
+        return f"lacks the backup's object {min(missing)!r}"
+    if objects - copy.objects.keys():
+        changes.note("added objects")
     for name in copy.objects:
         if digest_of(await log.objects.get(name)) != digest_of(await copy.read_object(name)):
             return f"its object {name!r} differs from the backup's"
@@ -62,7 +102,9 @@ async def log_difference(
     return ""
 
 
-async def partitions_difference(client: Client, partitions: Sequence[Channel], wanted: Fold) -> str:
+async def partitions_difference(
+    client: Client, partitions: Sequence[Channel], wanted: Fold, changes: Changes
+) -> str:
     """Read the archives of a restored topic, and compare its subscriptions with those in a fold."""
     env, verifiers = client.environment, dict[str, ArchiveVerifier]()
     records = StreamRecords(env.catalog.store, env.runtime)
@@ -82,7 +124,7 @@ async def partitions_difference(client: Client, partitions: Sequence[Channel], w
         found = _progress(await verifiers[pchannel].fold(), one.vcid)
         # The service may since have extended a subscription to a partition that lacked it.
         if found.keys() - names or not _progress(wanted, one.vcid).items() <= found.items():
-            return "its subscriptions have changed since it was restored"
+            changes.note("subscriptions")
     return ""
 
 

@@ -8,7 +8,7 @@ from dataclasses import field
 from functools import partial
 
 from woodpecker.app.backup.channels import ChannelRestore, RestoredChannel
-from woodpecker.app.backup.comparing import advice, log_difference
+from woodpecker.app.backup.comparing import Changes, advice, log_difference
 from woodpecker.app.backup.extracting import (
     BackedUpService,
     active_channels,
@@ -140,7 +140,8 @@ async def _restore_log(
 async def _require_same(
     env: Environment, source: Source, old: str, found: Manifest, ages: AgeLimits
 ) -> None:
-    """Raise AlreadyExists unless a log is what the restore would make."""
+    """Raise AlreadyExists unless a log has the data that the restore would give it."""
+    changes = Changes("log", found.name, ages)
     copy = await source.log(old, env.runtime)
     if found.open_segment is not None:
         difference = "a writer has opened it"
@@ -151,8 +152,9 @@ async def _require_same(
             wanted = await preview_import(
                 frames, found, partial(restored_options, ages, found.name)
             )
-        difference = await log_difference(env, found, wanted, copy)
+        difference = await log_difference(env, found, wanted, copy, changes)
     if not difference:
+        changes.warn()
         return
     count, newer = None, 0
     with suppress(WoodpeckerError):

@@ -189,7 +189,7 @@ def _text_of(restored: Restored) -> str:
     from woodpecker.app.backup.channels import RestoredChannel
 
     if restored is None:
-        return "already there, as the backup has it"
+        return "already there, with the backup's data"
     if not isinstance(restored, RestoredChannel):
         return f"{counted(restored.entries, 'entry')}, {bytes_text(restored.bytes)}"
     sizes = (

@@ -148,16 +148,22 @@ class Broker:
 
     async def create_topic(
         self, name: str, partitions: int | None, settings: Mapping[str, str]
-    ) -> None:
+    ) -> str:
+        """Create a topic as the server would. Return why Kafka would refuse it, or ""."""
         if not is_name(name):
             raise InvalidRequest(f"{name!r}: {NAME_RULE}")
         async with self._turn():
             with _as_woodpecker_error():
-                topic_settings.check(settings, is_strict=True)
+                topic_settings.check(settings)
                 if await self._context.topics.find([name]):
                     raise AlreadyExists(f"topic {name!r} exists already: choose another name")
                 count = partitions or self._options.settings.partitions
                 await self._context.topics.create(name, count, settings)
+        try:
+            topic_settings.check(settings, is_strict=True)
+        except KafkaRefusal as refusal:
+            return str(refusal)
+        return ""
 
     async def records(
         self, topic: str, at_least: int, timeout_s: float, is_abandoned: Callable[[], bool]

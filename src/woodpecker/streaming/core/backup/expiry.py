@@ -47,6 +47,10 @@ class AgeLimits:
         self.expiring.append((kind, name))
         return False
 
+    def must_remove(self, kind: str, name: str) -> bool:
+        """Return whether a limit is removed because the user has asked for that."""
+        return bool(self._keeps_expired) and (kind, name) in self.removed
+
     def forget(self, kind: str, name: str) -> None:
         """Drop the decision for something that was not restored after all."""
         self.removed.pop((kind, name), None)
