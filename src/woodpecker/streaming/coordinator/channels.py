@@ -213,8 +213,10 @@ class ChannelManager:
             await self._check_level()
             await self._partitions.check(request.name, request.partitions)
         await self._check_hides_nothing(request.name)
+        # Only the id tells our own creation from somebody else's, and a caller need not give one.
+        request = replace(request, request=request.request or self._runtime.token())
         made = await self._made(request)
-        if request.exist_ok or (request.request and made.request == request.request):
+        if request.exist_ok or made.request == request.request:
             await self._await_cover(made)
             return self._described(made)
         raise _refused(

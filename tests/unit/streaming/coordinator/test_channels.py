@@ -296,3 +296,13 @@ async def test_late_repeats_do_not_touch_what_came_after() -> None:
     await world.ask(DeleteChannel(name="a", request="r4"))
     assert (await world.ask(Locate(names=["a"]))).channels == []
     await world.stop()
+
+
+@on_virtual_time
+async def test_of_two_creations_without_a_request_id_one_succeeds() -> None:
+    world = await running()
+    request = CreateChannel(name="orders", request="")
+    both = await asyncio.gather(world.ask(request), world.ask(request), return_exceptions=True)
+    assert [one.refusal.kind for one in both if isinstance(one, Refused)] == [ErrorCode.EXISTS]
+    assert [one.name for one in both if not isinstance(one, BaseException)] == ["orders"]
+    await world.stop()
