@@ -249,17 +249,17 @@ async def test_a_denial_that_covers_a_promoted_topic_reaches_a_mirror_that_has_s
         }
 
 
+@pytest.mark.parametrize("issuer", [PEOPLE, PODS])
 @on_virtual_time
-async def test_the_acls_of_groups_arrive_once_the_service_takes_groups_from_tokens():
+async def test_the_acls_of_groups_arrive_once_the_service_takes_groups_from_tokens(issuer, caplog):
     given = acls("%Köln/staff", "allow all topic u; deny read topic u")
     async with with_users() as (pair, copier):
         await pair.source.context.access.change(lambda rules: users.with_acls(rules, given))
         assert await copier.copy(["u"]) == {}
         assert "--oauth-groups-claim" in pair.warnings[-1]
         assert not (await pair.target.context.access.load()).acls
-        pair.target.context.authorizer.verifier = TokenVerifier([PODS], pair.link.runtime)
-        assert await copier.copy(["u"]) == {}
-        assert not (await pair.target.context.access.load()).acls
-        pair.target.context.authorizer.verifier = TokenVerifier([PEOPLE], pair.link.runtime)
+        caplog.clear()
+        pair.target.context.authorizer.verifier = TokenVerifier([issuer], pair.link.runtime)
         assert await copier.copy(["u"]) == {}
         assert set((await pair.target.context.access.load()).acls) == set(given)
+        assert ("rules for Group:Köln/staff match nobody" in caplog.text) == (issuer is PODS)

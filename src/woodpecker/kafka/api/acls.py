@@ -27,7 +27,7 @@ from woodpecker.streaming.core.access.acls import (
     user_field,
 )
 from woodpecker.streaming.core.access.grants import Right, Rules
-from woodpecker.streaming.core.access.names import GROUP_MARK
+from woodpecker.streaming.core.access.names import GROUP, GROUP_MARK
 from woodpecker.streaming.core.access.permissions import Action
 from woodpecker.streaming.core.access.unmatched import group_problem
 
@@ -199,12 +199,15 @@ async def create(context: RequestContext, request: wire.CreateAclsRequest) -> ob
 
 def _validated(creations: Iterable[wire.AclCreation], prefixes: tuple[str, ...]) -> list[Acl | str]:
     """Return each ACL, or why it is refused."""
+    # A group's issuer may be configured later. Until then, the log and `status` warn of its rules.
+    has_groups = any(one.startswith(GROUP) for one in prefixes)
     outcomes: list[Acl | str] = []
     lost_denial = ""
     for creation in creations:
         try:
             acl = acl_of(creation)
-            if acl.group and (why := group_problem(acl.group, prefixes)):
+            if acl.group and not has_groups:
+                why = group_problem(acl.group, prefixes)
                 raise InvalidRequest(
                     f"principal {acl.principal!r} would match nobody, because {why}"
                 )
