@@ -12,9 +12,15 @@ from woodpecker.cli.cluster import stream_nodes
 from woodpecker.core import membership
 from woodpecker.metadata import node_records
 from woodpecker.runtime.runtime import SystemRuntime
-from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
+from woodpecker.streaming.codec.records import COORDINATOR, KAFKA_BROKERS, NODES
 from woodpecker.streaming.core.cluster.node_state import node_state
-from woodpecker.streaming.core.records import KafkaBroker, KafkaBrokers, NodeRecord
+from woodpecker.streaming.core.records import (
+    CoordinatorRecord,
+    KafkaBroker,
+    KafkaBrokers,
+    NodeRecord,
+)
+from woodpecker.streaming.metadata import node_session
 from woodpecker.streaming.metadata.store import StreamRecords
 
 NOWHERE = "127.0.0.1:1"
@@ -114,3 +120,30 @@ def test_a_script_may_forget_a_member_that_has_vanished_by_itself(cli: Cli, role
     asyncio.run(leave_a_broker_id())
     assert cli.json("node", "forget", "s1", *role) == {"node": "s1", "state": "forgotten"}
     assert "'s2'" in cli.fails(4, "node", "forget", "s2", *role)
+
+
+@pytest.mark.parametrize("role", [(), ("--role", "streaming")])
+def test_forgetting_a_member_that_may_have_left_no_trace_warns(cli: Cli, role) -> None:
+    async def leave_a_coordinator() -> None:
+        async with wp.connect(cli.store) as client:
+            records = StreamRecords(client.environment.catalog.store, SystemRuntime())
+            record = CoordinatorRecord(epoch=1, holder="a" * 32, address=NOWHERE)
+            await records.put(COORDINATOR, record, expect=None)
+
+    asyncio.run(leave_a_coordinator())
+    done = cli("node", "forget", "s1", *role)
+    assert (done.exit_code, done.stdout) == (0, "node s1 is forgotten\n")
+    assert "misspelled" in done.stderr
+    cli.fails(4, "node", "forget", "s1", "--role", "logstore")
+
+
+def test_a_member_that_is_forgotten_during_the_command_is_not_called_running(cli: Cli, monkeypatch):
+    forget = node_session.forget_node
+
+    async def forget_second(*args) -> None:
+        await forget(*args)
+        await forget(*args)
+
+    monkeypatch.setattr(node_session, "forget_node", forget_second)
+    _register(cli.store, "s1", is_up=False)
+    cli.ok("node", "forget", "s1")

@@ -12,7 +12,14 @@ import typer
 
 from woodpecker.cli.cluster import journal_nodes, stream_nodes
 from woodpecker.cli.common.commands import CommandGroup
-from woodpecker.cli.common.output import bytes_text, print_facts, print_json, print_table, time_text
+from woodpecker.cli.common.output import (
+    bytes_text,
+    print_facts,
+    print_json,
+    print_table,
+    time_text,
+    warn,
+)
 from woodpecker.cli.common.session import Session
 from woodpecker.core.durability import COPIES
 from woodpecker.core.ids import Kind
@@ -266,9 +273,17 @@ def forget(ctx: typer.Context, node: NodeName, role: RoleOf = None) -> None:
                     await nodes.records.forget(node)
         except NotFound:
             # The coordinator may have been quicker than a script that stops and forgets a member.
-            is_streaming_only = role is not Role.LOGSTORE and not await nodes.records.load(node)
-            if not (is_streaming_only and await stream_nodes.was_broker(nodes.client, node)):
+            if role is Role.LOGSTORE or await nodes.records.load(node):
                 raise
+            if await stream_nodes.was_broker(nodes.client, node):
+                return
+            if not await stream_nodes.has_had_coordinator(nodes.client):
+                raise
+            # A member without a Kafka port leaves no trace that would tell its name from a typo.
+            warn(
+                f"there is no node {node!r}: it is already forgotten, or its name is misspelled "
+                "(see `woodpecker node list`)"
+            )
 
     _with_nodes(session, work)
     session.report({"node": node, "state": NodeState.FORGOTTEN}, f"node {node} is forgotten")

@@ -38,6 +38,13 @@ async def records(client: Client) -> list[NodeRecord]:
     return [following_member(record, known) for record in known.values()]
 
 
+async def has_had_coordinator(client: Client) -> bool:
+    """Return whether a coordinator has ever run on the store. Raises: Unavailable."""
+    from woodpecker.streaming.codec.records import COORDINATOR
+
+    return await client.environment.catalog.store.get(COORDINATOR.path) is not None
+
+
 async def was_broker(client: Client, node: str) -> bool:
     """Return whether a node has ever served Kafka's clients. Raises: Unavailable."""
     from woodpecker.streaming.codec.records import KAFKA_BROKERS
@@ -177,7 +184,10 @@ async def forget(session: Session, client: Client, node: str) -> None:
     try:
         await forget_node(streams, seen.record, seen.version)
     except Conflict:
-        raise InvalidRequest(lives) from None
+        # The coordinator may have forgotten it in the meantime.
+        found = (await streams.load(key)).record
+        if found is not None and not found.is_forgotten:
+            raise InvalidRequest(lives) from None
     await forget_workers(streams, node, above=1)
 
 
