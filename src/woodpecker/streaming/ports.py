@@ -7,6 +7,7 @@ one process may serve all at one address.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextvars import ContextVar
 from typing import Any, Generic, Protocol, TypeVar, runtime_checkable
 
 from woodpecker.streaming import frames, requests, work_frames
@@ -21,6 +22,9 @@ from woodpecker.streaming.requests.groups import ConfigureShareGroup, ListEnds
 Out_contra = TypeVar("Out_contra", contravariant=True)
 In_co = TypeVar("In_co", covariant=True)
 Reply = TypeVar("Reply")
+
+CONNECTION: ContextVar[str] = ContextVar("connection", default="")
+"""Names the gRPC connection on which the current request arrived, or is ""."""
 
 
 class Stream(Protocol, Generic[Out_contra, In_co]):

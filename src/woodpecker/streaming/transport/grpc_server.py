@@ -23,6 +23,7 @@ from woodpecker.runtime.tasks import TaskSet, cancel_and_wait, mark_error_seen
 from woodpecker.streaming.auth.authorizer import PRINCIPAL, Authorizer, Principal
 from woodpecker.streaming.core.access.grants import Rules
 from woodpecker.streaming.core.refusals import ErrorCode, Refusal, Refused
+from woodpecker.streaming.ports import CONNECTION
 from woodpecker.streaming.transport import grpc_route
 from woodpecker.streaming.transport.direct_port import DirectPort
 from woodpecker.streaming.transport.grpc_access import (
@@ -135,7 +136,8 @@ class GrpcServer:
         headers: Any = context.invocation_metadata() or ()
         shown = [value for name, value in headers if name == HEADER]
         names: Any = context.auth_context().get("x509_common_name", ())
-        host = host_of(context.peer())
+        CONNECTION.set(peer := context.peer())
+        host = host_of(peer)
         try:
             principal = await self._authorizer.authenticate(
                 _text(shown[0]) if len(shown) == 1 else "",
