@@ -78,6 +78,7 @@ class LocalPort:
         assert member.node is not None
         env = (await self._client.open()).environment
         brokers = BrokerList(records, env, member.node.node, _none_of_other_stores)
+        member.node.on_return(brokers.register_again)
         await brokers.register(
             [("", HOST, self.advertised_port or self.port)],
             self.settings.first_id,

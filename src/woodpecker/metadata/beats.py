@@ -4,8 +4,8 @@ LogStore nodes, streaming nodes and the coordinator all use it. Every write is a
 After a conflict or an unknown outcome, the record is read again to see whose it is. Others may have
 changed it, for example to drain a node, and the next heartbeat then builds on their change.
 
-An outage of the metadata store does not end a session. It ends only if the record disappears or
-another process takes it over.
+An outage of the metadata store does not end a session. It ends only if another process takes the
+record over, or if the record disappears and the subclass does not write it again.
 """
 
 from __future__ import annotations

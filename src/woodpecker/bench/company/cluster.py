@@ -137,6 +137,7 @@ class SimulatedCluster:
         env, records = environment("kafka"), StreamRecords(metadata, runtime)
         env.routing.start()
         brokers = BrokerList(records, env, name, partial(of_other_stores, far, metadata))
+        member.node.on_return(brokers.register_again)
         await brokers.register([("", name, 9092)])
         brokers.start()
         context = start_backend(

@@ -58,6 +58,7 @@ class BrokerList:
         self._probe = ReachabilityProbe(records, env.dialer, here="")
         self._moves = Moves(env.routing, env.runtime)
         self._known = KafkaBrokers(cluster="")
+        self._addresses: Sequence[tuple[str, str, int]] = ()
         self._alive = {node}
         self._zones: dict[str, str] = {}
         self._has_other_store: dict[str, bool] = {}  # Keyed by the member's incarnation.
@@ -82,6 +83,7 @@ class BrokerList:
 
         Raises: Unavailable, OutcomeUnknown: the store is unreachable.
         """
+        self._addresses = addresses
         token = cluster_id or self._env.runtime.token()
 
         def decide(before: KafkaBrokers | None) -> KafkaBrokers:
@@ -95,6 +97,13 @@ class BrokerList:
                 await self._records.put(KAFKA_BROKERS, seen.record, expect=seen.version)
             seen = await self._records.load(KAFKA_BROKERS)
         self._known = (await self._records.change(KAFKA_BROKERS, decide, seen=seen)).record
+
+    async def register_again(self) -> None:
+        """Publish the addresses that a forgotten member has lost. Raises: as ``register``."""
+        if self._addresses:
+            await self.register(self._addresses)
+            # A refresh that is under way may still bring a list without them.
+            self._joined_ms = self._env.runtime.monotonic_ms()
 
     def start(self) -> None:
         """Start tracking which members are alive."""

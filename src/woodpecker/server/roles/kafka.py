@@ -91,6 +91,7 @@ class KafkaRole:
         parts.push_async_callback(env.dialer.close)
         parts.push_async_callback(env.routing.close)
         brokers = BrokerList(records, env, member.node.node, self._streaming.of_other_stores)
+        member.node.on_return(brokers.register_again)
         await process.patiently(lambda: brokers.register(self._addresses()))
         brokers.start()
         parts.push_async_callback(brokers.close)

@@ -309,8 +309,8 @@ class StreamingRole:
 
     async def _watch(self, node: StreamingNode, process: process.Process[Any]) -> None:
         await node.lost.wait()
-        advice = "If it was only paused or cut off, the cluster has forgotten it: start it again"
-        process.fail(Conflict(f"{process.base.title} stops: {self._settings.when_lost}. {advice}"))
+        why = node.obstacle or self._settings.when_lost
+        process.fail(Conflict(f"{process.base.title} stops: {why}"))
 
     # --- status and metrics ---
 

@@ -8,7 +8,7 @@ would take both for silence, so every heartbeat is written until the feature lev
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from woodpecker.metadata.beats import Heartbeat
@@ -38,6 +38,8 @@ class HeartbeatSession(Heartbeat[R]):
         on_lost: is called once, with the reason, if the record is lost.
         beat_ms: the average time between heartbeats.
         slow_ttl_ms: the result of ``settings.slow_ttl_ms``.
+        recover: is awaited when the record seems lost. It returns whether it has put it back.
+        after_beat: is awaited after each heartbeat. If it fails, both are soon repeated.
     """
 
     LOG = logging.getLogger("woodpecker.streaming")
@@ -58,6 +60,8 @@ class HeartbeatSession(Heartbeat[R]):
         on_lost: Callable[[str], None],
         beat_ms: float,
         slow_ttl_ms: int = 0,
+        recover: Callable[[], Awaitable[bool]] | None = None,
+        after_beat: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         super().__init__(runtime, Presence(records.store, alive(key.path), ttl_ms), what, on_lost)
         self._records = records
@@ -68,6 +72,8 @@ class HeartbeatSession(Heartbeat[R]):
         self._on_change = on_change
         self._beat_ms = beat_ms
         self._slow_ttl_ms = slow_ttl_ms
+        self._recover = recover
+        self._after_beat = after_beat
         self.ttl_ms = 0  # as last written
         self._sent: R | None = None  # the last record that we tried to write
         self._has_level = False
@@ -101,6 +107,14 @@ class HeartbeatSession(Heartbeat[R]):
         return self.ttl_ms / BEATS_PER_TTL or self._beat_ms
 
     async def _beat(self) -> str | None:
+        while (lost := await self._renew()) is not None:
+            if self._recover is None or not await self._recover():
+                return lost
+        if self._after_beat is not None:
+            await self._after_beat()
+        return None
+
+    async def _renew(self) -> str | None:
         if await self._is_understood() and await self._presence.show(self._holder):
             return await self._write(lambda _: None, reload=True)
         ttl_ms = self._slow_ttl_ms if self._has_level else 0
@@ -123,7 +137,7 @@ class HeartbeatSession(Heartbeat[R]):
     async def _reload(self) -> str | None:
         seen = await self._records.load(self._key)
         if seen.record is None or seen.version is None:
-            return "its record was removed because it seemed gone, or the store was replaced"
+            return "its record was removed"
         if not self._is_mine(seen.record):
             return f"its record belongs to another process, or was forgotten: {seen.record}"
         is_changed = seen.record not in (self._record, self._sent)

@@ -2,25 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import logging
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
 from woodpecker.codec import keys
-from woodpecker.codec.records import decode_node
+from woodpecker.codec.records import decode_node, decode_store_marker
 from woodpecker.core.membership import NodeState
-from woodpecker.errors import Conflict, Corrupt, InvalidRequest
+from woodpecker.errors import Conflict, Corrupt, InvalidRequest, Unavailable
+from woodpecker.runtime.retry import with_retries
 from woodpecker.runtime.runtime import Runtime
-from woodpecker.streaming.codec.records import KAFKA_BROKERS, NODES
-from woodpecker.streaming.core.cluster.workers import INFIX, split_name
+from woodpecker.streaming.codec.records import FEATURES, KAFKA_BROKERS, NODES
+from woodpecker.streaming.core.cluster.forgetting import Affiliation, obstacle_to_return
+from woodpecker.streaming.core.cluster.workers import INFIX, member_of, split_name
 from woodpecker.streaming.core.features import AUTOSCALING
-from woodpecker.streaming.core.records import NodeRecord
+from woodpecker.streaming.core.records import Features, NodeRecord
 from woodpecker.streaming.metadata.features import find_level
 from woodpecker.streaming.metadata.heartbeat_session import HeartbeatSession
 from woodpecker.streaming.metadata.store import StreamRecords
 from woodpecker.streaming.settings import StreamSettings, slow_ttl_ms
 
 NO_INCARNATION = "0" * 32
+READ_TRIES = 8
+
+_log = logging.getLogger("woodpecker.streaming")
 
 
 class StreamNodeSession:
@@ -30,9 +36,15 @@ class StreamNodeSession:
     If the previous process is still alive, it finds out at its next heartbeat and stops. Safety
     never depends on this, because the fences of the logs provide it.
 
+    A node that was forgotten while it was paused or cut off registers again if its name is free.
+
     Args:
         on_change: is called when a coordinator has changed ``draining`` or ``frozen``.
         on_lost: is called once, with the reason, if the record is lost. The node must stop at once.
+
+    Attributes:
+        on_return: are awaited after the node has registered again, and repeated if one fails.
+        obstacle: why it could not register again although its name was free, or "".
     """
 
     def __init__(
@@ -47,6 +59,12 @@ class StreamNodeSession:
     ) -> None:
         self.node = node
         self.incarnation = runtime.token()
+        self.on_return: list[Callable[[], Awaitable[None]]] = []
+        self.obstacle = ""
+        self._records = records
+        self._runtime = runtime
+        self._affiliation = Affiliation(store_id="", member="")
+        self._is_returning = False
         self._hold = HeartbeatSession(
             records,
             runtime,
@@ -62,6 +80,8 @@ class StreamNodeSession:
             on_lost=on_lost,
             beat_ms=settings.beat_ms,
             slow_ttl_ms=slow_ttl_ms(settings, records.store.url),
+            recover=self._register_again,
+            after_beat=self._finish_return,
         )
 
     @property
@@ -132,7 +152,50 @@ class StreamNodeSession:
                 token_prefixes=token_prefixes,
             )
 
+        self._affiliation = await with_retries(
+            self._runtime, self._read_affiliation, Unavailable, tries=READ_TRIES
+        )
         return await self._hold.take(decide)
+
+    async def _read_affiliation(self) -> Affiliation:
+        store_id = incarnation = ""
+        if (marker := await self._records.store.get(keys.METADATA_MARKER)) is not None:
+            store_id = decode_store_marker(marker.value, where=keys.METADATA_MARKER).store_id
+        if (member := member_of(self.node)) != self.node:
+            record = (await self._records.load(NODES.key(member))).record
+            incarnation = "" if record is None or record.is_forgotten else record.incarnation
+        return Affiliation(store_id=store_id, member=incarnation)
+
+    async def _register_again(self) -> bool:
+        """Put a forgotten record back [C401], or return False if the node must stop.
+
+        Raises: Conflict, OutcomeUnknown, Unavailable: try again.
+        """
+        key = NODES.key(self.node)
+        seen = await self._records.load(key)
+        if seen.record is not None and not seen.record.is_forgotten:
+            # An earlier try may have landed late.
+            return seen.record.incarnation == self.incarnation
+        level = ((await self._records.load(FEATURES)).record or Features()).level
+        now = await self._read_affiliation()
+        self.obstacle = obstacle_to_return(self.record, self._affiliation, now, level)
+        if self.obstacle:
+            return False
+        if now != self._affiliation:
+            raise Unavailable("it was forgotten, and waits for its member to register again")
+        self._is_returning = True
+        await self._records.put(key, self.record, expect=seen.version)
+        return True
+
+    async def _finish_return(self) -> None:
+        if self._is_returning:
+            for listener in self.on_return:
+                await listener()
+            self._is_returning = False
+            _log.warning(
+                "node %s was forgotten while it was paused or cut off, and has registered again",
+                self.node,
+            )
 
     async def stop(self) -> None:
         """Say goodbye, when nothing is served any more: nobody waits for this node then."""

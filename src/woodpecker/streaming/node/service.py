@@ -148,7 +148,7 @@ class StreamingNode:
         self._host, self._claim = host, claim
         self.relay = None if dialer is None else Relay(records, dialer, runtime)
         self.catalog = NodeCatalog(records, runtime, self.relay)
-        self.lost = asyncio.Event()  # set when another process has taken this node's id
+        self.lost = asyncio.Event()  # set when the node has lost its record for good
         self.transactions = NodeTransactions(runtime, records, dialer, self.leader_of)
         self._dead_letters = DeadLetters(runtime, outlet)
         self._new_subscriptions = NewSubscriptions(runtime, self.relay)
@@ -199,6 +199,15 @@ class StreamingNode:
     def incarnation(self) -> str:
         """The id that distinguishes this process from other runs of the same node."""
         return self._session.incarnation
+
+    @property
+    def obstacle(self) -> str:
+        """Why the node is ``lost`` although no other process has its name, or ""."""
+        return self._session.obstacle
+
+    def on_return(self, listener: Callable[[], Awaitable[None]]) -> None:
+        """Await ``listener`` whenever the node was forgotten and has registered again."""
+        self._session.on_return.append(listener)
 
     @property
     def is_known(self) -> bool:
@@ -347,7 +356,7 @@ class StreamingNode:
         _log.error(
             "node %s keeps serving until it is fenced, but stops sending heartbeats: %s",
             self.node,
-            reason,
+            self.obstacle or reason,
         )
         self.lost.set()
 

@@ -79,13 +79,15 @@ async def test_departed_members_vanish_and_only_their_number_is_missed():
 
 @pytest.mark.usefixtures("_any_store")
 @on_virtual_time
-async def test_a_forgotten_process_that_wakes_up_stops():
+async def test_a_forgotten_process_that_wakes_up_is_known_again():
     world = await running("n1", "n2")
     seen = await world.records.load(NODES.key("n1"))
     await forget_node(world.records, seen.record, seen.version)
-    await world.until(lambda: world.nodes["n1"].lost, 10)
     left = (await world.records.load(NODES.key("n1"))).record
     assert left is None or left.incarnation != seen.record.incarnation, "older versions check this"
+    await world.sleep(10)
+    assert (await world.node_info("n1")).is_alive and not world.nodes["n1"].lost
+    assert (await world.records.load(NODES.key("n1"))).record.is_up
     await world.stop()
 
 
@@ -206,9 +208,18 @@ async def test_a_member_is_kept_unless_its_safeguard_is_broken(scenario, is_muta
         monkeypatch.setattr(*MUTANTS[scenario])
     names = {"n1", "n1.worker-2", "n2", "n3"}
     world = await running(*sorted(names))
+    remove, removals = world.calm.remove, []
+
+    # A running member registers again, so the records at the end would hide the mistake.
+    async def noting(key, *, expect):
+        removals.append(await remove(key, expect=expect))
+        return removals[-1]
+
+    world.calm.remove = noting
     await scenario(world)
     journals = await world.calm.list("meta/nodes/")
     await world.sleep(100)
-    assert (set(await world.records.all(NODES)) != names) == is_mutated
+    assert any(removals) == is_mutated
+    assert is_mutated or set(await world.records.all(NODES)) == names
     assert await world.calm.list("meta/nodes/") == journals
     await world.stop()

@@ -1,4 +1,4 @@
-"""The pure rule for when the coordinator forgets a node that is gone [C400].
+"""The pure rules for when a node that is gone is forgotten [C400], and when it may return [C401].
 
 A member without a journal holds nothing, so nobody needs to wait for it. A journal may hold
 acknowledged messages, so its member stays in sight for a day. Only the node's record is ever
@@ -53,3 +53,27 @@ def should_forget(absence: Absence) -> bool:
     has_left = not (record.is_up or record.draining)
     patience_ms = SICK_MS if absence.is_sick else DEPARTED_MS
     return is_dispensable(absence) and (has_left or absence.silent_ms >= patience_ms)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Affiliation:
+    """What a node belongs to.
+
+    Attributes:
+        store_id: the id in the store's marker, or "" if there is none.
+        member: for an added worker, its member's incarnation, or "" while that is forgotten.
+    """
+
+    store_id: str
+    member: str
+
+
+def obstacle_to_return(record: NodeRecord, first: Affiliation, now: Affiliation, level: int) -> str:
+    """Say why a forgotten node must stop although its name is free, or return ""."""
+    if now.store_id != first.store_id:
+        return "the store's metadata was removed or replaced"
+    if level > record.features_max:
+        return f"the cluster went to feature level {level} in its absence: upgrade this member"
+    if now.member and now.member != first.member:
+        return "another process has taken the name of its member"
+    return ""
