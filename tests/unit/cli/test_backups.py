@@ -74,6 +74,24 @@ def test_the_time_of_the_last_backup_follows_deletions(cli, tmp_path):
     assert b"may still count" in Cli(None).ok("backups", "delete", place, name)
 
 
+def test_the_loss_of_the_last_good_backup_is_a_finding(cli, tmp_path):
+    place = (tmp_path / "place").as_uri()
+    assert cli.json("status")["needs"] == []
+    cli.ok("backups", "delete", place, cli.json("backup", place)["backup"]["name"])
+    assert [need["text"] for need in cli.json("status")["needs"]] == ["No good backup is left."]
+    assert cli.ok("status").count(b"No good backup is left") == 1
+    cli.ok("backup", place)
+    assert cli.json("status")["needs"] == []
+
+
+def test_a_read_only_backup_warns_that_it_is_not_recorded(cli, tmp_path, monkeypatch, caplog):
+    monkeypatch.setenv("WOODPECKER_READ_ONLY", "true")
+    done = cli("backup", (tmp_path / "place").as_uri())
+    assert done.exit_code == 0
+    assert "access to the store is read-only" in done.stderr + caplog.text
+    assert cli.json("status")["last_backup_at_ms"] is None
+
+
 def test_damage_that_was_found_is_not_shared_again(cli, tmp_path):
     place = (tmp_path / "place").as_uri()
     first = cli.json("backup", place)["backup"]["name"]

@@ -200,6 +200,10 @@ async def note_success(client: Client, started_ms: int) -> None:
     """Record a finished backup in its store, for the metric of its age, if the client may write."""
     env = client.environment
     if env.read_only:
+        _log.warning(
+            "the backup is complete, but `woodpecker status` and the alert on its age do not "
+            "count it, because access to the store is read-only: watch `woodpecker backups list`"
+        )
         return
     try:
         async with asyncio.timeout(PATIENCE_S):

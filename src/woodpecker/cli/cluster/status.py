@@ -161,9 +161,11 @@ async def report(session: Session, client: Client) -> dict[str, Any]:
     running = {one["node"]: one["address"] for one in cluster.members if one["answers"]}
     surveyed = await survey(client, session.access, cluster.records, running, own_prefixes(session))
     parts = _parts(cluster, manifests, state)
-    facts = _facts(client, cluster, parts, state, of_mirrors=of_mirrors, survey=surveyed)
     backup = await load_last_backup(client.environment.catalog.store)
-    return {**facts, "last_backup_at_ms": backup and backup.started_ms}
+    backup_ms = None if backup is None else backup.started_ms
+    return _facts(
+        client, cluster, parts, state, of_mirrors=of_mirrors, survey=surveyed, backup_ms=backup_ms
+    )
 
 
 def _stop_reasons(found: dict[str, Any]) -> list[str]:
@@ -277,13 +279,14 @@ def _facts(
     *,
     of_mirrors: Sequence[Need],
     survey: Survey,
+    backup_ms: int | None = None,
 ) -> dict[str, Any]:
     from woodpecker.server.console.findings import Observed, findings_of
 
     seen = Observed(
         now_ms=client.environment.runtime.now_us() // 1000, state=state, journals=cluster.journals,
         answering=cluster.answering, parts=parts, of_mirrors=of_mirrors, survey=survey,
-        gaps=_refusing(cluster),
+        gaps=_refusing(cluster), backup_ms=backup_ms,
     )  # fmt: skip
     needs = findings_of(seen, may_see_rules=True)
     journals = {record.node: record for record in cluster.journals}
@@ -323,6 +326,7 @@ def _facts(
         "needs": [
             {"level": need.level, "text": need.text, "command": need.command} for need in needs
         ],
+        "last_backup_at_ms": backup_ms,
     }
 
 
@@ -341,9 +345,9 @@ def _lines(found: dict[str, Any]) -> list[str]:
     members = found["members"]
     backup_ms = found["last_backup_at_ms"]
     backup = [f"The last backup began at {time_text(backup_ms)}."] if backup_ms else []
-    if backup_ms == 0:
-        backup = ["No good backup is left: run `woodpecker backup`."]
     if not members:
+        if backup_ms == 0:
+            backup = ["No good backup is left: run `woodpecker backup`."]
         old = _stop_reasons(found)
         return [
             *(old or ["No service runs on this store: start one with `woodpecker up`."]),

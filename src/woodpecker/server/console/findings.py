@@ -39,6 +39,7 @@ class Observed:
         state: None if no coordinator answers.
         answering: the names of the journals that are known to run.
         gaps: notices of what this observer could not see.
+        backup_ms: when the last good backup began, 0 if none is left, or None if none is recorded.
     """
 
     now_ms: int
@@ -49,6 +50,7 @@ class Observed:
     of_mirrors: Sequence[Need]
     survey: Survey
     gaps: Sequence[Need]
+    backup_ms: int | None
 
 
 def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
@@ -60,6 +62,10 @@ def findings_of(seen: Observed, *, may_see_rules: bool) -> list[Need]:
     if survey.stop_reason:
         found.append(Need(level=PROBLEM, text=survey.stop_reason, command="woodpecker repair"))
     found += [*seen.gaps, *seen.of_mirrors, *survey.open_ports]
+    if seen.backup_ms == 0:
+        found.append(
+            Need(level=NOTICE, text="No good backup is left.", command="woodpecker docs recovery")
+        )
     if may_see_rules and survey.rules is not None and survey.token_prefixes is not None:
         found += _of_rules(survey.rules, survey.token_prefixes)
     return by_level([*found, *mode_needs(seen.parts), *_of_machines(seen)])
@@ -92,7 +98,7 @@ def _of_rules(rules: Rules, prefixes: set[str]) -> Iterator[Need]:
         yield Need(
             level=PROBLEM if prefixes and principal in denied else NOTICE,
             text=f"The {found[principal]}.",
-            command="woodpecker docs oauth" if prefixes else "woodpecker docs access",
+            command="woodpecker docs oauth",
         )
     if (more := len(found) - MOST_RULES) > 0:
         text = f"The rules for {more} more of the users and groups match nobody."

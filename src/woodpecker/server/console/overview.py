@@ -85,7 +85,7 @@ async def overview(backend: Backend, _: Asked) -> answers.Overview:
     answering = frozenset(one.node for one in journals if is_beating(one, now_ms))
     seen = Observed(
         now_ms=now_ms, state=state, journals=journals, answering=answering, parts=parts,
-        of_mirrors=of_mirrors, survey=surveyed, gaps=missing,
+        of_mirrors=of_mirrors, survey=surveyed, gaps=missing, backup_ms=backup_ms,
     )  # fmt: skip
     writable = len(writable_journals(journals, answering))
     in_bucket = is_billed(store.environment.url)
@@ -221,11 +221,12 @@ async def _of_store(backend: Backend, store: Client) -> answers.Overview:
     except WoodpeckerError:
         # Whoever reads logs may have no access to the records of a service.
         gaps.append(answers.Need(level=NOTICE, text=NO_SURVEY, command="woodpecker status"))
+    backup_ms = await _backup_ms(backend, store)
     seen = Observed(
         now_ms=backend.runtime.now_us() // 1000, state=None, journals=journals,
         answering=frozenset(), parts=(), of_mirrors=(), survey=surveyed, gaps=gaps,
+        backup_ms=backup_ms,
     )  # fmt: skip
-    backup_ms = await _backup_ms(backend, store)
     return answers.Overview(
         version=__version__,
         store=store.environment.url,
