@@ -172,8 +172,10 @@ class Snapshot:
             self._unsaved.add(name)
 
     async def save_if_due(self) -> None:
-        """Write the changed pages if a successor would have much to read. Raises: Unavailable."""
-        if self.is_claimed and self._is_due():
+        """Update the snapshot if a successor would have much to read. Raises: Unavailable."""
+        # The head still names the writes that were under way when the pages were last saved.
+        finished = set(self._head.pending).difference(self._writing, _unreadable(self._records))
+        if self.is_claimed and (self._is_due() or len(finished) >= SAVE_AFTER_CHANGES):
             await self._commit()
 
     async def note_checked(self) -> None:
