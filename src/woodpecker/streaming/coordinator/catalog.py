@@ -264,6 +264,9 @@ class ChannelCatalog:
 
         await self.wait_loaded()
         async with self._turn(name), self._writes:
+            # If a repeat of the operation came first, a write at the old version could only fail.
+            if seen is not None and _unless_deleted(seen.record) != self._channels.get(name):
+                seen = None
             stored = await self._records.change(
                 VCHANNELS.key(name), watched, seen=seen, before_write=partial(self._begin, name)
             )
