@@ -12,7 +12,7 @@ from woodpecker.kafka.wire.consumer_groups_api import ConsumerHeartbeatRequest
 from woodpecker.testing.internal.kafka_sim.client import GROUP, Failed, SimClient
 from woodpecker.testing.internal.kafka_sim.ledger import Ledger
 
-MEMBERS = 100
+MEMBERS = 200
 
 
 class LeaveDuringMoves:
