@@ -1,4 +1,4 @@
-"""Whenever a restore succeeds, the result equals the backup that it names.
+"""Whenever a restore succeeds, the result equals its backup, but for changes that it warns of.
 
 Each history creates, changes, damages, deletes, backs up and restores logs and channels at random.
 They share two names, so a restore often meets a namesake, or what an earlier restore has made.
@@ -185,9 +185,21 @@ class History:
             return
         assert (result[new] is None) == ((kind, new) in self.live), self.steps
         assert (kind, new) not in self.damaged, f"a false success: {self.steps}"
-        assert await self.kinds[kind].content(new) == content, f"a false success: {self.steps}"
-        self.live.setdefault((kind, new), (len(self.steps), content))
+        found = await self.kinds[kind].content(new)
+        assert self.is_explained(found, content), f"a false success: {self.steps}"
+        assert found == self.live.setdefault((kind, new), (len(self.steps), content))[1], self.steps
         self.outcomes[kind, "already there" if result[new] is None else "restored"] += 1
+
+    def is_explained(self, found, saved):
+        """Whether the backup's data is there, and a warning names each change since its restore."""
+        warning = self.caplog.text.partition("differs from the backup in its")[2]
+        return (
+            found.values == saved.values
+            and set(found.objects) >= set(saved.objects)
+            and (found.objects == saved.objects or "added objects" in warning)
+            and (found.age_s == saved.age_s or "age limit" in warning)
+            and (found.position == saved.position or "cursors" in warning or "offsets" in warning)
+        )
 
     async def attempt(self, kind, names, source):
         try:
