@@ -14,6 +14,7 @@ import sys
 from collections import Counter
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
+from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 import hypothesis
@@ -34,6 +35,9 @@ pytest_plugins = [
     "woodpecker.testing.kafka_plugin",
     "woodpecker.testing.pytest_plugin",
 ]
+# The interpreter for Windows has no xdist.
+if find_spec("xdist"):
+    pytest_plugins.append("tests.scheduling")
 
 # Unit tests use these helpers too, and may import them first.
 pytest.register_assert_rewrite("tests.growth.load")

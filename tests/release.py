@@ -139,18 +139,3 @@ def pytest_collection_modifyitems(config, items):
         config.hook.pytest_deselected(items=[item for item in items if item.nodeid in passed])
         items[:] = [item for item in items if item.nodeid not in passed]
         items.sort(key=lambda item: item.path.parent.name not in FIRST)
-
-
-@pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config, log):
-    """Give all of ``partial`` to one worker. With several clusters on each, they would starve.
-
-    The marker ``xdist_group`` cannot do this, because it has no effect with pytest 9.2 and xdist 3.8.
-    """
-    from xdist.scheduler import LoadGroupScheduling
-
-    class Scheduling(LoadGroupScheduling):
-        def _split_scope(self, nodeid):
-            return "partial" if nodeid.startswith("tests/partial/") else nodeid
-
-    return Scheduling(config, log) if config.option.dist == "loadgroup" else None

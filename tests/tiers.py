@@ -49,8 +49,8 @@ FOLDERS = {
     "elastic": "kill",
 }
 
-# The longest files are here. Started last, they would keep one worker busy after the others.
-LONGEST = {"day", "kafka", "kill", "nfs", "partial", "power"}
+# These folders run whole clusters under load, and come first, in this order. See ``scheduling.py``.
+HEAVIEST = ["power", "kill", "partial", "day", "nfs", "kafka"]
 
 
 def is_full_size() -> bool:
@@ -129,7 +129,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (selected if runs else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = selected
-    items.sort(key=lambda item: item.path.relative_to(ROOT).parts[0] not in LONGEST)
+    ranks = {folder: rank for rank, folder in enumerate(HEAVIEST)}
+    items.sort(key=lambda item: ranks.get(item.path.relative_to(ROOT).parts[0], len(ranks)))
 
 
 def _refuse_process(*_: object, **__: object) -> None:

@@ -100,7 +100,9 @@ def test_one_worker_runs_all_cases_of_partly_broken_members(project):
     names_worker = SUITE.replace("write(name)", "write(os.environ['PYTEST_XDIST_WORKER'])")
     (folder / "test_it.py").write_text(names_worker)
     project.commit()
-    code, workers = project.run("-p", "xdist.plugin", "-n2", "--dist=loadgroup")
+    code, workers = project.run(
+        "-p", "xdist.plugin", "-p", "tests.scheduling", "-n2", "--dist=loadgroup"
+    )
     assert (code, workers) == (0, workers[:3] * 3) and workers
 
 

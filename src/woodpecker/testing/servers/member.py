@@ -62,6 +62,10 @@ class ClusterMember(ServerProcess):
             host=host,
         )
 
+    async def wait_ready(self, timeout_s: float = START_S) -> None:
+        """Wait longer than for other servers, because it has two processes and opens logs."""
+        await super().wait_ready(timeout_s)
+
 
 class MemberNode(LogStoreNode):
     """A member in the place of a LogStore node: its journal's ``port`` and ``address``, its disk, its status.
