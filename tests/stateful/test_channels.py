@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 from tests.integration.released_kit import ROOT, released_env
@@ -12,6 +13,8 @@ from tests.stateful.search import draw, run, shrink
 from tests.stateful.step import parse
 
 from woodpecker.streaming import Channel
+from woodpecker.streaming.core.archive import slowing
+from woodpecker.streaming.node import quotas
 
 
 @pytest.mark.parametrize("seed", seeds(15, fast=1))
@@ -191,6 +194,20 @@ def test_a_channel_keeps_its_state_through_old_metadata_and_a_repair(steps):
     coverage = Counter()
     assert run(parse(f"{steps}; Read()"), coverage) is None
     assert coverage["repairs"] == 1
+
+
+@pytest.mark.deep
+def test_a_slowed_channel_keeps_its_state_through_changes(monkeypatch):
+    # A real debt would take minutes of load to build up, so every log simply has a low limit.
+    monkeypatch.setattr(slowing, "step", lambda *_: slowing.Slowing(limit_bytes_s=500))
+    monkeypatch.setattr(slowing, "QUIET_BYTES_S", 1)
+    monkeypatch.setattr(quotas, "slowed", delayed := Mock(wraps=slowing.slowed))
+    load = "Send(count=6); Wait(seconds=1); Send(count=6); Produce(); KafkaTransaction(); Send()"
+    changes = ("AddPartition()", "DeleteRecords()", "Split()", "ScaleIn()", "Restore()")
+    steps = "".join(f"{load}; {change}; " for change in changes)
+    start = "Setup(members=2, eager_archive=True)"
+    assert run(parse(f"{start}; {steps}{load}; Take(); Poll(); Read()")) is None
+    assert delayed.call_count > len(changes)
 
 
 def test_printed_steps_can_be_replayed():
