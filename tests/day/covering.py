@@ -21,20 +21,6 @@ def covering_set(choices, impossible):
     return min(attempts, key=len)
 
 
-def with_every_value(cases, chance):
-    """Draws a few of the cases, among which each value of theirs occurs."""
-
-    def draw():
-        missing, drawn = {value for case in cases for value in case.items()}, []
-        shuffled = chance.sample(cases, len(cases))
-        while missing:
-            drawn.append(max(shuffled, key=lambda case: len(missing & case.items())))
-            missing -= drawn[-1].items()
-        return drawn
-
-    return min((draw() for _ in range(ORDERS)), key=len)
-
-
 def _attempt(choices, forbidden, chance):
     values = [(choice, name) for choice, names in choices.items() for name in names]
     values.sort(key=lambda _: chance.random())

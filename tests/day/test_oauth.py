@@ -6,9 +6,8 @@ import pytest
 from tests.day.access import OAuth, OAuthGroups
 from tests.day.scenario import live
 from tests.day.table import CHOICES, name_of
-from tests.seeds import drawn
 
-pytestmark = [pytest.mark.integration, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 USUAL = {choice: next(iter(values)) for choice, values in CHOICES.items()} | {"access": "oauth"}
 GROUPS = USUAL | {"access": "groups"}
@@ -27,6 +26,6 @@ def _with_oauth(monkeypatch):
     monkeypatch.setitem(CHOICES["access"], "groups", OAuthGroups)
 
 
-@pytest.mark.parametrize("case", drawn(1, CASES), ids=name_of)
+@pytest.mark.parametrize("case", CASES, ids=name_of)
 def test_day(day):
     live(day)

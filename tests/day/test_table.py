@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import itertools
-import random
 
 import pytest
 from tests.day.clients.base import STEPS
-from tests.day.covering import covering_set, with_every_value
+from tests.day.covering import covering_set
 from tests.day.scenario import KEYS
 from tests.day.table import CASES, CHOICES, IMPOSSIBLE, STAND_INS
 
@@ -56,11 +55,3 @@ def test_the_keys_reach_every_partition():
     for make in CHOICES["topic"].values():
         count = make().partitions
         assert {partition_of(key.encode(), count) for key in KEYS} == set(range(count))
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_the_cases_that_ci_draws_have_every_value(seed):
-    drawn = with_every_value(CASES, random.Random(seed))
-    assert len(drawn) <= 6
-    for choice, values in CHOICES.items():
-        assert {case[choice] for case in drawn} == set(values)

@@ -43,6 +43,7 @@ def test_the_snippets_in_their_order(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert out[-1] == "['orders']"
 
 
+@pytest.mark.slow
 def test_the_commands(shell: Shell) -> None:
     (manage,) = pages.blocks(PAGE, "sh")
     shell.env["WOODPECKER_STORE"] = str(shell.directory / "store")

@@ -136,6 +136,7 @@ def back_up_and_restore(cluster: Cluster) -> None:
     cluster.check_kafka_client()
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_the_guides_from_an_empty_bucket_to_a_restore(seaweed, shell: Shell) -> None:
     shell.moves["10.0.0."] = f"127.{os.getpid() % 250 + 1}.10."

@@ -88,6 +88,7 @@ def _administer(shell):
     assert found["partitions"][0]["queue"] == found["queue"]
 
 
+@pytest.mark.slow
 def test_the_commands(shell):
     serve, use = pages.blocks(PAGE, "sh", section="From a shell")
     shell.move_ports(7300, 1)

@@ -69,6 +69,7 @@ def test_mypy(sources: Path) -> None:
            *options, *sorted(sources.glob("*.py")))  # fmt: skip
 
 
+@pytest.mark.slow
 def test_pyright(sources: Path) -> None:
     (sources / "pyrightconfig.json").write_text('{"typeCheckingMode": "standard"}', "utf-8")
     _check("basedpyright", "--pythonpath", sys.executable, "--project", sources)

@@ -22,6 +22,7 @@ from tests.growth.load import (
     Load,
     until,
 )
+from tests.seeds import drawn
 
 import woodpecker as wp
 from woodpecker.app import backup
@@ -141,7 +142,7 @@ def files_in(directory):
                 yield Path(folder, name).read_bytes()
 
 
-@pytest.mark.parametrize("mode", ["file", "object", "quorum"])
+@pytest.mark.parametrize("mode", drawn(1, ["file", "object", "quorum"]))
 async def test_kills_after_every_step_of_a_split_lose_nothing(mode, tmp_path):
     original, restored = tmp_path / "original", tmp_path / "restored"
     async with members_in(original, 3) as (members, client):

@@ -27,6 +27,7 @@ async def test_librdkafka(same, program):  # noqa: F811  the fixture
     assert await same(partial(asyncio.to_thread, program), f"consumers-{program.__name__}")
 
 
+@pytest.mark.slow
 async def test_java_and_its_tool(compare):  # noqa: F811  the fixture
     jars = await kafka_jars(CACHE)
     lines = await compare([*JAVA, "-cp", f"{jars}/*", HERE / "Consumers.java"], "consumers-java")

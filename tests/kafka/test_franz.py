@@ -19,7 +19,6 @@ from tests.integration.cluster.test_members import Cluster
 from tests.kafka.conftest import built_by_go
 from tests.kafka.test_cluster import start_for_kafka
 from tests.processes import running_async
-from tests.seeds import drawn
 from tests.tiers import size
 
 PACKAGE = "github.com/twmb/franz-go/pkg/kgo"
@@ -107,9 +106,10 @@ def inconclusive_error(strike, said):
     return first if MOVING.search(first) or (strike is kill and CUT_OFF.search(first)) else None
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1500)
 @pytest.mark.parametrize(
-    ("strike", "test"), drawn(1, product([kill, move, drain], ["TestGroupETL", "TestTxnEtl"]))
+    ("strike", "test"), list(product([kill, move, drain], ["TestGroupETL", "TestTxnEtl"]))
 )
 async def test_groups_of_franz_go(test, strike, tmp_path, record_property):
     def notify(text):

@@ -48,10 +48,12 @@ PARTITIONS = {LIVE: 3, COMPACTED: 1, TRIMMED: 1, PAID: 2}
 COMPACTION = {"cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0"}
 
 
+@pytest.mark.slow
 async def test_a_running_kafka_is_replaced(tmp_path):
     await with_kafka(tmp_path, BROKER, lambda *given: Migration(*given).run())
 
 
+@pytest.mark.slow
 async def test_it_logs_in_with_the_permissions_that_the_manual_lists_and_copies_acls(
     tmp_path, monkeypatch
 ):

@@ -6,6 +6,7 @@ import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from confluent_kafka import KafkaError, Producer, TopicPartition, admin
 from tests.day.services import Standalone
 from tests.day.stores import Location
@@ -13,6 +14,7 @@ from tests.kafka.test_mirror import BROKER, TIMEOUT_S, consumer_of, results, unt
 from tests.unit.cli.kit import Cli
 
 
+@pytest.mark.slow
 async def test_each_group_continues_where_it_was(tmp_path, monkeypatch):
     def run(*given):
         move = Move(*given)

@@ -24,7 +24,6 @@ from tests.kafka.test_mirror import (
     until,
 )
 from tests.processes import running
-from tests.seeds import drawn
 from tests.unit.cli.kit import Cli
 from tests.unit.mirror.token_kit import JAVA, LIBRDKAFKA, OAUTH, SECRET, a_token_endpoint
 
@@ -177,7 +176,8 @@ USERS_ACLS = (
 )
 
 
-@pytest.mark.parametrize("version", drawn(1, AUTHORIZERS))
+@pytest.mark.slow
+@pytest.mark.parametrize("version", AUTHORIZERS)
 def test_an_older_kafka_is_moved_across_its_restart(tmp_path, cleanup, version):
     source = SourceCluster(tmp_path, version, settings=WITH_ACLS.format(AUTHORIZERS[version]))
     move = Move(source, tmp_path, cleanup, USER)

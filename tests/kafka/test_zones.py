@@ -62,6 +62,7 @@ async def three_zones(tmp_path_factory):
         await asyncio.gather(*(member.stop() for member in cluster.members))
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_librdkafkas_groups_read_only_in_their_own_zones(three_zones):
     address, led = three_zones

@@ -8,6 +8,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.seeds import drawn
 from tests.tiers import size
 
 from woodpecker.testing.internal.faults.arena import Report
@@ -61,7 +62,7 @@ async def test_fight(tmp_path: Path, kind: str, least: int) -> None:
 
 
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("kind", STORES)
+@pytest.mark.parametrize("kind", drawn(1, STORES))
 async def test_sleeping_writers(tmp_path: Path, kind: str) -> None:
     report = await paused(tmp_path, kind=kind, times=4, seed=3, command=AGAIN)
     assert_good(report)

@@ -19,6 +19,7 @@ def test_faults_of_nodes_are_missed_only_where_there_are_nodes():
     assert Fault.NODE_KILLED in Campaign(kind="any", seeds=LONG_ENOUGH).missing
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lucky_seed", "seeds"), [(3, 10), (24, 25), (-1, LONG_ENOUGH)])
 def test_a_campaign_continues_until_everything_has_happened(monkeypatch, lucky_seed, seeds):
     def run_seed(seed, kind):

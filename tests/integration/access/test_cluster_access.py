@@ -130,6 +130,7 @@ async def test_with_etcd(tmp_path: Path) -> None:
             assert (await client.open_log("orders")).name == "orders"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_weed() is None, reason=HOW_TO_GET_S3)
 async def test_with_a_bucket_and_its_conditional_writes_for_metadata(tmp_path: Path) -> None:
     async with dev_cluster(tmp_path, "--s3") as cluster:
@@ -143,6 +144,7 @@ async def test_with_a_bucket_and_its_conditional_writes_for_metadata(tmp_path: P
         await use(cluster.url)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(find_etcd() is None, reason=HOW_TO_GET_ETCD)
 @pytest.mark.skipif(find_weed() is None, reason=HOW_TO_GET_S3)
 async def test_a_client_without_rights_reads_through_the_nodes(tmp_path, monkeypatch) -> None:

@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
+import pytest
 from tests.integration.access.test_users import add, is_refused, until
 from tests.integration.streaming_kit import run, up
 
@@ -14,6 +15,7 @@ from woodpecker.app.streaming import connect
 from woodpecker.testing.servers.certificates import make_certificates
 
 
+@pytest.mark.slow
 async def test_secret_keys_and_certificates_change_under_load(tmp_path: Path) -> None:
     first, later = (
         make_certificates(tmp_path / name, authority=name) for name in ("first", "later")

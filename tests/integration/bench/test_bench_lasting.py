@@ -9,14 +9,11 @@ from tests.lasting.bucket import GO, NEEDS_GO
 from tests.processes import SRC, clean_env
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(GO is None, reason=NEEDS_GO)
 @pytest.mark.parametrize(
     "case",
-    [
-        "tls",
-        pytest.param("native --disk --checkout .", marks=pytest.mark.slow),
-        pytest.param("quorum --keep 1000000000", marks=pytest.mark.slow),
-    ],
+    ["tls", "native --disk --checkout .", "quorum --keep 1000000000"],
 )
 def test_a_rate_that_no_server_holds_fails_and_the_topics_are_read_again(case):
     flags = "--rate 1000000 --partitions 2 --seconds 1 --memory-mb 1 --json -"

@@ -132,6 +132,7 @@ def test_a_hidden_topic_and_a_write_after_the_promotion_are_reported(start, tmp_
     assert "no topic that matches hidden" in plan["notes"][0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_acls", [False, True])
 def test_a_user_with_the_listed_permissions_goes_back(start, tmp_path, has_acls):
     primary, reader = start("primary", "--read", "orders")

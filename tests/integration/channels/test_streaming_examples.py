@@ -44,6 +44,7 @@ async def test_by_reflection_or_generated_code_alone(service):
     assert await program(*worker, "orders", "w", "1") == ["2 1 shipped"]
 
 
+@pytest.mark.slow
 async def test_in_javascript_by_the_proto_files(service, tmp_path):
     if shutil.which("npm") is None:
         pytest.skip("needs Node.js with npm: apt install nodejs npm")

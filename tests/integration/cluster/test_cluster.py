@@ -130,6 +130,7 @@ async def test_a_node_with_an_empty_disk_has_no_vote(cluster) -> None:
         assert len(await read_all(log)) == 21
 
 
+@pytest.mark.slow
 async def test_a_rolling_restart_fails_no_append(cluster) -> None:
     async with wp.connect(cluster.url) as client:
         log = await client.create_log("orders", append_timeout_ms=APPEND_TIMEOUT_MS)
@@ -146,6 +147,7 @@ async def test_a_rolling_restart_fails_no_append(cluster) -> None:
     assert [await node.stop() for node in cluster.nodes] == [0, 0, 0]
 
 
+@pytest.mark.slow
 async def test_a_drained_node_can_be_ended(tmp_path) -> None:
     async with dev_cluster(tmp_path, "--nodes", "4") as cluster, wp.connect(cluster.url) as client:
         log = await client.create_log("orders")
@@ -196,6 +198,7 @@ async def test_a_log_moves_from_file_to_quorum_to_object_under_a_reader(cluster,
         assert report.next_seq == written
 
 
+@pytest.mark.slow
 def test_the_command_line_and_the_blocking_client(tmp_path) -> None:
     async def run() -> None:
         async with dev_cluster(tmp_path) as cluster:

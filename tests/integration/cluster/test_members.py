@@ -66,6 +66,7 @@ async def cluster(tmp_path):
         shutil.rmtree(member.disk, ignore_errors=True)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_three_started_at_once_share_the_work_and_survive_a_kill(cluster) -> None:
     await cluster.start()

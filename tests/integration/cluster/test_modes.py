@@ -24,6 +24,7 @@ def look_at_the_console(address):
             expect(page.locator("main")).to_contain_text(text, timeout=30_000)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(300)
 async def test_the_commands_respect_and_show_a_mixture(cluster):  # noqa: F811  the fixture
     async def status():

@@ -76,6 +76,7 @@ async def all_more(senders: list[Sender], count: int = 30) -> None:
     await asyncio.gather(*(sender.more(count, PATIENCE_S) for sender in senders))
 
 
+@pytest.mark.slow
 async def test_whatever_befalls_it_nothing_is_lost(cluster: DevCluster) -> None:
     """A node and the leading coordinator are killed, one node comes, one is drained: all under load."""
     assert len(cluster.of_role("streaming")) == 3

@@ -97,6 +97,7 @@ def shrink(cluster):
     assert "cancel drain of node member-2" in trail
 
 
+@pytest.mark.slow
 async def test_a_tenant_uses_mode_quorum_with_consent_and_the_cluster_shrinks_again(cluster):
     for step in (choose_modes, ask_as_a_refused_client, shrink):
         await asyncio.to_thread(step, cluster)

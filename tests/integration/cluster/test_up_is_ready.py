@@ -67,6 +67,7 @@ async def test_it_starts_for_as_long_as_any_log_can_be_opened(service, tmp_path)
     assert "log stream.p0 cannot be opened" in last_words(service, 13)
 
 
+@pytest.mark.slow
 async def test_a_full_disk_ends_the_start(service, small_disk):
     service.argv[service.argv.index("--store") + 1] = str(small_disk / "store")
     await service.start()

@@ -6,7 +6,7 @@ from woodpecker.bench.company.costs import company_costs
 from woodpecker.bench.goals.company import FEW, GROWTH, SAME
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_three_times_the_members_cost_each_of_them_no_more():
     few, many = (company_costs(n, 24, settle_s=70, idle_s=20) for n in (FEW, 3 * FEW))
     for cost in ("bucket_requests_s", "messages_s", "memory_bytes", "most_memory_bytes"):

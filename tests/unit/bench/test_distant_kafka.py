@@ -24,7 +24,7 @@ def test_a_steady_load_is_acknowledged_within_two_puts(sigma, seconds):
     assert fmean(latencies) <= 1.9 * 0.060
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_a_flood_fills_the_window_and_is_not_stopped_for_checkpoints(monkeypatch):
     monkeypatch.setattr(WINDOWS, "limit_bytes", 1 << 30)
     assert run_model(partial(flood_mb_s, seconds=2)) > 800

@@ -32,7 +32,7 @@ def test_creating_many_topics_leaves_a_successor_few_blocks_to_read(monkeypatch)
     assert len(run_model(unsaved_channels)) < 8
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_idle_members_ask_no_more_with_ten_times_the_partitions():
     few, many = (run_model(partial(partition_costs, topics=topics)) for topics in (1, 10))
     assert 0 < many.idle_requests_s < 1.1 * few.idle_requests_s

@@ -59,7 +59,7 @@ async def test_an_unknown_part_is_refused(tmp_path):
             await targets.run(target, PLAN, print, only=("fast",))
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("part", in_ci(["lone"], targets.PARTS))
 async def test_a_part_makes_rows_of_the_table(part, tmp_path, monkeypatch):

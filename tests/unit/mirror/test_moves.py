@@ -23,7 +23,7 @@ def test_each_promotion_keeps_every_group_where_it_was_or_is_refused(seed):
     assert moves.run_seed(seed)["promoted"] >= 2
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @pytest.mark.timeout(1_800)
 def test_many_moves_meet_the_findings_and_their_remedies():
     counts = sum(map(moves.run_seed, range(100, 180)), Counter())
@@ -31,7 +31,7 @@ def test_many_moves_meet_the_findings_and_their_remedies():
     assert counts.keys() >= kinds | {"group-diverged", "group-deleted", "group-beyond-end"}
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @pytest.mark.timeout(1_800)
 def test_the_moves_find_three_known_faults_of_release_6b252928(tmp_path):
     unpack("6b252928", tmp_path, "tests")

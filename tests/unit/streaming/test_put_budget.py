@@ -97,7 +97,7 @@ def on_a_cluster(work):
     run_model(run, Distance(put_ms=60, seed=1))
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_the_rate_of_puts_returns_after_shrinking_and_the_latency_after_growing():
     async def work(cluster):
         await cluster.start("a")

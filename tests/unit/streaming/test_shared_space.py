@@ -200,7 +200,7 @@ def test_a_child_gives_nothing_up_while_a_lost_disk_could_undo_that():
     run(scenario)
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 def test_with_default_settings_an_idle_parent_frees_its_childs_messages_within_15_minutes():
     async def scenario(cluster):
         await split_off_one_message(cluster, archived_after_s=200)

@@ -243,7 +243,7 @@ def test_nothing_is_lost_or_seen_twice(seed: int) -> None:
     assert len(load.told) > 300
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2))
 def test_nothing_is_lost_or_seen_twice_in_long_storms(seed: int) -> None:
     load = run(storm(seed, 60))

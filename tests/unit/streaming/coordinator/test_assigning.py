@@ -269,7 +269,7 @@ async def test_a_frozen_node_gets_nothing() -> None:
     await world.stop()
 
 
-@pytest.mark.deep
+@pytest.mark.slow
 @on_virtual_time
 async def test_a_slow_opening_that_moves_is_never_ended() -> None:
     world = World(replace(DEFAULTS, pchannels=1, expected_nodes=2))
