@@ -168,6 +168,8 @@ async def test_beats_go_on_through_every_kind_of_trouble(seed: int) -> None:
         faults.rate = 0.5
         await cell.runtime.sleep_ms(60_000)
         faults.is_away = True
+        # A heartbeat that is already under way may still be answered.
+        await cell.runtime.sleep_ms(1_000)
         await cell.runtime.sleep_ms(600_000)
         assert process.session.beat_age_ms >= 600_000
         faults.calm()
