@@ -10,6 +10,7 @@ import pytest
 from woodpecker.core.membership import Load
 from woodpecker.host.programs import HOW_TO_GET_ETCD, find_etcd
 from woodpecker.metadata.etcd import EtcdMetadata
+from woodpecker.metadata.etcd_versions import revision_of
 from woodpecker.metadata.node_records import NodeRecords
 from woodpecker.metadata.node_session import NodeSession as LogStoreSession
 from woodpecker.runtime.runtime import SystemRuntime
@@ -42,9 +43,9 @@ def ignore(_: object) -> None:
 
 async def writes(store: EtcdMetadata, seconds: float) -> int:
     """Revisions in that time, without those that ask for them."""
-    first = int(await store.put("meta/first", b"", expect=None))
+    first = revision_of(await store.put("meta/first", b"", expect=None))
     await asyncio.sleep(seconds)
-    return int(await store.put(f"meta/after-{first}", b"", expect=None)) - first - 1
+    return revision_of(await store.put(f"meta/after-{first}", b"", expect=None)) - first - 1
 
 
 async def test_a_streaming_node_is_announced_once_all_members_understand_it(store):
