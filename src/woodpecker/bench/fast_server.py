@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import socketserver
 from http import HTTPStatus
+from pathlib import Path
 from xml.etree import ElementTree as ET
 from xml.sax.saxutils import escape
 
@@ -15,7 +16,7 @@ import localbucket
 
 
 class Handler(localbucket.S3Handler):  # type: ignore[misc]  # it comes without types
-    """As the original, and ``POST /bucket?delete``."""
+    """Adds ``POST /bucket?delete``, and makes listings cheap."""
 
     disable_nagle_algorithm = True  # else a body waits up to 40 ms for the ACK of its headers
 
@@ -34,6 +35,25 @@ class Handler(localbucket.S3Handler):  # type: ignore[misc]  # it comes without 
         deleted = "".join(f"<Deleted><Key>{escape(name)}</Key></Deleted>" for name in keys)
         body = f"<DeleteResult>{deleted}</DeleteResult>".encode()
         self._send(HTTPStatus.OK, body, {"Content-Type": "application/xml"})
+
+    def _list_entries(
+        self, bucket_dir: Path, prefix: str, delimiter: str, marker: str, *paging: object
+    ) -> tuple[list[tuple[str, Path]], list[str], bool, str]:
+        """Walk only the prefix's folder. The original walks the whole bucket for every listing."""
+        folder = prefix[: prefix.rfind("/") + 1]
+        is_plain = {"", ".", ".."}.isdisjoint(folder.split("/")[:-1])
+        if not is_plain or (marker and not marker.startswith(folder)):
+            folder = ""
+        objects, groups, is_truncated, last = super()._list_entries(
+            bucket_dir / folder, prefix[len(folder) :], delimiter, marker[len(folder) :], *paging
+        )
+        return (
+            [(folder + key, path) for key, path in objects],
+            [folder + group for group in groups],
+            is_truncated,
+            # Its first two characters say whether it is a key or a common prefix.
+            last and last[:2] + folder + last[2:],
+        )
 
     def log_request(self, code: object = "-", size: object = "-") -> None:
         """A line for each request would cost more than the request."""
