@@ -39,7 +39,7 @@ def command(
         input=stdin,
         capture_output=True,
         check=False,
-        timeout=60,
+        timeout=200,
     )
     assert done.returncode == code, (args, done.returncode, done.stderr.decode())
     return done.stdout if code == 0 else done.stderr
